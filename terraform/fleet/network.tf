@@ -32,9 +32,10 @@ resource "aws_vpc_security_group_ingress_rule" "operators" {
 
 locals {
   # The ids may be unknown until they are made, so the keys are numbers.
-  requests = merge([for name, service in var.services : {
-    for at, group in service.security_group_ids : "${name}-${at}" => { port = service.port, group = group }
-  }]...)
+  requests = merge(flatten([for name, service in var.services : [for at, group in service.security_group_ids : [
+    { "${name}-${at}" = { port = service.port, group = group } },
+    { for port in [service.beside] : "${name}-${at}-beside" => { port = port, group = group } if port != null },
+  ]]])...)
 }
 
 resource "aws_vpc_security_group_ingress_rule" "services" {

@@ -192,6 +192,7 @@ variable "services" {
   type = map(object({
     config             = string
     port               = number
+    beside             = optional(number)
     target_group_arns  = optional(list(string), [])
     security_group_ids = optional(list(string), [])
     channel            = optional(string)

@@ -19,6 +19,11 @@ resource "aws_lb_target_group" "service" {
 
   lifecycle {
     create_before_destroy = true
+
+    precondition {
+      condition     = var.beside != var.port
+      error_message = "Give `beside` another number than `port`."
+    }
   }
 }
 
@@ -84,6 +89,7 @@ locals {
   config = join("\n", compact(concat([
     "[service.${var.name}]",
     "port = ${var.port}",
+    var.beside == null ? "" : "beside = ${var.beside}",
     "probe = { kind = \"http\", path = ${jsonencode(var.health_path)} }",
     "balancer = { kind = \"aws\", target_groups = [{ arn = \"${aws_lb_target_group.service.arn}\" }] }",
     var.channel == null ? "" : "channel = { url = ${jsonencode(var.channel)} }",

@@ -8,6 +8,7 @@ output "fleet" {
   value = {
     config             = local.config
     port               = var.port
+    beside             = var.beside
     target_group_arns  = [aws_lb_target_group.service.arn]
     security_group_ids = var.load_balancer_security_group_ids
     channel            = var.channel

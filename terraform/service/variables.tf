@@ -29,6 +29,17 @@ variable "port" {
   }
 }
 
+variable "beside" {
+  type        = number
+  default     = null
+  description = "A second port, which is opened to the load balancer too. Each new release starts beside the old one, so no host leaves service."
+
+  validation {
+    condition     = var.beside == null ? true : 1 <= var.beside && var.beside <= 65535 && var.beside != 7100
+    error_message = "The second port is from 1 to 65535, except 7100, which is the agents'."
+  }
+}
+
 variable "health_path" {
   type        = string
   default     = "/healthz"
@@ -43,7 +54,7 @@ variable "health_path" {
 variable "drain_seconds" {
   type        = number
   default     = 15
-  description = "How long a host stays up after its last new request: a little more than your longest request. Each host of a rollout takes this long."
+  description = "How long a host stays up after its last new request: a little more than your longest request. Without `beside`, each host of a rollout takes this long."
 
   validation {
     condition     = 0 <= var.drain_seconds && var.drain_seconds <= 3600

@@ -11,6 +11,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use demo::fleet::BESIDE_PORT;
 use fakeaws::{Control, TargetView};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -24,6 +25,8 @@ use crate::net::{US, address};
 
 /// Most hosts that it knows.
 const HOSTS: u8 = 16;
+/// Each host has two servers: the one of its number, and one for its second port.
+const SERVERS: u8 = 2 * HOSTS;
 /// How long it takes until it is told, as with an ALB.
 const LAG: Duration = Duration::from_millis(50);
 /// Longest wait for it to come up.
@@ -110,7 +113,7 @@ frontend front
     default_backend group
 backend group
     balance roundrobin
-    server-template h 1-{HOSTS} 0.0.0.0:0 disabled
+    server-template h 1-{SERVERS} 0.0.0.0:0 disabled
 ",
         socket.display()
     )
@@ -130,7 +133,7 @@ struct Teller {
 impl Teller {
     async fn tell(&mut self) -> Result<()> {
         let targets = self.cloud.targets(&self.group).await.context("ask for the targets")?;
-        for number in 1..=HOSTS {
+        for number in 1..=SERVERS {
             let wanted = self.in_time(number, standing(&targets, number));
             if self.told.get(&number).copied().unwrap_or(Told::Gone) != wanted {
                 self.say(&words(number, wanted)).await?;
@@ -167,11 +170,17 @@ impl Teller {
     }
 }
 
-/// What HAProxy is to do with a host: of several targets of one host, the best counts.
+fn host_of(server: u8) -> u8 {
+    (server - 1) % HOSTS + 1
+}
+
+/// What HAProxy is to do with a server.
 fn standing(targets: &[TargetView], number: u8) -> Told {
-    let (instance, ip) = (crate::fleet::instance(number), address(number).to_string());
+    let (instance, ip) = (crate::fleet::instance(host_of(number)), address(host_of(number)).to_string());
     let mut its = targets.iter().filter(|target| target.id == instance || target.id == ip);
-    let Some(target) = its.next() else { return Told::Gone };
+    let Some(target) = its.find(|target| (target.port == BESIDE_PORT) == (HOSTS < number)) else {
+        return Told::Gone;
+    };
     match target.state.as_str() {
         "healthy" => Told::Ready(target.port),
         "unused" => Told::Gone,
@@ -180,7 +189,7 @@ fn standing(targets: &[TargetView], number: u8) -> Told {
 }
 
 fn words(number: u8, wanted: Told) -> String {
-    let (server, address): (String, Ipv4Addr) = (format!("group/h{number}"), address(number));
+    let (server, address): (String, Ipv4Addr) = (format!("group/h{number}"), address(host_of(number)));
     match wanted {
         Told::Ready(port) => {
             format!("set server {server} addr {address} port {port}; set server {server} state ready")

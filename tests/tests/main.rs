@@ -3,6 +3,7 @@
 mod action;
 mod advice;
 mod archives;
+mod beside;
 mod channel;
 mod clean_starts;
 mod cli;

@@ -85,6 +85,8 @@ struct Inner {
     leader: Mutex<Option<SocketAddr>>,
     /// The hosts of the members, as the one that is followed said last, and when.
     told: Mutex<Option<(Instant, Vec<String>)>>,
+    /// Who is next, while this agent leads.
+    successors: Mutex<model::planner::Successors>,
 }
 
 impl Link {
@@ -114,6 +116,7 @@ impl Link {
                 deps,
                 leader: Mutex::default(),
                 told: Mutex::default(),
+                successors: Mutex::default(),
             }),
         }
     }

@@ -12,12 +12,9 @@ use futures_util::future::select_all;
 use model::{
     ServiceName,
     fleet::host::{Availability, PhaseKind},
-    host::{Ledger, Sighting},
+    host::{Ledger, Side, Sighting},
 };
-use ports::{
-    Supervisor,
-    supervisor::{Observation, Process},
-};
+use ports::Supervisor;
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
@@ -58,7 +55,7 @@ impl Order {
         if self.others.is_empty() || !is_to_run || self.missing().is_empty() {
             return;
         }
-        if !matches!(timeout(OBSERVE_LIMIT, supervisor.observe()).await, Ok(Ok(seen)) if nothing_runs(&seen))
+        if !matches!(timeout(OBSERVE_LIMIT, supervisor.observe()).await, Ok(Ok(seen)) if seen.nothing_runs() && seen.of(Side::B).nothing_runs())
         {
             return;
         }
@@ -107,11 +104,6 @@ fn is_there(seen: &Sighting) -> bool {
     // Unknown until it was looked at; out, and nothing to run, once it was.
     let runs_nothing = seen.release.is_none() && seen.availability == Availability::Out;
     healthy || seen.availability == Availability::In || runs_nothing || seen.phase == PhaseKind::Parked
-}
-
-fn nothing_runs(seen: &Observation) -> bool {
-    let runs = |process: &Process| matches!(process, Process::Running { .. });
-    !runs(&seen.process) && !seen.instances.iter().any(runs)
 }
 
 #[cfg(test)]

@@ -209,6 +209,13 @@ impl Balancer for AnyBalancer {
         }
     }
 
+    async fn objection_to_two(&self) -> Result<Option<String>, Fault> {
+        match self {
+            Self::Local(balancer) => balancer.objection_to_two().await,
+            Self::Aws(balancer) => balancer.objection_to_two().await,
+        }
+    }
+
     async fn check(&self, target: &Target) -> Result<(), Fault> {
         match self {
             Self::Local(balancer) => balancer.check(target).await,

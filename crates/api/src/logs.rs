@@ -25,6 +25,11 @@ pub struct LogSpot {
     pub stream: i32,
 }
 
+impl LogSpot {
+    /// The number of the first instance at a service's second port. Clients that know one port see more instances.
+    pub const BESIDE: u32 = 100;
+}
+
 impl LogPlace {
     /// The place behind so many bytes of an attempt.
     #[must_use]

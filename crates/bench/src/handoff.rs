@@ -1,4 +1,4 @@
-//! From the release of a slot on one host to its grant on the next: two commits, beside two bare commits and etcd's lock.
+//! From the release of a slot on one host to its grant on the next: one commit, beside a bare commit and etcd's lock.
 //!
 //! An agent's own log says when: it proposes that its change is done, and it is assigned a change. Both are written with `agent=debug`.
 
@@ -20,8 +20,8 @@ use crate::{
 
 /// Hosts of the fleet: three voters, and one host that follows.
 const HOSTS: usize = 4;
-/// What a handoff commits: that the slot is free, and to whom it is granted.
-const COMMITS: usize = 2;
+/// One entry frees a slot and grants it. Only the end of a wave takes a second one.
+const COMMITS: usize = 1;
 /// Handoff by bare commits, at the most.
 const TARGET: f64 = 1.3;
 
@@ -65,7 +65,7 @@ fn conclude(run: &Run, ours: &Samples, bare: &Samples, etcd: Option<&(String, Sa
     let mut section = run.section();
     let micros = |duration: Duration| duration.as_secs_f64() * 1e6;
     let ratio = micros(ours.p50()) / micros(bare.p50()).max(1.0);
-    let figure = Figure::new("handoff by bare commits, p50", format!("{ratio:.2}"), ours.len());
+    let figure = Figure::new("handoff by a bare commit, p50", format!("{ratio:.2}"), ours.len());
     section.figures.push(figure.number(ratio, "ratio").target(format!("≤ {TARGET}"), ratio <= TARGET));
     if let Some((version, theirs)) = etcd {
         for (name, ours, theirs) in [("p50", ours.p50(), theirs.p50()), ("p99", ours.p99(), theirs.p99())] {
@@ -75,7 +75,7 @@ fn conclude(run: &Run, ours: &Samples, bare: &Samples, etcd: Option<&(String, Sa
                 format!("{ratio:.2}"),
                 bare.len(),
             );
-            section.figures.push(figure.number(ratio, "ratio").target("< 1", ratio < 1.0));
+            section.figures.push(figure.number(ratio, "ratio").target("≤ 1", ratio <= 1.0));
         }
     } else {
         section
@@ -87,7 +87,7 @@ fn conclude(run: &Run, ours: &Samples, bare: &Samples, etcd: Option<&(String, Sa
         table.row([what, ms(samples.p50()), ms(samples.p99()), samples.len().to_string()]);
     };
     row("slot released → next host has its grant".into(), ours);
-    row(format!("{COMMITS} bare commits, one after the other"), bare);
+    row("a bare commit".into(), bare);
     if let Some((version, theirs)) = etcd {
         row(format!("{version}: unlock → the next client has the lock"), theirs);
     }

@@ -43,11 +43,11 @@ enum Role {
 
 /// What one process takes.
 #[derive(Debug, Clone, Copy)]
-struct Taken {
-    rss_mb: f64,
+pub(crate) struct Taken {
+    pub(crate) rss_mb: f64,
     anonymous_mb: f64,
     /// Of one core, in hundredths.
-    cpu: f64,
+    pub(crate) cpu: f64,
 }
 
 pub(crate) async fn measure(run: &Run) -> Result<Section> {
@@ -162,7 +162,7 @@ fn is_keeper(pid: u32) -> bool {
 }
 
 /// Looks at processes for a while.
-async fn watch(pids: &[u32], interval: Duration) -> Result<BTreeMap<u32, Taken>> {
+pub(crate) async fn watch(pids: &[u32], interval: Duration) -> Result<BTreeMap<u32, Taken>> {
     let times = |pids: &[u32]| pids.iter().map(|pid| ran(*pid)).collect::<Result<Vec<Duration>>>();
     let (before, began) = (times(pids)?, Instant::now());
     sleep(interval).await;

@@ -10,14 +10,17 @@
 
 mod agentlog;
 mod archive;
+mod beside;
 mod etcd;
 mod floor;
 mod handoff;
 mod idle;
 mod leader;
 mod overhead;
+mod peers;
 mod push;
 mod report;
+mod scale;
 mod stage;
 mod stats;
 mod tls;
@@ -46,6 +49,9 @@ struct Arguments {
     /// Small fleets and few samples: shows that everything can be measured, and measures nothing.
     #[arg(long)]
     quick: bool,
+    /// How many agents `scale` starts; each takes about 5 MB.
+    #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u16).range(10..=1200))]
+    agents: u16,
     /// Write the result as JSON to this file as well.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
@@ -87,10 +93,16 @@ enum Part {
     Archive,
     /// A rollout with TLS, beside one without.
     Tls,
+    /// Rollouts with a second port and without: one host under load, and long drains.
+    Beside,
+    /// The same rollouts by Deployinator, by a shell script and by Ansible.
+    Peers,
+    /// A thousand agents on this machine.
+    Scale,
 }
 
 impl Part {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 11] = [
         Self::Overhead,
         Self::Handoff,
         Self::Push,
@@ -99,6 +111,9 @@ impl Part {
         Self::Traffic,
         Self::Archive,
         Self::Tls,
+        Self::Beside,
+        Self::Peers,
+        Self::Scale,
     ];
 
     fn title(self) -> &'static str {
@@ -111,6 +126,9 @@ impl Part {
             Self::Traffic => "Traffic between agents",
             Self::Archive => "Fetching an archive",
             Self::Tls => "What TLS adds",
+            Self::Beside => "Starting beside the old release",
+            Self::Peers => "Beside a script and Ansible",
+            Self::Scale => "Many agents",
         }
     }
 }
@@ -119,6 +137,7 @@ impl Part {
 struct Run {
     part: Part,
     quick: bool,
+    agents: usize,
     dir: PathBuf,
 }
 
@@ -151,6 +170,9 @@ impl Run {
             Part::Traffic => traffic::measure(self).await,
             Part::Archive => archive::measure(self).await,
             Part::Tls => tls::measure(self).await,
+            Part::Beside => beside::measure(self).await,
+            Part::Peers => peers::measure(self).await,
+            Part::Scale => scale::measure(self).await,
         }?;
         section.load[1] = report::load();
         section.took_s = began.elapsed().as_secs_f64();
@@ -176,7 +198,8 @@ async fn bench(arguments: Arguments) -> Result<()> {
     for part in Part::ALL.into_iter().filter(asked) {
         let title = part.title();
         eprintln!("{title}:");
-        let run = Run { part, quick: arguments.quick, dir: arguments.dir.clone() };
+        let run =
+            Run { part, quick: arguments.quick, agents: arguments.agents.into(), dir: arguments.dir.clone() };
         match run.measure().await {
             Ok(section) => {
                 for figure in &section.figures {

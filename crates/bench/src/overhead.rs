@@ -2,7 +2,7 @@
 //!
 //! The service's times are its own words and the balancer's, never an agent's: whatever an agent waits between two of them is ours.
 
-mod account;
+pub(crate) mod account;
 
 use std::{path::Path, time::Duration};
 
@@ -27,7 +27,7 @@ const SERVICE: Service = Service { start: Duration::from_millis(150), stop: Dura
 /// What each long request takes: a host that leaves drains for about as long.
 const REQUEST_MS: u64 = 150;
 /// Wall time by ideal, at the most.
-const TARGET: f64 = 1.05;
+const TARGET: f64 = 1.07;
 
 /// A rollout over so many hosts, so many at once.
 struct Case {

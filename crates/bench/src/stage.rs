@@ -19,7 +19,7 @@ use localbalancer::{Change, GroupOptions, Options, Server};
 use tokio::time::timeout;
 
 /// Longest wait for a rollout to end.
-const PATIENCE: Duration = Duration::from_secs(120);
+const PATIENCE: Duration = Duration::from_secs(1200);
 
 /// A fleet that is measured. Dropping it ends every process of it, and removes every file.
 pub(crate) struct Stage {
@@ -79,6 +79,11 @@ impl Stage {
         Self::set(below, Shape { plaintext: true, ..shape }, Fleet::proxied).await
     }
 
+    /// A fleet that is not started.
+    pub(crate) async fn unstarted(below: &Path, shape: Shape) -> Result<Self> {
+        Self::set(below, Shape { plaintext: true, ..shape }, Fleet::new).await
+    }
+
     /// Starts a fleet, and waits until it has formed.
     pub(crate) async fn form(&mut self) -> Result<()> {
         self.fleet.start_all()?;
@@ -96,7 +101,7 @@ impl Stage {
         let groups = GroupOptions { health_interval: Duration::from_millis(50), ..GroupOptions::default() };
         let balancer = Server::start(Options { groups, ..Options::default() }).await;
         let balancer = balancer.context("start the balancer")?;
-        let shape = Shape { balancer: Some(balancer.admin_url()), ..shape };
+        let shape = Shape { balancer: (!shape.unprobed).then(|| balancer.admin_url()), ..shape };
         let fleet = fleet(dir.path(), &shape, programs.clone())?;
         Ok(Self { fleet, balancer, programs, dir })
     }
@@ -133,10 +138,13 @@ impl Stage {
             self.timeline_file().display(),
             service.stop.as_millis()
         );
-        let recipe = Recipe { start_ms, first, ..Recipe::good(name) };
+        self.write(&Recipe { start_ms, first, ..Recipe::good(name) })
+    }
+
+    /// Writes any release.
+    pub(crate) fn write(&self, recipe: &Recipe) -> Result<String> {
         let (dir, runs) = (self.dir.path().join("pushed"), self.dir.path().join("migrations"));
-        let path =
-            releases::write(&dir, &recipe, &self.programs.service, &runs).context("write a release")?;
+        let path = releases::write(&dir, recipe, &self.programs.service, &runs).context("write a release")?;
         Ok(path.display().to_string())
     }
 

@@ -9,7 +9,7 @@ use std::{
 use serde_json::Value;
 
 /// Every part, with how many figures it has at least.
-const PARTS: [(&str, usize); 8] = [
+const PARTS: [(&str, usize); 11] = [
     ("overhead", 6),
     ("handoff", 1),
     ("push", 2),
@@ -19,6 +19,9 @@ const PARTS: [(&str, usize); 8] = [
     // Where there is something to compare with.
     ("archive", 0),
     ("tls", 1),
+    ("beside", 4),
+    ("peers", 2),
+    ("scale", 3),
 ];
 
 #[test]

@@ -12,11 +12,11 @@ use crate::{
     problem::{Problem, Sink},
     section::Section,
     tree,
-    values::{duration, number, one_of},
+    values::{duration, number, one_of, switch},
 };
 
 /// The keys of a policy file, so that one in a host's file gets a better word than "unknown".
-pub(crate) const POLICY_KEYS: [&str; 12] = [
+pub(crate) const POLICY_KEYS: [&str; 13] = [
     "max_unavailable",
     "canary",
     "wave",
@@ -27,6 +27,7 @@ pub(crate) const POLICY_KEYS: [&str; 12] = [
     "rollback_parallel",
     "settle",
     "stop_grace",
+    "beside",
     "migrate",
     "deadlines",
 ];
@@ -64,6 +65,7 @@ fn read(mut root: Section<'_>) -> Option<Policy> {
     let settle = root.read("settle", wait()).or(DEFAULTS.settle);
     let stop_grace =
         root.read("stop_grace", whole(duration(Duration::ZERO..=GRACE_LIMIT))).or(DEFAULTS.stop_grace);
+    let beside = root.read("beside", switch).or(DEFAULTS.beside);
     let migrate = migrate(root.section("migrate"));
     let deadlines = deadlines(root.section("deadlines"));
     root.finish(|_| None);
@@ -80,6 +82,7 @@ fn read(mut root: Section<'_>) -> Option<Policy> {
         deadlines: deadlines?,
         settle: settle?,
         stop_grace: stop_grace?,
+        beside: beside?,
     })
 }
 
@@ -171,6 +174,7 @@ mod tests {
         "#;
         let count = |count| NonZeroU32::new(count).expect("not zero");
         let expected = Policy {
+            beside: true,
             max_unavailable: count(2),
             canary: count(3),
             wave: Some(count(4)),
@@ -236,7 +240,7 @@ mod tests {
              p.toml: deadlines.stage: must be 1s to 1day\n\
              p.toml: deadlines.jion: unknown key; did you mean \"join\"?\n\
              p.toml: speed: unknown key; known here: max_unavailable, canary, wave, soak, wave_soak, \
-             failure_tolerance, on_failure, rollback_parallel, settle, stop_grace, migrate, deadlines"
+             failure_tolerance, on_failure, rollback_parallel, settle, stop_grace, beside, migrate, deadlines"
         );
     }
 

@@ -186,6 +186,12 @@ fn services() -> Vec<Key> {
             "Where the service listens, or its first instance; given to it as `PORT`.",
         ),
         key(
+            "service.NAME.beside",
+            "1 to 65535",
+            "none",
+            "A second port: each new release [starts beside the old one](guide/beside.md), so the host stays in service. Needs a balancer.",
+        ),
+        key(
             "service.NAME.instances",
             "1 to 64",
             code(DEFAULTS.instances),
@@ -340,6 +346,12 @@ fn policy_waits() -> Vec<Key> {
             "Wait after the drain is over, before the old process is stopped.",
         ),
         key("stop_grace", "0s to 1h", time(POLICY.stop_grace), "From SIGTERM to SIGKILL."),
+        key(
+            "beside",
+            "`true` or `false`",
+            code(POLICY.beside),
+            "With `false` the old release stops first, also on hosts with a [second port](guide/beside.md).",
+        ),
         key(
             "migrate.per",
             "`\"fleet\"` or `\"host\"`",

@@ -178,6 +178,8 @@ pub struct Timers {
 pub struct Service {
     /// Where it listens: the balancer sends requests there, and it is probed there. Its port is given to it.
     pub address: SocketAddr,
+    /// The first port of its second side, where a new release starts beside the old one. Only with a balancer.
+    pub beside: Option<u16>,
     /// How many of it run on this host, on consecutive ports from that one on. At least 1.
     pub instances: u16,
     /// Services of this host that are to be healthy before it is started after a boot. Never itself, nor in a circle.

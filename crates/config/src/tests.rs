@@ -41,6 +41,7 @@ fn the_example_means_what_it_says() {
         state: ListedState::Present,
     };
     let service = Service {
+        beside: None,
         signatures: None,
         address: address("127.0.0.1:8080"),
         instances: 1,
@@ -277,6 +278,7 @@ fn a_table_and_a_value_are_told_apart() {
 }
 
 mod aws;
+mod beside;
 mod channel;
 mod relations;
 

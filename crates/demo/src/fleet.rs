@@ -33,6 +33,8 @@ pub const AGENT_PORT: u16 = 7100;
 pub const PROXY_PORT: u16 = 7101;
 /// Port of the service on every host.
 pub const SERVICE_PORT: u16 = 8100;
+/// Its second port, where it has one.
+pub const BESIDE_PORT: u16 = 8180;
 /// The service.
 pub const SERVICE: &str = "web";
 
@@ -47,6 +49,8 @@ pub struct Shape {
     pub account: Option<Account>,
     /// Its agents speak plaintext, as those of older releases do.
     pub plaintext: bool,
+    /// Its service is not probed.
+    pub unprobed: bool,
     /// Lines to add to the configuration of every host.
     pub extra: String,
     /// Lines to add to the section `agent` of every host.
@@ -123,7 +127,8 @@ impl Fleet {
         let expected = self.shape.hosts.min(listed.len());
         let [second, third] = self.net;
         let address = |number: usize| {
-            IpAddr::V4(Ipv4Addr::new(127, second, third, u8::try_from(10 + number).unwrap_or(250)))
+            let first = Ipv4Addr::new(127, second, third, 10).to_bits();
+            IpAddr::V4(Ipv4Addr::from_bits(first + u32::try_from(number).unwrap_or_default()))
         };
         let hosts: Vec<(String, SocketAddr)> = listed
             .iter()

@@ -24,7 +24,7 @@ use tokio::{
 
 use crate::{
     cloud::{self, Cloud},
-    fleet::{Fleet, Programs, SERVICE, Shape},
+    fleet::{BESIDE_PORT, Fleet, Programs, SERVICE, Shape},
     load::{Load, LoadOptions, Totals},
     releases::{self, Bad, Recipe},
     run, service,
@@ -45,6 +45,9 @@ struct Arguments {
     /// Hosts that may be out at once.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=60))]
     max_unavailable: u8,
+    /// Start the new release beside the old one, so that no host leaves service. A single host always does.
+    #[arg(long)]
+    beside: bool,
     /// Release 2 never gets healthy, exits at once, or its migration fails.
     #[arg(long)]
     bad: Option<Bad>,
@@ -57,6 +60,12 @@ struct Arguments {
     /// In a stand-in for AWS on this machine: the hosts find each other by EC2 tags, and roll behind an ALB.
     #[arg(long)]
     aws: bool,
+}
+
+impl Arguments {
+    fn overlaps(&self) -> bool {
+        self.beside || self.hosts == 1
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -120,8 +129,16 @@ async fn show(arguments: Arguments) -> Result<u8> {
     let stage = set(&arguments).await?;
     let first = stage.release(&Recipe::good("release-1"))?;
     let began = Instant::now();
-    stage.push_quietly(&first).await.context("release 1")?;
+    quietly(stage.push(&first).await).await.context("release 1")?;
     say(&format!("release 1 is in service on {} hosts ({})", arguments.hosts, seconds(began.elapsed())));
+    if arguments.overlaps() {
+        let mut restart = stage.cli().await;
+        restart.args(["restart", "--service", SERVICE, "--wait", "--by", "demo"]);
+        quietly(restart).await.context("restart")?;
+        say(&format!(
+            "with beside = {BESIDE_PORT}, a restart has shown that the service can run twice on a host"
+        ));
+    }
 
     stage.front.reset_counters().await?;
     let load = Load::start(LoadOptions::new(stage.front.address()));
@@ -165,6 +182,9 @@ async fn set(arguments: &Arguments) -> Result<Stage> {
     symlink(&me, &service).with_context(|| format!("make {}", service.display()))?;
     let programs = Programs::with_service(service)?;
     let mut shape = Shape { hosts: arguments.hosts.into(), ..Shape::default() };
+    if arguments.overlaps() {
+        shape.service = format!("beside = {BESIDE_PORT}\n");
+    }
     let front = if arguments.aws {
         let cloud = Cloud::start(&cloud::quick()).await?;
         shape.account = Some(cloud.account());
@@ -205,6 +225,13 @@ async fn set(arguments: &Arguments) -> Result<Stage> {
     Ok(Stage { dir, programs, front, fleet: Arc::new(Mutex::new(fleet)) })
 }
 
+async fn quietly(mut command: tokio::process::Command) -> Result<()> {
+    let output = command.stdin(Stdio::null()).output().await.context("run deployinator")?;
+    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    ensure!(output.status.success(), "it ended with {}:\n{out}{err}", output.status);
+    Ok(())
+}
+
 fn say(text: &str) {
     let mark = if std::io::stdout().is_terminal() { "\x1b[1;36m▶\x1b[0m" } else { "▶" };
     println!("{mark} {text}");
@@ -241,16 +268,6 @@ impl Stage {
         command.arg("push").arg(release).args(["--service", SERVICE, "--wait", "--by", "demo", "--policy"]);
         command.arg(self.dir.path().join("policy.toml"));
         command
-    }
-
-    async fn push_quietly(&self, release: &Path) -> Result<()> {
-        let output =
-            self.push(release).await.stdin(Stdio::null()).output().await.context("run deployinator push")?;
-        let text = || {
-            format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
-        };
-        ensure!(output.status.success(), "push ended with {}:\n{}", output.status, text());
-        Ok(())
     }
 
     /// The rollout as everybody sees it: by the command line, on this terminal.

@@ -115,7 +115,7 @@ impl Group {
         let member = &mut self.members[index];
         let draining = if member.phase == Phase::Draining {
             None
-        } else if member.in_flight == 0 {
+        } else if member.in_flight == 0 && !self.options.drains_in_full {
             self.members.remove(index);
             self.fresh.push((target.host.clone(), TargetState::Absent));
             None
@@ -192,7 +192,7 @@ impl Group {
         let Some(index) = self.members.iter().position(|member| member.id == id) else { return };
         let member = &mut self.members[index];
         member.in_flight -= 1;
-        if member.in_flight == 0 && member.phase == Phase::Draining {
+        if member.in_flight == 0 && !self.options.drains_in_full && member.phase == Phase::Draining {
             let gone = self.members.remove(index);
             self.fresh.push((gone.target.host, TargetState::Absent));
         }

@@ -27,6 +27,8 @@ pub struct GroupOptions {
     /// How long a target that left may finish its requests; then they are cut.
     #[serde(rename = "deregistration_delay_ms", with = "millis")]
     pub deregistration_delay: Duration,
+    /// A drain lasts the whole delay even with nothing in flight, as an ALB reports it.
+    pub drains_in_full: bool,
 }
 
 /// What holds where nothing else was said. Fast, for a demo: an ALB's own defaults are minutes.
@@ -39,6 +41,7 @@ impl Default for GroupOptions {
             healthy_threshold: 2,
             unhealthy_threshold: 2,
             deregistration_delay: Duration::from_secs(10),
+            drains_in_full: false,
         }
     }
 }

@@ -32,6 +32,9 @@ pub struct Policy {
     pub settle: Duration,
     /// Time from SIGTERM to SIGKILL for a process that is stopped.
     pub stop_grace: Duration,
+    /// Whether hosts with a second port start the new release beside the old one.
+    #[serde(skip_serializing_if = "Clone::clone")]
+    pub beside: bool,
 }
 
 /// Longest wait for each step, from the step's start.
@@ -97,6 +100,7 @@ pub const DEFAULTS: Policy = Policy {
     },
     settle: Duration::ZERO,
     stop_grace: Duration::from_secs(10),
+    beside: true,
 };
 
 impl Default for Policy {

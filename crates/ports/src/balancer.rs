@@ -40,6 +40,10 @@ pub trait Balancer: Send + Sync + 'static {
     /// Looks whether the target could be admitted and drained, and changes nothing: its group is there and gets requests, and this host may
     /// ask about it. Registered or not makes no difference, nor does the port.
     fn check(&self, target: &Target) -> impl Future<Output = Result<(), Fault>> + Send;
+    /// Why it could not tell the health of two targets of one host apart, with the way out; none if it can.
+    fn objection_to_two(&self) -> impl Future<Output = Result<Option<String>, Fault>> + Send {
+        async { Ok(None) }
+    }
 }
 
 /// What is said of several targets, or of one in several groups, as one: absent only if all are, in service only if all are, and never better

@@ -49,9 +49,9 @@ const PARTS: [Part; 6] = [
     },
     Part {
         name: "ssh",
-        about: "OpenSSH's client, for the tests of signatures",
-        packages: &["openssh-client"],
-        programs: &["ssh-keygen"],
+        about: "OpenSSH's client and curl, for the tests of signatures and of the benchmarks",
+        packages: &["openssh-client", "curl"],
+        programs: &["ssh-keygen", "curl"],
         works: &[],
     },
     Part {

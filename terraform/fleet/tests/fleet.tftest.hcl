@@ -186,3 +186,14 @@ run "package_or_nixos" {
 
   expect_failures = [var.package]
 }
+
+run "with_a_second_port" {
+  variables {
+    services = { web = { config = "", port = 8080, beside = 8180, security_group_ids = ["sg-0123456789abcdef1"] } }
+  }
+
+  assert {
+    condition     = [for rule in aws_vpc_security_group_ingress_rule.services : rule.from_port] == [8080, 8180]
+    error_message = "The load balancer reaches both ports."
+  }
+}

@@ -47,6 +47,18 @@ run "with_a_listener_of_its_own" {
   }
 }
 
+run "with_a_second_port" {
+  variables {
+    listener = { load_balancer_arn = "arn:aws:elasticloadbalancing:eu-west-1:123456789012:loadbalancer/app/all/0123456789abcdef" }
+    beside   = 8180
+  }
+
+  assert {
+    condition     = strcontains(output.config, "\nbeside = 8180\n") && output.fleet.beside == 8180
+    error_message = "Agents and the fleet's security group learn of the second port."
+  }
+}
+
 run "with_a_certificate" {
   variables {
     listener = {

@@ -3,6 +3,7 @@
 mod api_faults;
 mod archives;
 mod bad_releases;
+mod beside;
 mod control;
 mod first_boot;
 mod good_releases;

@@ -96,7 +96,7 @@ async fn lose_power(lab: &mut Lab, host: usize, step: HostPhase, traffic: &Traff
 }
 
 /// A release that takes its time to start and to stop, so that its steps can be hit.
-fn slow(name: &str) -> Result<Recipe> {
+pub(super) fn slow(name: &str) -> Result<Recipe> {
     let service = Programs::find()?.service;
     let first = format!(
         "'{}' --start-ms 1500 & child=$!\ntrap 'sleep 1; kill $child; wait $child; exit 0' TERM\nwait $child\nexit 1",

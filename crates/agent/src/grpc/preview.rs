@@ -60,6 +60,7 @@ async fn play(
     let (sightings, now) = door.parts().leadership.sightings().ok_or_else(no_longer)?;
     let fleet = core.link.node().state().borrow().clone();
     let (revision, service) = (fleet.revision, push.service.clone());
+    let beside = push.policy.as_ref().is_none_or(|policy| policy.beside);
     let played_on = fleet.clone();
     let played = tokio::task::spawn_blocking(move || {
         preview(&played_on, &sightings, now, &push.service, &release, push.policy.as_ref())
@@ -81,8 +82,10 @@ async fn play(
         here.is_some_and(|here| here.excluded.is_none() && here.parked.is_none())
     };
     let obstacles = view.hosts.iter().filter(|(host, _)| takes_part(host));
-    let obstacles =
-        obstacles.filter_map(|(host, (_, seen))| Some((host.clone(), seen.get(&service)?.obstacle.clone()?)));
+    let obstacles = obstacles.filter_map(|(host, (_, seen))| {
+        let seen = seen.get(&service)?;
+        Some((host.clone(), seen.obstacle.clone().or(seen.obstacle_beside.clone().filter(|_| beside))?))
+    });
     Ok(held_by(preview, obstacles))
 }
 

@@ -35,9 +35,27 @@ impl Door {
         if let Act::RequireTls { required, .. } = asked.message {
             asked.audited(self.check_all_have_tls(required).await)?;
         }
+        asked.audited(self.check_readable(&asked.message).await)?;
         asked.audited(self.check_signature(&asked.message).await)?;
         let (revision, _) = self.carry_out(asked).await?;
         Ok(Response::new(v1::OperateResponse { revision: revision.0 }))
+    }
+
+    /// Refuses what older agents could not read. The leader checks what other agents propose, but not its own proposals.
+    async fn check_readable(&self, act: &Act) -> Result<(), Status> {
+        let (Act::Ask { service, .. }, Some((what, level))) = (act, act.needs()) else { return Ok(()) };
+        let core = self.core()?;
+        if core.link.has_replica() {
+            let fleet = core.link.node().state().borrow().clone();
+            return fleet.check_readable(act).map_err(|refused| refusal::refused_of(service, &refused));
+        }
+        if self.ask_cluster(self.own(Call::ClusterShow, v1::ClusterShowRequest {})).await?.fleet_level < level
+        {
+            // An older leader could not even say why it refuses.
+            let next = "upgrade all agents; `deployinator cluster show` has their levels";
+            return Err(refusal::rejected(format!("{what} need fleet level {level}"), Some(next)));
+        }
+        Ok(())
     }
 
     /// A host without TLS would be cut off, and an agent of the first release could not read the entry.
@@ -66,6 +84,7 @@ impl Door {
 
     /// Has the fleet begin a rollout.
     async fn begin(&self, asked: Asked<Act>, release: Option<Release>) -> Answer<v1::PushResponse> {
+        asked.audited(self.check_readable(&asked.message).await)?;
         let (_, reply) = self.carry_out(asked).await?;
         let (rollout, joined) = match reply {
             Reply::Accepted(rollout) => (rollout, false),

@@ -1,9 +1,9 @@
 //! The calls that sign a release. No host relies on what is checked here: it tells the signer at once, and keeps junk out of the log.
 
-use api::{Call, refusal, v1};
+use api::{refusal, v1};
 use model::{
     ReleaseId,
-    fleet::{Act, CARRIES_SIGNATURES, Request},
+    fleet::{Act, Request},
     signature::Statement,
 };
 use ports::{ReleaseStore as _, fault::Chain};
@@ -31,26 +31,12 @@ impl Door {
         Ok(v1::StatementResponse { cluster: settings.cluster.name.to_string(), content })
     }
 
-    /// Refuses a signature that older agents could not read, or that this host's signers did not make.
+    /// Refuses a signature that this host's signers did not make.
     pub(super) async fn check_signature(&self, act: &Act) -> Result<(), Status> {
         let Act::Ask { service, request: Request::Sign { release, signature }, .. } = act else {
             return Ok(());
         };
-        let (core, settings) = (self.core()?, &self.parts().settings);
-        // The leader checks the level of what other agents propose, but not of its own proposals.
-        if core.link.has_replica() {
-            let fleet = core.link.node().state().borrow().clone();
-            fleet.check_signable(act).map_err(|refused| refusal::refused_of(service, &refused))?;
-        } else if self.ask_cluster(self.own(Call::ClusterShow, v1::ClusterShowRequest {})).await?.fleet_level
-            < CARRIES_SIGNATURES
-        {
-            // An older leader could not even say why it refuses.
-            let next = "upgrade all agents; `deployinator cluster show` has their levels";
-            return Err(refusal::rejected(
-                format!("signatures need fleet level {CARRIES_SIGNATURES}"),
-                Some(next),
-            ));
-        }
+        let settings = &self.parts().settings;
         let Some(rule) = settings.services.get(service).and_then(|mine| mine.signatures.as_ref()) else {
             return Ok(());
         };

@@ -93,6 +93,10 @@ impl<B: Balancer> Balancer for Balancers<B> {
         Ok((as_one(&read.into_iter().enumerate().map(named).collect::<Vec<_>>()), oldest))
     }
 
+    async fn objection_to_two(&self) -> Result<Option<String>, Fault> {
+        self.balancer.objection_to_two().await
+    }
+
     async fn check(&self, target: &Target) -> Result<(), Fault> {
         // They differ in their ports alone, and each would ask as much as the first.
         self.balancer.check(target).await

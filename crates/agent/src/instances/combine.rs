@@ -16,6 +16,7 @@ pub(super) fn observation(all: &[Observation], present: usize) -> Observation {
         process: process(&parts, fence),
         migration: all.first().and_then(|first| first.migration.clone()),
         fence,
+        beside: None,
         instances: if parts.len() > 1 { parts } else { Vec::new() },
     }
 }

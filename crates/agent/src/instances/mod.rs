@@ -34,11 +34,13 @@ mod combine;
 mod count;
 mod newest;
 mod prober;
+mod sides;
 mod supervisor;
 
 pub use balancer::Balancers;
 pub use count::Count;
 pub use prober::Probers;
+pub use sides::{OnSide, beside_dir};
 pub use supervisor::Supervisors;
 
 use std::{

@@ -61,7 +61,14 @@ mod tests {
     use super::*;
 
     fn answer(change: u64) -> Observation {
-        Observation { change, process: Process::Stopped, migration: None, fence: None, instances: Vec::new() }
+        Observation {
+            change,
+            process: Process::Stopped,
+            migration: None,
+            fence: None,
+            beside: None,
+            instances: Vec::new(),
+        }
     }
 
     #[test]

@@ -17,7 +17,7 @@ use model::{
     HostId, Revision, ServiceName, Timestamp,
     fleet::{Act, Fleet, Reply},
     host::Sighting,
-    planner::{self, Hold, Sightings, TimedHold},
+    planner::{self, Hold, Plan, Sightings, Successors, TimedHold},
 };
 use ports::Inventory;
 use raft::{RaftStatus, Role};
@@ -173,6 +173,7 @@ pub async fn run<I: Inventory>(
             () = channels::keep(&link, &leadership, &deps) => (),
         }
         *leadership.lock() = None;
+        link.name(Successors::default());
         inventory.ask_for_all(false);
         info!("this agent no longer leads");
     }
@@ -188,7 +189,8 @@ async fn plan(link: &Link, leadership: &Leadership) {
             return;
         }
         let fleet = state.borrow_and_update().clone();
-        let (acts, mut wake) = decide(leadership, &fleet);
+        let Plan { acts, mut wake, successors, .. } = decide(leadership, &fleet);
+        link.name(successors);
         drop(fleet);
         for act in acts {
             if let Some(pause) = too_soon(&refused, &act) {
@@ -218,15 +220,15 @@ async fn wait<A>(
     }
 }
 
-fn decide(leadership: &Leadership, fleet: &Fleet) -> (Vec<Act>, Option<Timestamp>) {
+fn decide(leadership: &Leadership, fleet: &Fleet) -> Plan {
     let now = clock::now();
     let mut inner = leadership.lock();
-    let Some(Now { sightings, holds, .. }) = inner.as_mut() else { return (Vec::new(), None) };
+    let Some(Now { sightings, holds, .. }) = inner.as_mut() else { return Plan::default() };
     sightings.observe(fleet, now);
-    let plan = planner::plan(fleet, sightings, now);
+    let mut plan = planner::plan(fleet, sightings, now);
     sightings.time(&plan.holds, now);
-    *holds = plan.holds;
-    (plan.acts, plan.wake)
+    *holds = std::mem::take(&mut plan.holds);
+    plan
 }
 
 /// Plans that the fleet machine refused whole, so that a disagreement of the two shows in the log and not as a busy loop.

@@ -86,6 +86,11 @@ fn gone(fleet: &Fleet) -> BTreeSet<IpAddr> {
 /// All target groups that the fleet's hosts declare.
 fn groups(fleet: &Fleet) -> BTreeSet<(String, u16)> {
     let services = fleet.present().flat_map(|(_, host)| host.services.values());
-    let words = services.filter_map(|service| service.declaration.balancer.as_deref());
-    words.flat_map(target_groups_in).collect()
+    let mut groups = BTreeSet::new();
+    for here in services {
+        for (arn, port) in here.declaration.balancer.iter().flat_map(|words| target_groups_in(words)) {
+            groups.extend(here.overlap.port.into_iter().chain([port]).map(|port| (arn.clone(), port)));
+        }
+    }
+    groups
 }

@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 use model::{
     ServiceName,
     fleet::{Act, Assignment, PhaseKind, Reply},
-    host::Sighting,
+    host::{Retirement, Sighting},
     notice::{self, Left, Notice},
 };
 use ports::{Balancer as _, Fault, FaultKind, Target, fault::Chain};
@@ -47,11 +47,11 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// Longest wait for the balancer's answer.
 const BALANCER: Duration = Duration::from_secs(10);
 
-/// A service of this host on its way out: how far it is, and its place behind the balancer.
+/// A service of this host on its way out: how far it is, and the place of each side behind the balancer.
 pub(crate) struct Exit {
     pub(crate) service: ServiceName,
     pub(crate) seen: watch::Receiver<Option<Sighting>>,
-    pub(crate) place: Option<(Balancers<AnyBalancer>, Target)>,
+    pub(crate) places: Vec<(Balancers<AnyBalancer>, Target)>,
 }
 
 /// Watches the cloud's word for as long as the agent runs; returns at once where the host is no instance.
@@ -159,12 +159,26 @@ impl Exit {
     }
 
     async fn go_on(&self, is_asked: bool) -> Left {
-        let Some(phase) = self.seen.borrow().as_ref().map(|seen| seen.phase) else { return Left::Wait };
-        let headful = self.place.is_some();
-        let leaving = notice::Leaving { phase, is_asked, headful, standing: None };
-        let (Left::AskBalancer, Some((balancer, target))) = (leaving.left(), &self.place) else {
+        let Some(seen) = self.seen.borrow().clone() else { return Left::Wait };
+        // The old release would stay in service until the new one has joined, which is no longer let.
+        let stays = seen.health.other.is_some_and(|other| other.step == Retirement::Serving);
+        let phase = if stays { PhaseKind::Steady } else { seen.phase };
+        let leaving = notice::Leaving { phase, is_asked, headful: !self.places.is_empty(), standing: None };
+        if leaving.left() != Left::AskBalancer {
             return leaving.left();
-        };
+        }
+        let left =
+            join_all(self.places.iter().map(|(balancer, target)| self.leave(leaving, balancer, target)))
+                .await;
+        [Left::Deregister, Left::Wait].into_iter().find(|most| left.contains(most)).unwrap_or(Left::Nothing)
+    }
+
+    async fn leave(
+        &self,
+        leaving: notice::Leaving<'_>,
+        balancer: &Balancers<AnyBalancer>,
+        target: &Target,
+    ) -> Left {
         let unwell = |fault: &Fault| {
             warn!(service = %self.service, error = %Chain(fault), "leave the balancer");
         };

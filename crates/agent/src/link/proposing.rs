@@ -1,11 +1,16 @@
 //! How a command is offered until the leader has answered.
 
-use std::{net::SocketAddr, sync::atomic::Ordering, time::Duration};
+use std::{
+    net::SocketAddr,
+    sync::{PoisonError, atomic::Ordering},
+    time::Duration,
+};
 
 use api::v1::{ProposeRequest, Warrant, agent_client::AgentClient};
 use model::{
     Revision,
     fleet::{Act, Caller, Command, Refusal, Reply},
+    planner::Successors,
 };
 use raft::ProposeError;
 use tokio::time::{Instant, sleep, timeout};
@@ -149,6 +154,11 @@ impl Link {
         Err(last)
     }
 
+    /// Says who gets the slots that are freed through this node from now on.
+    pub fn name(&self, successors: Successors) {
+        *self.inner.successors.lock().unwrap_or_else(PoisonError::into_inner) = successors;
+    }
+
     /// Offers a command to this node only, as the leader it may be.
     ///
     /// # Errors
@@ -158,7 +168,9 @@ impl Link {
         command: &Command,
         within: Duration,
     ) -> Result<(Revision, Reply), Redirect> {
-        self.inner.node.propose(command.clone(), within).await.map_err(|error| {
+        let mut command = command.clone();
+        self.inner.successors.lock().unwrap_or_else(PoisonError::into_inner).add_to(&mut command.act);
+        self.inner.node.propose(command, within).await.map_err(|error| {
             let leader = match &error {
                 ProposeError::NotLeader { leader } => leader.as_ref().map(|(_, address)| *address),
                 _ => None,

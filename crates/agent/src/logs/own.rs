@@ -38,6 +38,8 @@ struct Readers {
     follow: bool,
     instances: BTreeSet<u32>,
     all: Vec<(u32, Reader)>,
+    /// Batches that wait for older ones of the other side, each with the place before it.
+    held: BTreeMap<LogSpot, (Place, Read)>,
 }
 
 /// Where a caller is, by instance and program.
@@ -76,6 +78,7 @@ impl Readers {
             follow: request.follow,
             instances: BTreeSet::new(),
             all: Vec::new(),
+            held: BTreeMap::new(),
             own,
         };
         let lines = after.is_empty().then_some(request.tail_lines);
@@ -87,6 +90,12 @@ impl Readers {
     /// are any.
     fn add(&mut self, lines: Option<u32>, after: &After) -> io::Result<bool> {
         let mut keepers = instances::dirs_in(&self.own.service);
+        let beside = instances::beside_dir(&self.own.service);
+        if beside.is_dir() {
+            keepers.extend(
+                instances::dirs_in(&beside).into_iter().map(|(number, dir)| (LogSpot::BESIDE + number, dir)),
+            );
+        }
         keepers.retain(|instance, _| !self.instances.contains(instance));
         for (&instance, keeper) in &keepers {
             let places = match lines {
@@ -114,7 +123,7 @@ impl Readers {
                 // An instance that begins while it is followed is followed from its beginning.
                 // Where it begins is said before it is read: a caller that is told a later place takes what comes for seen.
                 let began = self.add(None, &After::new())?.then(|| self.reached(current));
-                let items = self.round()?;
+                let items = self.round(current)?;
                 Ok((self, items, began))
             });
             let (items, began);
@@ -151,12 +160,28 @@ impl Readers {
     }
 
     /// One batch of each reader that has one; whoever is at an older attempt comes first.
-    fn round(&mut self) -> io::Result<Vec<Item>> {
+    fn round(&mut self, current: bool) -> io::Result<Vec<Item>> {
         self.all.sort_by_key(|(_, reader)| reader.place().attempt);
-        let mut items = Vec::new();
+        let in_order = !current && self.instances.contains(&LogSpot::BESIDE);
+        let mut reads = Vec::new();
         for at in 0..self.all.len() {
-            let read = self.all[at].1.read()?;
             let spot = self.spot(at);
+            let reader = &mut self.all[at].1;
+            let (before, read) = match self.held.remove(&spot) {
+                Some(held) => held,
+                None => (reader.place(), reader.read()?),
+            };
+            reads.push((spot, before, read));
+        }
+        // Each side counts its own attempts, so only grants put them in order.
+        let grant = |read: &Read| if let Read::Lines { of, .. } = read { Some(of.fence) } else { None };
+        let oldest = reads.iter().filter_map(|(.., read)| grant(read)).min().filter(|_| in_order);
+        let mut items = Vec::new();
+        for (spot, before, read) in reads {
+            if oldest.is_some() && oldest < grant(&read) {
+                self.held.insert(spot, (before, read));
+                continue;
+            }
             items.extend(match read {
                 Read::AtEnd => None,
                 Read::Gap(gap) => Some(Item::Gap(write_gap(&spot, gap))),
@@ -182,7 +207,10 @@ impl Readers {
     }
 
     fn places(&self) -> Vec<LogPlace> {
-        let place = |at: usize| write_place(&self.spot(at), self.all[at].1.place());
+        let place = |at: usize| {
+            let spot = self.spot(at);
+            write_place(&spot, self.held.get(&spot).map_or(self.all[at].1.place(), |(before, _)| *before))
+        };
         (0..self.all.len()).map(place).collect()
     }
 }

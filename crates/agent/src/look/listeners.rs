@@ -75,7 +75,7 @@ pub(crate) fn of_ports(addresses: &[SocketAddr]) -> Vec<Listener> {
 }
 
 /// Whether the system gives this address to nobody else. Nothing listens there meanwhile.
-fn is_taken(address: SocketAddr) -> bool {
+pub(super) fn is_taken(address: SocketAddr) -> bool {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
     let bound = socket.and_then(|socket| {
         socket.set_reuseaddr(true)?;

@@ -7,6 +7,7 @@
 mod disk;
 mod listeners;
 mod program;
+mod room;
 
 use std::{
     collections::BTreeMap,
@@ -26,6 +27,7 @@ use supervisor::{
 pub(crate) use self::{
     disk::full,
     listeners::{Listener, of_ports, owned},
+    room::for_room,
 };
 
 /// What was found.

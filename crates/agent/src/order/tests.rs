@@ -28,6 +28,7 @@ fn sighting(availability: Availability, release: Option<&str>, probe: Option<boo
         availability,
         trouble: None,
         obstacle: None,
+        obstacle_beside: None,
         waits_for: None,
         pid: None,
         restarts: 0,

@@ -76,6 +76,10 @@ impl Balancer for Targets {
         self.own.standing_within(target, age).await
     }
 
+    async fn objection_to_two(&self) -> Result<Option<String>, Fault> {
+        self.own.objection_to_two().await
+    }
+
     async fn check(&self, target: &Target) -> Result<(), Fault> {
         self.own.check(target).await
     }

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// Longest time for a look: a file system or a list of users that hangs is no obstacle, and holds nothing.
-const LOOK_LIMIT: Duration = Duration::from_secs(10);
+pub(super) const LOOK_LIMIT: Duration = Duration::from_secs(10);
 
 impl<B: Balancer, R: ReleaseStore, S: Supervisor, P: Prober> World<B, R, S, P> {
     /// What makes a start fail for certain.
@@ -54,6 +54,7 @@ impl<B: Balancer, R: ReleaseStore, S: Supervisor, P: Prober> World<B, R, S, P> {
             };
             Outlook {
                 host: host.obstacles.into_iter().next().or(taken),
+                beside: None,
                 releases: releases.into_iter().filter_map(of_release).collect(),
             }
         };
@@ -78,7 +79,7 @@ impl<B: Balancer, R: ReleaseStore, S: Supervisor, P: Prober> World<B, R, S, P> {
     async fn untried(&self) -> Vec<SocketAddr> {
         let seen = timeout(LOOK_LIMIT, self.supervisor.observe()).await;
         let Ok(Ok(seen)) = seen else { return Vec::new() };
-        let Some(tried) = ports_of(&seen) else { return Vec::new() };
+        let Some(tried) = ports_of(seen.of(self.site.side)) else { return Vec::new() };
         self.site.addresses.iter().copied().filter(|address| !tried.contains(&address.port())).collect()
     }
 

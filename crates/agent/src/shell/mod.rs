@@ -6,6 +6,7 @@ mod describe;
 mod look_ahead;
 mod perform;
 mod seen;
+mod sides;
 mod stages;
 mod world;
 
@@ -15,7 +16,7 @@ use config::Settings;
 use model::{
     ServiceName,
     fleet::{Act, Assignment, Reply},
-    host::{Answer, Effect, Event, Host, Ledger, Sighting, Stored},
+    host::{Answer, Effect, Event, Host, Ledger, Side, Sighting, Stored},
 };
 use ports::{Balancer, Prober, ReleaseStore, Supervisor, fault::Chain, supervisor::Process};
 use tokio::{
@@ -28,6 +29,7 @@ use tracing::{debug, info, warn};
 pub(crate) use self::describe::surroundings;
 pub use self::{
     ahead::PreVerification,
+    sides::Worlds,
     stages::Stages,
     world::{Site, World},
 };
@@ -86,7 +88,7 @@ pub(crate) fn ledgers(
 /// The ledger could not be written: nothing was done that it should remember.
 pub async fn run<B, R, S, P>(
     mut machine: Host,
-    world: Arc<World<B, R, S, P>>,
+    worlds: Worlds<B, R, S, P>,
     deps: MachineDeps,
 ) -> Result<(), FileError>
 where
@@ -96,6 +98,7 @@ where
     P: Prober,
 {
     let MachineDeps { service, ledger, link, mut assignments, sighting, moved, stop } = deps;
+    let (world, worlds) = (worlds.first.clone(), Arc::new(worlds));
     let (done, mut events) = mpsc::unbounded_channel();
     let mut running = JoinSet::new();
     running.spawn(watch_process(world.clone(), done.clone()));
@@ -120,9 +123,9 @@ where
                     });
                 }
                 effect => {
-                    let (world, done) = (world.clone(), done.clone());
+                    let (worlds, done) = (worlds.clone(), done.clone());
                     running.spawn(async move {
-                        if let Some(event) = world.perform(effect).await {
+                        if let Some(event) = worlds.perform(effect).await {
                             let _ = done.send(event);
                         }
                     });
@@ -131,7 +134,9 @@ where
         }
         let mut seen = machine.sighting(clock::now());
         seen.staging_progress = world.stages.of(seen.staging.as_ref());
-        let news = |seen: &Sighting| (seen.phase, seen.obstacle.clone());
+        let news = |seen: &Sighting| {
+            (seen.phase, seen.obstacle.clone(), seen.obstacle_beside.clone(), seen.health.other.clone())
+        };
         let before = sighting.send_replace(Some(seen));
         if before.as_ref().map(news) != sighting.borrow().as_ref().map(news) {
             moved.notify_one();
@@ -202,7 +207,9 @@ where
             Ok(observation) => {
                 seen = Some(observation.change);
                 if let Some(secrets) = &world.secrets
-                    && matches!(observation.process, Process::Exited { .. })
+                    && [Side::A, Side::B]
+                        .into_iter()
+                        .any(|side| matches!(observation.of(side).process, Process::Exited { .. }))
                 {
                     // It may have ended because one has changed. The keeper starts it again by itself, with what is known then.
                     let known = secrets.clone();

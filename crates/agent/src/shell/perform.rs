@@ -28,7 +28,7 @@ impl<B: Balancer, R: ReleaseStore, S: Supervisor, P: Prober> World<B, R, S, P> {
     /// Carries out one effect that has a ticket; none of the others comes here.
     pub(super) async fn perform(&self, effect: Effect) -> Option<Event> {
         Some(match effect {
-            Effect::Persist(_) | Effect::Propose { .. } | Effect::Log(_) => return None,
+            Effect::Persist(_) | Effect::Propose { .. } | Effect::Log(_) | Effect::Beside(_) => return None,
             Effect::Observe { ticket } => {
                 let result = self.keeper(Duration::ZERO, self.supervisor.observe()).await;
                 let result = result.map_err(|error| seen::supervisor_fault(&error));
@@ -52,7 +52,7 @@ impl<B: Balancer, R: ReleaseStore, S: Supervisor, P: Prober> World<B, R, S, P> {
                 let result = limited(STAGE_LIMIT, "collect old releases", self.store.collect(&keep)).await;
                 Event::Collected { ticket, result: result.map_err(|error| seen::fault(&error)) }
             }
-            Effect::LookAhead { ticket, releases, first } => {
+            Effect::LookAhead { ticket, releases, first, .. } => {
                 Event::LookedAhead { ticket, outlook: self.look_ahead(releases, first).await }
             }
             Effect::Leave { ticket, next } => {
@@ -142,7 +142,7 @@ impl<B: Balancer, R: ReleaseStore, S: Supervisor, P: Prober> World<B, R, S, P> {
         if self.readiness == Readiness::Notify {
             let seen = self.keeper(Duration::ZERO, self.supervisor.observe()).await;
             let seen = seen.map_err(|error| Miss::Unasked(Chain(&error).to_string()))?;
-            seen::readiness(&seen.process)?;
+            seen::readiness(&seen.of(self.site.side).process)?;
         }
         let Some((prober, spec)) = &self.prober else { return Ok(()) };
         self.check_answerer()?;

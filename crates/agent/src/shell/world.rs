@@ -8,6 +8,7 @@ use std::{
 };
 
 use config::Programs;
+use model::host::Side;
 use ports::{ProbeSpec, Target, supervisor::Readiness};
 use supervisor::cgroup::{Delegation, NoCgroups};
 
@@ -58,6 +59,8 @@ impl<B, R, S, P> World<B, R, S, P> {
 /// Where a service is at home on this host.
 #[derive(Debug)]
 pub struct Site {
+    /// Which of its sides this is.
+    pub(crate) side: Side,
     /// Where its programs come from, and what a start writes.
     pub(crate) places: Places,
     /// Where its instances are to listen.
@@ -83,6 +86,7 @@ pub(super) struct Strange {
 impl Site {
     pub(crate) fn new(releases: PathBuf, state: PathBuf, addresses: Vec<SocketAddr>) -> Self {
         Self {
+            side: Side::A,
             places: Places { releases, state },
             addresses,
             keepers: None,

@@ -87,6 +87,7 @@ impl Site {
     /// A new run of the agent. The store has the release, and the fleet says that it is staged and runs.
     async fn start(&self, ledger: &Ledger, signatures: Vec<Signature>) -> Guarded<FakeStore> {
         let mine = ServiceAssignment {
+            overlap: None,
             signatures: [(release().id, signatures)].into(),
             stage: vec![release()],
             staged: [release().id].into(),

@@ -49,6 +49,8 @@ fn write_detail(event: &Event) -> Option<Detail> {
         EventKind::NotStaged { release, reason } => {
             Detail::NotStaged(v1::ReleaseReason { release: release.into(), reason })
         }
+        EventKind::Retiring { release } => Detail::Retiring(release.into()),
+        EventKind::Retired { release } => Detail::Retired(release.into()),
         EventKind::Dropped { reason } => Detail::Dropped(reason),
         EventKind::Migration { release, state } => {
             Detail::Migration(v1::MigrationMoved { release: release.into(), state: Some(state.into()) })

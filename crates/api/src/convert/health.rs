@@ -14,6 +14,10 @@ impl From<Health> for v1::Health {
             status: health.status,
             probe: health.probe.map(Into::into),
             standing: health.standing,
+            beside: health.beside.map(Into::into),
+            other: health
+                .other
+                .map(|other| v1::OtherSide { release: other.release.into(), step: other.step.word().into() }),
         }
     }
 }

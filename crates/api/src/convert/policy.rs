@@ -33,6 +33,7 @@ impl From<Policy> for v1::Policy {
             join_deadline_ms: Some(millis(deadlines.join)),
             settle_ms: Some(millis(policy.settle)),
             stop_grace_ms: Some(millis(policy.stop_grace)),
+            beside: Some(policy.beside),
         }
     }
 }
@@ -71,6 +72,7 @@ impl TryFrom<v1::Policy> for Policy {
             },
             settle: time("settle_ms", wire.settle_ms, DEFAULTS.settle, WAIT_LIMIT)?,
             stop_grace: time("stop_grace_ms", wire.stop_grace_ms, DEFAULTS.stop_grace, GRACE_LIMIT)?,
+            beside: wire.beside.unwrap_or(DEFAULTS.beside),
         })
     }
 }

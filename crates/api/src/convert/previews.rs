@@ -84,7 +84,8 @@ impl From<Wave> for v1::WaveAhead {
 
 impl From<Turn> for v1::TurnAhead {
     fn from(turn: Turn) -> Self {
-        let going = |going: Going| v1::GoingAhead { host: going.host.into(), sick: going.sick };
+        let going =
+            |going: Going| v1::GoingAhead { host: going.host.into(), sick: going.sick, beside: going.beside };
         Self { hosts: turn.hosts.into_iter().map(going).collect(), out: turn.out }
     }
 }

@@ -77,6 +77,7 @@ fn a_push_names_what_is_pushed_and_a_word_that_is_not_known_is_refused() {
 #[test]
 fn fields_that_a_policy_does_not_have_are_the_defaults() {
     let policy = Policy {
+        beside: false,
         max_unavailable: 3.try_into().unwrap(),
         wave: Some(2.try_into().unwrap()),
         soak: Duration::from_millis(1500),

@@ -288,6 +288,19 @@ impl Balancer for TargetGroups {
         Ok(as_one(&said))
     }
 
+    async fn objection_to_two(&self) -> Result<Option<String>, Fault> {
+        for Member { group, .. } in &*self.groups {
+            let found = self.describe(group).await?;
+            if let Some(port) = found.health_check_port().filter(|port| *port != "traffic-port") {
+                return Ok(Some(format!(
+                    "target group {} checks health at port {port}, where one release would answer for the other: set it to traffic-port",
+                    group.name
+                )));
+            }
+        }
+        Ok(None)
+    }
+
     async fn check(&self, target: &Target) -> Result<(), Fault> {
         self.is_let(target).await?;
         let zone = match &self.instance {

@@ -46,7 +46,7 @@ impl Gap {
 
 /// One rollout.
 #[derive(Debug)]
-pub(super) struct Account {
+pub(crate) struct Account {
     /// From the push until the caller knew that it had completed.
     pub(super) wall: Duration,
     /// What it would have taken if every host had taken what its service took and nothing else.
@@ -81,7 +81,7 @@ impl Turn {
 
 impl Account {
     /// What the service and the balancer say of this rollout, over `slots` slots.
-    pub(super) fn of(
+    pub(crate) fn of(
         rolled: &Rolled,
         marks: &[Mark],
         standings: &[Change],
@@ -108,7 +108,7 @@ impl Account {
         })
     }
 
-    pub(super) fn ratio(&self) -> f64 {
+    pub(crate) fn ratio(&self) -> f64 {
         self.wall.as_secs_f64() / self.ideal.as_secs_f64().max(f64::MIN_POSITIVE)
     }
 

@@ -41,6 +41,7 @@ pub(super) fn holds() -> Vec<Hold> {
         Why::MigratorSilent { host: host.clone() },
         Why::HostStuck { host: host.clone(), reason: reason() },
         Why::HostFailed { host: host.clone(), reason: reason() },
+        Why::Retiring { host: host.clone(), release: release() },
         Why::RetryLater { host: host.clone(), reason: reason() },
         Why::WaveSoak { wave: 1 },
         Why::Paused { by: "ann".into() },
@@ -79,6 +80,7 @@ fn has_an_example(why: &Why) -> bool {
         | Why::MigratorSilent { .. }
         | Why::HostStuck { .. }
         | Why::HostFailed { .. }
+        | Why::Retiring { .. }
         | Why::RetryLater { .. }
         | Why::WaveSoak { .. }
         | Why::Paused { .. }

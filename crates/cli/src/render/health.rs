@@ -15,6 +15,7 @@ pub(super) fn line(host: &HostStatus, all: bool, paint: Paint) -> Option<String>
         return None;
     }
     let mut words = vec![up(health, paint)];
+    words.extend(health.beside.map(|port| paint.faint(&format!("at port {port}"))));
     words.extend(ready(health, paint));
     words.push(healthy(health.probe.as_ref(), paint));
     words.extend(standing(health.standing.as_deref(), paint));

@@ -12,12 +12,13 @@ use super::{
 use crate::holds;
 
 /// Holds that end by themselves when all goes well.
-const NORMAL: [&str; 8] = [
+const NORMAL: [&str; 9] = [
     "changing",
     "leader_learning",
     "migrating",
     "no_free_slot",
     "queued",
+    "retiring",
     "retry_later",
     "staging",
     "wave_soak",

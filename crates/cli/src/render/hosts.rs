@@ -108,6 +108,10 @@ fn host_words(host: &HostStatus, target: Option<&str>, paint: Paint) -> String {
     let release = host.current.as_ref().map_or_else(|| "-".to_owned(), |release| short(&release.id));
     let mut parts = vec![pad(&availability(host, paint), 7), pad(&release, 12)];
     parts.extend(doing(host, target, paint));
+    let other = host.health.as_ref().and_then(|health| health.other.as_ref());
+    parts.extend(
+        other.map(|other| paint.faint(&format!("beside {} ({})", short(&other.release), other.step))),
+    );
     parts.extend(host.silent_ms.map(|silent| paint.bad(&format!("silent for {}", seconds(silent)))));
     if let Some(trouble) = &host.stage_trouble {
         parts.push(paint.bad(&format!("not staged: {trouble}")));
@@ -187,13 +191,14 @@ fn since(change: &Change) -> String {
 
 fn change_words(change: &Change, paint: Paint) -> String {
     let to = change.to.as_ref().map_or_else(|| "nothing".to_owned(), |release| short(&release.id));
-    let at = STEPS.iter().position(|step| *step == change.phase());
+    let steps = if change.beside { &STEPS[2..] } else { &STEPS[..] };
+    let at = steps.iter().position(|step| *step == change.phase());
     let mark = |at: usize, step: usize| match step.cmp(&at) {
         std::cmp::Ordering::Less => '●',
         std::cmp::Ordering::Equal => '◐',
         std::cmp::Ordering::Greater => '○',
     };
-    let marks = at.map(|at| format!(" {}", (0..STEPS.len()).map(|step| mark(at, step)).collect::<String>()));
+    let marks = at.map(|at| format!(" {}", (0..steps.len()).map(|step| mark(at, step)).collect::<String>()));
     let phase = word::<HostPhase>(change.phase);
     let phase = match change.phase() {
         HostPhase::Reverting | HostPhase::Stuck | HostPhase::Aborting => paint.bad(&phase),

@@ -59,7 +59,7 @@ impl Printer {
 
     /// Where output stands on a host.
     pub(crate) fn log_places(&mut self, host: &LogHost) {
-        if host.places.iter().any(|place| 0 < place.instance) {
+        if host.places.iter().any(|place| 0 < place.instance % LogSpot::BESIDE) {
             self.columns.several.insert(host.host.clone());
         }
     }
@@ -130,7 +130,12 @@ impl Columns {
 
     fn host(&mut self, spot: &LogSpot) -> String {
         let several = self.several.contains(&spot.host);
-        let name = if several { format!("{}/{}", spot.host, spot.instance) } else { spot.host.clone() };
+        let name = match (spot.instance.checked_sub(LogSpot::BESIDE), several) {
+            (None, false) => spot.host.clone(),
+            (None, true) => format!("{}/{}", spot.host, spot.instance),
+            (Some(_), false) => format!("{}/b", spot.host),
+            (Some(instance), true) => format!("{}/b{instance}", spot.host),
+        };
         self.host = self.host.max(name.len());
         pad(&name, self.host)
     }

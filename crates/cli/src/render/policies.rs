@@ -63,6 +63,8 @@ pub(super) fn file(policy: &Policy) -> String {
     let _ = writeln!(text, "rollback_parallel = {}", count(policy.rollback_parallel));
     let _ = writeln!(text, "settle = {}", time(policy.settle_ms));
     let _ = writeln!(text, "stop_grace = {}", time(policy.stop_grace_ms));
+    // Older command lines refuse the key, so it is written only where it matters.
+    text.push_str(if policy.beside == Some(false) { "beside = false\n" } else { "# beside = true\n" });
     let _ = writeln!(text, "\n[migrate]\nper = \"{per}\"");
     let _ = writeln!(text, "\n[deadlines]\nstage = {}", time(policy.stage_deadline_ms));
     let _ = writeln!(text, "migrate = {}", time(policy.migrate_deadline_ms));
@@ -93,6 +95,7 @@ mod tests {
             soak: Duration::from_millis(61_500),
             on_failure: OnFailure::Pause,
             migrate: MigratePer::Host,
+            beside: false,
             ..model::Policy::default()
         };
         same(&changed);

@@ -115,11 +115,14 @@ fn first_turn(wave: &WaveAhead, limit: u32) -> String {
 }
 
 fn turn_words(turn: &TurnAhead, limit: u32) -> String {
-    let host = |going: &GoingAhead| {
-        if going.sick { format!("{} (out already)", going.host) } else { going.host.clone() }
+    let host = |going: &GoingAhead| match (going.sick, going.beside) {
+        (true, _) => format!("{} (out already)", going.host),
+        (false, true) => format!("{} (starts beside)", going.host),
+        (false, false) => going.host.clone(),
     };
     let hosts: Vec<String> = turn.hosts.iter().map(host).collect();
-    format!("{} {} of {limit} out", pad(&some_of(&hosts, HOSTS_SHOWN), 24), turn.out)
+    let out = if turn.hosts.iter().any(|going| going.beside) { "counted as out" } else { "out" };
+    format!("{} {} of {limit} {out}", pad(&some_of(&hosts, HOSTS_SHOWN), 24), turn.out)
 }
 
 fn hold_words(hold: &Hold, paint: Paint) -> String {
@@ -161,7 +164,7 @@ mod tests {
         let host = |number: usize| format!("h{number}");
         let reason = |number, reason: &str| HostReason { host: host(number), reason: reason.into() };
         let turn = |number| {
-            let going = GoingAhead { host: host(number), sick: number == 1 };
+            let going = GoingAhead { host: host(number), sick: number == 1, beside: false };
             TurnAhead { hosts: vec![going], out: 1 }
         };
         let canary =

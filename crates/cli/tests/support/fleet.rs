@@ -102,6 +102,7 @@ pub(crate) fn failed() -> Rollout {
 
 fn change(revision: u64, phase: HostPhase) -> Change {
     Change {
+        beside: false,
         fence: fence(revision),
         to: Some(release("dir-2222")),
         from: Some(release("dir-1111")),
@@ -284,7 +285,8 @@ pub(crate) fn history() -> HistoryResponse {
 pub(crate) fn preview() -> PreviewPushResponse {
     let reason = |host: &str, reason: &str| HostReason { host: host.into(), reason: reason.into() };
     let wave = |number, canary, host: &str| {
-        let turn = TurnAhead { hosts: vec![GoingAhead { host: host.into(), sick: false }], out: 1 };
+        let turn =
+            TurnAhead { hosts: vec![GoingAhead { beside: false, host: host.into(), sick: false }], out: 1 };
         WaveAhead { number, canary, turns: vec![turn], ..WaveAhead::default() }
     };
     let mut preview = PreviewPushResponse {

@@ -24,6 +24,7 @@ pub(crate) use programs::{LimitsFragment, ProgramsFragment};
 
 pub(crate) struct ServiceFragment {
     pub(crate) port: Field<u16>,
+    pub(crate) beside: Field<u16>,
     pub(crate) instances: Field<u16>,
     pub(crate) address: Field<IpAddr>,
     pub(crate) readiness: Field<Readiness>,
@@ -66,6 +67,7 @@ const LOG_LIMIT_BYTES: std::ops::RangeInclusive<u64> = 64 * 1024..=16 * 1024 * 1
 pub(super) fn read(mut section: Section<'_>) -> ServiceFragment {
     let fragment = ServiceFragment {
         port: section.read("port", number(1..=u16::MAX)),
+        beside: section.read("beside", number(1..=u16::MAX)),
         instances: section.read("instances", number(INSTANCES)),
         address: section.read("address", ip),
         readiness: section.read("ready", one_of([("up", Readiness::Up), ("notify", Readiness::Notify)])),

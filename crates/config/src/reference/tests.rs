@@ -115,6 +115,8 @@ fn the_reference_names_the_keys_that_are_read_and_no_others() {
         crate::parse("dir", &[("all.toml".into(), text.clone())]).expect("every key here is read");
         keys_of(&toml::from_str(&text).unwrap(), "", &mut read);
     }
+    // It does not go with all of the others; `tests/beside.rs` reads it.
+    read.insert("service.NAME.beside".to_owned());
     // The program and its arguments are one value.
     read.remove("service.NAME.probe.command[]");
     read.remove("people.NAME.oidc.claims.project_id");

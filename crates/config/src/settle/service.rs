@@ -16,7 +16,7 @@ use crate::{
     fragment::service::{LimitsFragment, ProbeFragment, ProbeKind, ProgramsFragment, ServiceFragment},
     problem::{Place, Sink},
     section::Field,
-    settings::{Agent, DEFAULTS, Programs, Service, Signatures},
+    settings::{Agent, Balancer, DEFAULTS, Programs, Service, Signatures},
 };
 
 mod balancer;
@@ -43,8 +43,10 @@ pub(super) fn services(
 /// A port belongs to one instance of one service, and none takes the agent's.
 fn check_ports(fragments: &[(ServiceName, ServiceFragment)], agent: Option<&Agent>, sink: &Sink) {
     let mut taken: BTreeMap<u16, &Place> = BTreeMap::new();
-    for (_, fragment) in fragments {
-        let Some((port, place)) = fragment.port.given() else { continue };
+    let sides =
+        fragments.iter().flat_map(|(_, fragment)| [(fragment, &fragment.port), (fragment, &fragment.beside)]);
+    for (fragment, first) in sides {
+        let Some((port, place)) = first.given() else { continue };
         let (count, further) = match fragment.instances.given() {
             Some((count, place)) => (*count, place),
             None => (1, place),
@@ -135,12 +137,14 @@ fn service(
     let after_limit = fragment.after_limit.or(DEFAULTS.after_limit);
     let log_limit_bytes = fragment.log_limit_bytes.or(DEFAULTS.log_limit_bytes);
     let programs = programs(fragment.programs);
+    let beside = fragment.beside.given().map(|(_, place)| place.clone());
     let ip = match ip? {
         Some(ip) => ip,
         None => default_ip(agent?),
     };
-    Some(Service {
+    let service = Service {
         address: SocketAddr::new(ip, port?),
+        beside: fragment.beside.optional()?,
         instances: instances?,
         after: after?.into_iter().collect(),
         after_limit: after_limit?,
@@ -153,7 +157,25 @@ fn service(
         environment: fragment.environment,
         secrets: fragment.secrets,
         log_limit_bytes: log_limit_bytes?,
-    })
+    };
+    if let Some((place, why)) = beside.zip(against_beside(&service)) {
+        sink.at(&place, why);
+    }
+    Some(service)
+}
+
+/// Why two releases of this service cannot take turns at two ports.
+fn against_beside(service: &Service) -> Option<&'static str> {
+    match &service.balancer {
+        None => Some("needs a balancer to switch between the two ports; without one use socket = \"held\""),
+        Some(_) if service.programs.holds_socket => {
+            Some("does not go with socket = \"held\": use one of them")
+        }
+        Some(Balancer::Aws { groups }) if groups.iter().any(|group| group.port != service.address.port()) => {
+            Some("does not go with a target group that has a port of its own: take one of them out")
+        }
+        Some(_) => None,
+    }
 }
 
 fn programs(fragment: ProgramsFragment) -> Option<Programs> {

@@ -34,11 +34,12 @@ pub(super) fn text(
         .as_ref()
         .map(|url| format!("balancer = {{ kind = \"local\", url = \"{url}\" }}\n"))
         .unwrap_or_default();
+    let probe = if shape.unprobed { "" } else { "probe = { kind = \"http\", path = \"/healthz\" }\n" };
     format!(
         "[agent]\nhost = \"{host}\"\nlisten = \"{ip}:{AGENT_PORT}\"\nadvertise = \"{advertised}\"\nstate_dir = \"{}\"\n{}\n\
          [cluster]\nname = \"demo\"\nbootstrap_expect = {expected}\n\n{}\
          [inventory]\nkind = \"static\"\nhosts = [\n{list}]\n\n[store]\nkind = \"directory\"\n\n\
-         [service.{SERVICE}]\nport = {SERVICE_PORT}\naddress = \"{ip}\"\nprobe = {{ kind = \"http\", path = \"/healthz\" }}\n{balancer}\
+         [service.{SERVICE}]\nport = {SERVICE_PORT}\naddress = \"{ip}\"\n{probe}{balancer}\
          environment = {{ DEMO_BIND = \"{ip}\" }}\n{}{}",
         state.display(),
         shape.agent,

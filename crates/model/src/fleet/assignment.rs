@@ -9,6 +9,7 @@ use super::{
     command::Operator,
     host::{Availability, HostService, PhaseKind},
     migration::MigrationState,
+    overlap::{OVERLAPS, Order, Overlap},
     service::Service,
 };
 use crate::{
@@ -71,6 +72,9 @@ pub struct ServiceAssignment {
     /// Signatures of the releases that are still to be staged here.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub signatures: BTreeMap<ReleaseId, Vec<Signature>>,
+    /// What the fleet believes of the host's two sides; none below the level at which it can be told.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overlap: Option<Overlap>,
 }
 
 /// The right to run a release's migration.
@@ -103,6 +107,9 @@ pub struct ChangeGrant {
     pub revert: bool,
     /// The phase that the fleet was told last.
     pub phase: PhaseKind,
+    /// The order of its steps.
+    #[serde(default, skip_serializing_if = "Order::replaces")]
+    pub order: Order,
 }
 
 impl Assignment {
@@ -152,7 +159,7 @@ impl Fleet {
             let changing = here.change.iter().flat_map(|change| [&change.to, &change.from]).flatten();
             let last = good(service).rev().take(LAST_COMPLETED);
             let all = wanted.iter().chain(changing).chain(&here.current).chain(last);
-            kept.extend(all.map(|release| release.id.clone()));
+            kept.extend(all.map(|release| release.id.clone()).chain(here.overlap.retiring.clone()));
         }
         kept
     }
@@ -180,6 +187,7 @@ impl Fleet {
             park: change.purpose == super::host::Purpose::Park,
             revert: change.revert,
             phase: change.phase,
+            order: change.order,
         });
         let missing = wanted.iter().filter(|release| !here.staged.contains(&release.id));
         let signatures = missing.filter_map(|release| {
@@ -188,6 +196,7 @@ impl Fleet {
         });
         Some(ServiceAssignment {
             signatures: signatures.collect(),
+            overlap: (OVERLAPS <= self.level).then(|| here.overlap.clone()),
             keep,
             stage: wanted,
             migrate,

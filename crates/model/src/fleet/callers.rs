@@ -23,7 +23,7 @@ impl Fleet {
     /// # Errors
     /// Whose it is to say. Agents of the first release pass calls on as if they were their own, so that it is no error while one may be there.
     pub fn check_proposer(&self, command: &Command) -> Result<(), Refusal> {
-        self.check_signable(&command.act)?;
+        self.check_readable(&command.act)?;
         if let Act::Key(_) | Act::RequireTls { .. } = command.act {
             self.check_knows_keys()?;
         }
@@ -43,16 +43,17 @@ impl Fleet {
         };
         match &command.act {
             Act::Enrol(enrolment) => of_host(&enrolment.host),
-            Act::Report { host, .. } => of_host(host),
             Act::Ask { by, .. } | Act::GiveWay { by, .. } | Act::RequireTls { by, .. } => of_caller(by),
             Act::Depart { evidence: Evidence::Removed(by), .. } => of_caller(by),
             Act::Depart { evidence: Evidence::Terminated, .. }
+            | Act::Report { report: super::Report::HandedOff { .. }, .. }
             | Act::Silent { .. }
             | Act::Plan { .. }
             | Act::Key(_)
             | Act::RaiseLevel { .. } => Err(Refusal::NotNow(format!(
                 "the agent of {proposer} does not lead, and only the leader says this"
             ))),
+            Act::Report { host, .. } => of_host(host),
         }
     }
 }

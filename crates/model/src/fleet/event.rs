@@ -121,6 +121,16 @@ pub enum EventKind {
         /// Why, where that is worth saying.
         reason: Option<String>,
     },
+    /// A release leaves the balancer, while another one serves on the host's other port.
+    Retiring {
+        /// Which.
+        release: ReleaseId,
+    },
+    /// It has drained, and is stopped.
+    Retired {
+        /// Which.
+        release: ReleaseId,
+    },
     /// A release failed on a host.
     HostFailed {
         /// The release.
@@ -242,6 +252,8 @@ impl EventKind {
             Self::Migration { .. } => "migration",
             Self::Granted { .. } => "granted",
             Self::HostMoved { .. } => "host_moved",
+            Self::Retiring { .. } => "retiring",
+            Self::Retired { .. } => "retired",
             Self::HostFailed { .. } => "host_failed",
             Self::HostSettled { .. } => "host_settled",
             Self::Availability { .. } => "availability",
@@ -322,6 +334,8 @@ impl fmt::Display for EventKind {
             },
             Self::HostMoved { from, to, reason: Some(reason) } => write!(f, "{from} → {to}: {reason}"),
             Self::HostMoved { from, to, reason: None } => write!(f, "{from} → {to}"),
+            Self::Retiring { release } => write!(f, "{release} drains on the other port"),
+            Self::Retired { release } => write!(f, "{release} has drained and is stopped"),
             Self::HostFailed { release, failure } => {
                 let release = release.as_ref().map_or("nothing", ReleaseId::as_str);
                 write!(f, "{release} failed while {}: {}", failure.phase, failure.reason)

@@ -10,6 +10,9 @@ use super::{
 };
 use crate::{HostId, Release, RolloutId};
 
+/// The level from which on a slot is granted in the entry that frees it.
+pub(crate) const HANDS_OFF: u32 = 2;
+
 impl ServiceContext<'_> {
     /// A slot for the host's part of a rollout.
     pub(super) fn grant(&mut self, id: RolloutId, host: &HostId) -> Result<(), Refusal> {
@@ -32,6 +35,16 @@ impl ServiceContext<'_> {
         self.give_slot(host, Purpose::Rollout(id), to, slots)?;
         self.set_part(id, host, PartState::Changing);
         Ok(())
+    }
+
+    /// A slot for the first of these hosts that may have one. They were named some entries ago; if none may, the planner looks again.
+    pub(super) fn hand_off(&mut self, id: RolloutId, next: &[HostId]) {
+        for host in next {
+            let heard = self.host(host).is_ok_and(|here| here.availability != Availability::Unknown);
+            if heard && self.grant(id, host).is_ok() {
+                return;
+            }
+        }
     }
 
     /// A slot for a host outside any rollout to reach the last completed release (P7).
@@ -70,10 +83,12 @@ impl ServiceContext<'_> {
             self.check_release(host, to)?;
         }
         let fence = self.writer.fence();
+        let order = self.order(self.host(host)?, purpose, to.as_ref());
         let here = self.host_mut(host)?;
         let from = here.current.clone();
         let release = to.as_ref().map(|release| release.id.clone());
-        here.change = Some(Change { fence, purpose, to, from, phase: PhaseKind::Granted, revert: false });
+        here.change =
+            Some(Change { fence, purpose, to, from, phase: PhaseKind::Granted, revert: false, order });
         self.note(purpose.rollout(), Some(host), EventKind::Granted { fence, to: release });
         Ok(())
     }

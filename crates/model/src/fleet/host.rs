@@ -8,7 +8,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::command::{Evidence, Failure, Operator};
+use super::{
+    command::{Evidence, Failure, Operator},
+    overlap::{Order, Overlap},
+};
 use crate::{Fence, Release, ReleaseId, Revision, RolloutId, ServiceName};
 
 /// What a host's configuration says of a service, so that differences between hosts can be named.
@@ -79,6 +82,9 @@ pub struct HostService {
     /// How often in a row it went back for reasons outside the release, its service stopped and started each time.
     #[serde(default)]
     pub setbacks: u32,
+    /// Its second port, and what drains beside the release in service.
+    #[serde(default, skip_serializing_if = "Overlap::is_none")]
+    pub overlap: Overlap,
 }
 
 impl HostService {
@@ -100,6 +106,7 @@ impl HostService {
             abandoned_reason: None,
             out_reason: None,
             setbacks: 0,
+            overlap: Overlap::default(),
         }
     }
 
@@ -159,6 +166,9 @@ pub struct Change {
     pub phase: PhaseKind,
     /// The rollout failed or was given up: go back, if there is something to go back from.
     pub revert: bool,
+    /// The order of its steps.
+    #[serde(default, skip_serializing_if = "Order::replaces")]
+    pub order: Order,
 }
 
 /// Why a host is changed.

@@ -5,11 +5,13 @@
 //! replica that finds itself past what it knows stops.
 
 use super::{
-    Fleet,
-    command::{Refusal, Reply},
+    Fleet, HANDS_OFF,
+    command::{Act, Refusal, Reply, Report, Request},
     context::EventWriter,
     event::EventKind,
     next::supported_level,
+    overlap::OVERLAPS,
+    signatures::CARRIES_SIGNATURES,
 };
 use crate::HostId;
 
@@ -28,7 +30,39 @@ pub struct Outgrown {
     pub at: u32,
 }
 
+impl Act {
+    /// What in it older agents cannot read, and the level from which on all can.
+    #[must_use]
+    pub fn needs(&self) -> Option<(&'static str, u32)> {
+        match self {
+            Self::Ask { request: Request::Sign { .. }, .. } => Some(("signatures", CARRIES_SIGNATURES)),
+            Self::Ask {
+                request: Request::SetPolicy { policy } | Request::Push { policy: Some(policy), .. },
+                ..
+            } => (!policy.beside).then_some(("policies with beside = false", OVERLAPS)),
+            Self::Report { report: Report::Overlap(_), .. } => Some(("overlapping releases", OVERLAPS)),
+            Self::Report { report: Report::HandedOff { .. }, .. } => Some(("handoffs", HANDS_OFF)),
+            _ => None,
+        }
+    }
+}
+
 impl Fleet {
+    /// Whether all agents can read this act. Ask before it is put into the log: an older voter would stop at it.
+    ///
+    /// # Errors
+    /// The fleet's level is too low; names the hosts to upgrade.
+    pub fn check_readable(&self, act: &Act) -> Result<(), Refusal> {
+        let Some((what, level)) = act.needs().filter(|(_, level)| self.level < *level) else { return Ok(()) };
+        let behind = self.present().filter(|(_, host)| host.level < level);
+        let behind: Vec<&str> = behind.map(|(host, _)| host.as_str()).collect();
+        let next = match behind.is_empty() {
+            true => "it is about to be raised, try again".to_owned(),
+            false => format!("upgrade the agents of {}", behind.join(", ")),
+        };
+        Err(Refusal::NotNow(format!("{what} need fleet level {level}: {next}")))
+    }
+
     /// Whether this build knows the rules under which this fleet goes on.
     ///
     /// # Errors

@@ -30,6 +30,7 @@ mod migrating;
 mod next;
 mod operator;
 mod operators;
+mod overlap;
 mod proposals;
 mod rebuild;
 mod reports;
@@ -46,6 +47,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::grants::HANDS_OFF;
 pub use self::{
     assignment::{Assignment, ChangeGrant, MigrationGrant, ServiceAssignment},
     channel::{ChannelWord, Found, Heard},
@@ -59,6 +61,7 @@ pub use self::{
     levels::{Outgrown, SUPPORTED_LEVEL},
     migration::{MigrationLock, MigrationState, Migrations, Verdict},
     next::{support_next_level, supported_level},
+    overlap::{Order, Overlap},
     provenance::Provenance,
     rebuild::{Predecessor, Rebuilding},
     rollout::{
@@ -72,7 +75,6 @@ use self::{
     proposals::Proposals,
 };
 use crate::{ClusterId, HostId, Incarnation, Revision, ServiceName};
-pub use signatures::CARRIES_SIGNATURES;
 
 /// What every voter knows of the fleet.
 ///
@@ -143,6 +145,7 @@ impl Fleet {
             Act::Depart { host, evidence } => self.depart(host, evidence, writer),
             Act::Silent { host } => self.fall_silent(host, writer),
             Act::Report { host, service, report } => {
+                self.check_readable(act)?;
                 self.forget_unsigned(host, service, report);
                 self.context(service, writer)?.report(host, report)
             }
@@ -151,7 +154,7 @@ impl Fleet {
             }
             Act::Ask { service, by, request } => {
                 self.check_goes_on()?;
-                self.check_signable(act)?;
+                self.check_readable(act)?;
                 let by = self.recorded(by);
                 self.context(service, writer)?.ask(&by, request, proposer)
             }

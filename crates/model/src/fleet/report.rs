@@ -4,8 +4,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::host::{Availability, PhaseKind};
-use crate::{Fence, Release, ReleaseId};
+use super::{
+    host::{Availability, PhaseKind},
+    overlap::Overlap,
+};
+use crate::{Fence, HostId, Release, ReleaseId, RolloutId};
 
 /// What happened on a host.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -51,6 +54,15 @@ pub enum Report {
         /// The grant.
         fence: Fence,
     },
+    /// The same, as the leader writes it when hosts wait for the slot: it goes to the first of them that may have it.
+    HandedOff {
+        /// The grant.
+        fence: Fence,
+        /// The rollout that they wait in.
+        rollout: RolloutId,
+        /// They, in order.
+        next: Vec<HostId>,
+    },
     /// The host is back on what it had before. Frees the slot.
     Reverted {
         /// The grant.
@@ -89,6 +101,8 @@ pub enum Report {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         of: Option<ReleaseId>,
     },
+    /// Its second port has changed, or what drains beside the release in service.
+    Overlap(Overlap),
     /// `bin/migrate` was started under this grant.
     MigrationStarted {
         /// The grant.
@@ -103,6 +117,27 @@ pub enum Report {
         /// The end of its output.
         tail: Arc<str>,
     },
+}
+
+impl Report {
+    /// What it is about, for the log.
+    pub(crate) fn subject(&self) -> String {
+        match self {
+            Self::Staged { release } | Self::NotStaged { release, .. } => format!("on staging {release}"),
+            Self::Overlap(_) => "on its other port".to_owned(),
+            Self::Runs { .. } => "on what it runs".to_owned(),
+            Self::Moved { fence, from, to, .. } => format!("that change {fence} went from {from} to {to}"),
+            Self::Failed { fence, .. } => format!("that change {fence} failed"),
+            Self::Changed { fence } | Self::HandedOff { fence, .. } => format!("that change {fence} is done"),
+            Self::Reverted { fence } => format!("that change {fence} was taken back"),
+            Self::Stuck { fence, .. } => format!("that change {fence} is stuck"),
+            Self::Abandoned { fence, .. } => format!("that change {fence} was given up"),
+            Self::Parked { fence } => format!("that change {fence} is parked"),
+            Self::Availability { availability, .. } => format!("that it is {availability}"),
+            Self::MigrationStarted { fence } => format!("that migration {fence} was started"),
+            Self::MigrationEnded { fence, .. } => format!("that migration {fence} has ended"),
+        }
+    }
 }
 
 /// How a run of `bin/migrate` ended, as its host saw it.

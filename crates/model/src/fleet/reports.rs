@@ -7,6 +7,7 @@ use super::{
     context::ServiceContext,
     event::{EventKind, Settled},
     host::{Availability, Change, PhaseKind, Purpose},
+    overlap::Order,
     rollout::{Halt, Halting, PartState, RolloutKind, RolloutPhase},
 };
 use crate::{Fence, HostId, Release, ReleaseId, RolloutId};
@@ -26,6 +27,10 @@ impl ServiceContext<'_> {
             }
             Report::Failed { fence, failure } => self.failed(host, *fence, failure)?,
             Report::Changed { fence } => self.changed(host, *fence)?,
+            Report::HandedOff { fence, rollout, next } => {
+                self.changed(host, *fence)?;
+                self.hand_off(*rollout, next);
+            }
             Report::Reverted { fence } => self.reverted(host, *fence)?,
             Report::Stuck { fence, failure } => self.stuck(host, *fence, failure)?,
             Report::Abandoned { fence, reason } => self.abandoned(host, *fence, reason)?,
@@ -33,6 +38,7 @@ impl ServiceContext<'_> {
             Report::Availability { availability, cause, reason, tail, of } => {
                 self.availability(host, *availability, (*cause, of.as_ref()), reason, tail)?;
             }
+            Report::Overlap(overlap) => self.overlap(host, overlap)?,
             Report::MigrationStarted { fence } => self.migration_started(host, *fence)?,
             Report::MigrationEnded { fence, end, tail } => self.migration_ended(host, *fence, end, tail)?,
         }
@@ -115,11 +121,14 @@ impl ServiceContext<'_> {
         reason: Option<&String>,
     ) -> Result<(), Refusal> {
         let change = self.change_of(host, fence)?;
-        if change.phase != from || !follows(from, to) {
+        if change.phase != from || !(follows(from, to) || change.order.also_follows(from, to)) {
             let (assumed, actual) = (format!("{from}, then {to}"), change.phase.to_string());
             return Err(Refusal::Outdated { assumed, actual });
         }
         change.phase = to;
+        if to == PhaseKind::Draining {
+            change.order = Order::Replace;
+        }
         let rollout = change.purpose.rollout();
         let here = self.host_mut(host)?;
         here.availability = Availability::Out;
@@ -211,7 +220,8 @@ impl ServiceContext<'_> {
                 let here = self.host_mut(host)?;
                 here.abandoned = here.abandoned.saturating_add(again);
                 here.setbacks = here.setbacks.saturating_add(again);
-                self.halt_after_setbacks(rollout, host)?;
+                let limit = if change.order == Order::Trial { 1 } else { SETBACKS };
+                self.halt_after_setbacks(rollout, host, limit)?;
             }
             Purpose::Converge => {
                 let here = self.host_mut(host)?;
@@ -224,12 +234,12 @@ impl ServiceContext<'_> {
     }
 
     /// Each time costs the host its place in service: a person has to look at it. Not in a roll back, which has nothing better to do.
-    fn halt_after_setbacks(&mut self, id: RolloutId, host: &HostId) -> Result<(), Refusal> {
+    fn halt_after_setbacks(&mut self, id: RolloutId, host: &HostId, limit: u32) -> Result<(), Refusal> {
         let rolls = self.service.active == Some(id)
             && self.rollout(id)?.phase == RolloutPhase::Rolling
             && !self.rollout(id)?.is_rollback();
         let here = self.host_mut(host)?;
-        if !rolls || here.setbacks < SETBACKS {
+        if !rolls || here.setbacks < limit {
             return Ok(());
         }
         let times = std::mem::take(&mut here.setbacks);

@@ -219,8 +219,8 @@ pub enum Halt {
         /// Where.
         host: HostId,
     },
-    /// A host went back again and again, for reasons outside the release.
-    #[error("{host} went back {times} times in a row for reasons outside the release, at last: {reason}")]
+    /// A host went back for reasons outside the release: again and again, or in a trial of its second port.
+    #[error("{host} went back{}: {reason}", how_often(*times))]
     SetBack {
         /// Which.
         host: HostId,
@@ -229,6 +229,14 @@ pub enum Halt {
         /// Why it did so last.
         reason: String,
     },
+}
+
+fn how_often(times: u32) -> String {
+    if times == 1 {
+        String::new()
+    } else {
+        format!(" {times} times in a row for reasons outside the release, at last")
+    }
 }
 
 fn hosts_and_reasons(hosts: &[(HostId, String)]) -> String {

@@ -1,6 +1,9 @@
 //! A service as the fleet machine knows it.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -46,6 +49,9 @@ pub struct Service {
     /// Signatures of the releases that are in use or have completed, oldest first.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub signatures: BTreeMap<ReleaseId, Arc<Vec<Submitted>>>,
+    /// The second ports with which it has run twice on a host.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub overlapped: BTreeSet<u16>,
 }
 
 /// Why a release is kept from use.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Fleet,
-    command::{Act, Caller, Operator, Refusal, Reply, Report, Request},
+    command::{Caller, Operator, Refusal, Reply, Report},
     context::ServiceContext,
     event::EventKind,
 };
@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// The level from which on the log may contain signatures.
-pub const CARRIES_SIGNATURES: u32 = 2;
+pub(super) const CARRIES_SIGNATURES: u32 = 2;
 /// Signatures that are kept for one release.
 pub const SIGNATURES_KEPT: usize = 3 * PEOPLE_LIMIT;
 
@@ -34,24 +34,6 @@ pub struct Submitted {
 }
 
 impl Fleet {
-    /// Whether every agent can read this act, if it is a signature. Ask before it is put into the log: an older voter would stop at it.
-    ///
-    /// # Errors
-    /// Which hosts to upgrade.
-    pub fn check_signable(&self, act: &Act) -> Result<(), Refusal> {
-        if CARRIES_SIGNATURES <= self.level || !matches!(act, Act::Ask { request: Request::Sign { .. }, .. })
-        {
-            return Ok(());
-        }
-        let behind = self.present().filter(|(_, host)| host.level < CARRIES_SIGNATURES);
-        let behind: Vec<&str> = behind.map(|(host, _)| host.as_str()).collect();
-        let next = match behind.is_empty() {
-            true => "it is about to be raised, try again".to_owned(),
-            false => format!("upgrade the agents of {}", behind.join(", ")),
-        };
-        Err(Refusal::NotNow(format!("signatures need fleet level {CARRIES_SIGNATURES}: {next}")))
-    }
-
     /// Pushes that are never signed leave a reason each. Only a few reasons are kept, and the planner needs the present one.
     pub(super) fn forget_unsigned(&mut self, host: &HostId, service: &ServiceName, report: &Report) {
         if self.level < CARRIES_SIGNATURES || !matches!(report, Report::NotStaged { .. }) {

@@ -28,6 +28,9 @@ const LOOK_AGAIN: Duration = Duration::from_secs(3);
 /// What was found longer ago says nothing about a start now.
 const LOOK_FRESH: Duration = Duration::from_secs(2);
 
+/// How old the balancer's word on its health checks may be while no change is in sight.
+const CHECKS_FRESH: Duration = Duration::from_secs(3600);
+
 /// What is known ahead of a start.
 #[derive(Debug, Default)]
 pub(super) struct Ahead {
@@ -50,7 +53,7 @@ struct Found {
 impl Ahead {
     fn obstacle(&self, release: &ReleaseId) -> Option<&String> {
         let Found { outlook, .. } = self.found.as_ref()?;
-        outlook.host.as_ref().or_else(|| outlook.releases.get(release))
+        outlook.host.as_ref().or(outlook.beside.as_ref()).or_else(|| outlook.releases.get(release))
     }
 
     /// Whether the last look was about this release.
@@ -77,7 +80,8 @@ impl Host {
             return;
         }
         let asks = self.about_to_ask(now).is_some_and(|grant| self.way_of(&grant, now) == Way::Unknown);
-        if asks || self.is_unlooked() {
+        let urgent = asks || self.is_unlooked();
+        if urgent {
             self.calls.look.hasten(now);
         }
         if !self.calls.look.is_due(now) {
@@ -88,7 +92,15 @@ impl Host {
         let ticket = self.ticket();
         self.calls.look.sent(ticket);
         let first = self.ledger.serving.is_none() && self.nothing_runs();
-        self.emit(Effect::LookAhead { ticket, releases, first });
+        let beside = self.expects_overlap().then_some(if urgent { Duration::ZERO } else { CHECKS_FRESH });
+        self.emit_front(Effect::LookAhead { ticket, releases, first, beside });
+    }
+
+    /// Forgets the last look: it was about another order, or left out a side that is empty now.
+    pub(super) fn look_afresh(&mut self, now: Timestamp) {
+        self.ahead.found = None;
+        self.calls.look.supersede(now);
+        self.calls.look.plan(now);
     }
 
     /// What runs, what may come next and what would have to come back, as far as it is here.
@@ -135,7 +147,7 @@ impl Host {
     }
 
     /// What was found, unless a change is under way.
-    fn outlook(&self) -> Option<&Outlook> {
+    pub(super) fn outlook(&self) -> Option<&Outlook> {
         self.ahead.found.as_ref().filter(|_| self.ledger.change.is_none()).map(|found| &found.outlook)
     }
 
@@ -150,7 +162,8 @@ impl Host {
     pub(super) fn untold_obstacle(&self) -> Option<String> {
         let outlook = self.outlook()?;
         let mut wanted = self.assigned.iter().flat_map(|(_, assigned)| &assigned.stage);
-        let found = outlook.host.as_ref().or_else(|| outlook.releases.values().next());
+        let found =
+            outlook.host.as_ref().or(outlook.beside.as_ref()).or_else(|| outlook.releases.values().next());
         found.filter(|why| !wanted.any(|release| self.ahead.told.get(&release.id) == Some(why))).cloned()
     }
 

@@ -42,6 +42,17 @@ impl Host {
             None => grant.from.is_some(),
         };
         let registered = self.setup.headful && (admitted || self.calls.act.is_under_way());
+        let order = self.order_of(&grant);
+        let rejoins = self.warm(&grant).filter(|_| !order.replaces());
+        if order.replaces() {
+            self.dismiss_other(now);
+        } else {
+            self.step_aside(now);
+        }
+        let phase = match rejoins {
+            Some(_) => Phase::Going { step: Step::Starting },
+            None => Phase::first(registered && order.replaces()),
+        };
         let ledger = self.remember();
         ledger.fence = Some(grant.fence);
         ledger.returning = false;
@@ -51,24 +62,30 @@ impl Host {
             from: grant.from,
             fallback: grant.fallback,
             park: grant.park,
-            phase: Phase::first(registered),
+            phase,
             elapsed: Duration::ZERO,
             drain_limit: None,
-            told: PhaseKind::Draining,
+            told: order.first(),
             frozen: Freezes::default(),
+            order,
+            rejoins,
         });
-        self.enter_step(now);
+        match rejoins {
+            Some(_) => self.proceed(Outcome::Done, now),
+            None => self.enter_step(now),
+        }
     }
 
     /// Goes on after a restart of the agent, from the ledger and what runs.
     pub(super) fn resume(&mut self, now: Timestamp) {
         self.enter_step(now);
+        self.enter_retirement(now);
         let Some(change) = &self.ledger.change else { return self.resume_steady(now) };
         (self.wait.before, self.wait.drain_limit) = (change.elapsed, change.drain_limit);
         self.wait.frozen = Frozen::resumed(change.frozen, now);
         let wanted = match &change.phase {
             Phase::Aborting { .. } => change.from.as_ref().map(|release| (release, None)),
-            _ => change.wanted().map(|release| (release, Some(change.fence))),
+            _ => change.wanted().map(|release| (release, Some(change.under()))),
         };
         let life = wanted.map(|(release, fence)| self.life(&release.id, fence));
         let seen_to_end = matches!(life, Some(Life::Ended(Exit::Code(_) | Exit::Signal(_))));
@@ -105,6 +122,12 @@ impl Host {
     /// Moves the change to where `outcome` leads.
     pub(super) fn proceed(&mut self, outcome: Outcome, now: Timestamp) {
         let Some(change) = self.ledger.change.clone() else { return };
+        if (change.phase.step(), &outcome) == (Some(Step::Stopping), &Outcome::Done) {
+            self.go_home(&change);
+        }
+        if let Some(phase) = change.restart_after(&outcome) {
+            return self.move_to(phase, &change, outcome, now);
+        }
         match change.phase.after(outcome.clone(), self.terms(&change)) {
             Ok(Next::Phase(phase)) => self.move_to(phase, &change, outcome, now),
             Ok(Next::End(ending)) => self.finish(ending, change, now),
@@ -113,9 +136,9 @@ impl Host {
     }
 
     fn move_to(&mut self, phase: Phase, change: &Change, outcome: Outcome, now: Timestamp) {
-        let (fence, kind) = (change.fence, phase.kind());
+        let (fence, kind) = (change.fence, change.kind_of(&phase));
         let mut told = change.told;
-        let tail = Some((fence, false));
+        let tail = Some((change.under(), false));
         let was_stuck = matches!(change.phase, Phase::Stuck { .. });
         if let Outcome::Failed(failure) = outcome {
             if change.phase.is_going() {
@@ -139,7 +162,9 @@ impl Host {
             self.push_report(Report::Moved { fence, from: told, to: kind, reason }, None, now);
             told = kind;
         }
+        let phase = self.step_back(change, phase, now);
         if let Some(change) = &mut self.remember().change {
+            change.rejoins.take_if(|_| phase.step() == Some(Step::Starting));
             (change.phase, change.elapsed, change.told) = (phase, Duration::ZERO, told);
             change.drain_limit = None;
             change.frozen = Freezes::default();
@@ -163,6 +188,10 @@ impl Host {
             }
             Ending::Abandoned(reason) => Report::Abandoned { fence, reason },
         };
+        if !change.order.replaces() && self.believed_overlap() != Some(&self.overlap()) {
+            // Before the slot is free, so that the planner knows of the drain.
+            self.push_report(Report::Overlap(self.overlap()), None, now);
+        }
         self.push_report(report, None, now);
         self.reports.ended(now);
         self.calls.collect.plan(now);
@@ -204,7 +233,7 @@ impl Host {
         let Some(effect) = self.next_act(ticket) else { return self.calls.act.reset() };
         self.calls.act.sent(ticket);
         self.wait.denied = None;
-        self.emit(effect);
+        self.emit_front(effect);
     }
 
     fn next_act(&self, ticket: Ticket) -> Option<Effect> {

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use super::{
     event::{ReportId, Ticket},
     ledger::Ledger,
+    sides::Side,
 };
 use crate::{Fence, Release, ReleaseId, fleet::command::Report};
 
@@ -55,6 +56,8 @@ pub enum Effect {
         releases: Vec<Release>,
         /// Nothing of the service serves or runs here: whoever listens on its port is somebody else.
         first: bool,
+        /// The start would be on the other side, beside what runs. What the balancer says about that may be so old.
+        beside: Option<Duration>,
     },
     /// Deregister. Answered by `Left`.
     Leave {
@@ -136,4 +139,24 @@ pub enum Effect {
     },
     /// Tell whoever reads the agent's log.
     Log(String),
+    /// Do it with the ports, keepers and targets of side B. Answered like the effect itself.
+    Beside(Box<Effect>),
+}
+
+impl Effect {
+    pub(super) fn on(self, side: Side) -> Self {
+        match side {
+            Side::A => self,
+            Side::B => Self::Beside(Box::new(self)),
+        }
+    }
+
+    /// The side that it is about, and what is to be done there.
+    #[must_use]
+    pub fn by_side(self) -> (Side, Self) {
+        match self {
+            Self::Beside(effect) => (Side::B, *effect),
+            effect => (Side::A, effect),
+        }
+    }
 }

@@ -158,6 +158,8 @@ pub enum Event {
 pub struct Outlook {
     /// Whatever the release.
     pub host: Option<String>,
+    /// Whatever the release, if it starts beside the one that runs.
+    pub beside: Option<String>,
     /// That of one release.
     pub releases: BTreeMap<ReleaseId, String>,
 }

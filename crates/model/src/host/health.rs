@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Host,
+    Host, Other, Side,
     outside::Process,
     seen::{exit_words, standing_words},
 };
@@ -26,6 +26,12 @@ pub struct Health {
     pub probe: Option<Probe>,
     /// What the balancer said last, in its words; none before its first answer, and for a headless service.
     pub standing: Option<String>,
+    /// The first port of these processes, if they are on side B.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub beside: Option<u16>,
+    /// What is left on the other side.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other: Option<Other>,
 }
 
 /// One process of a service.
@@ -60,7 +66,7 @@ impl Health {
 
 impl Host {
     pub(super) fn health(&self, now: Timestamp) -> Health {
-        let Some(observed) = &self.seen.observed else { return Health::default() };
+        let Some(observed) = self.front() else { return Health::default() };
         let several = !observed.instances.is_empty();
         let processes =
             if several { &observed.instances[..] } else { std::slice::from_ref(&observed.process) };
@@ -80,6 +86,8 @@ impl Host {
                 reason: result.clone().err().unwrap_or_default(),
             }),
             standing: self.seen.standing.as_ref().map(standing_words),
+            beside: self.ledger.sides.as_ref().filter(|sides| sides.front == Side::B).map(|sides| sides.port),
+            other: self.ledger.other().cloned(),
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::{
     Fence, Release, ReleaseId, Revision, Timestamp,
     fleet::{
         assignment::{ChangeGrant, ServiceAssignment},
-        command::{Cause, Failure},
+        command::Cause,
     },
 };
 
@@ -45,10 +45,6 @@ impl Change {
     fn is_stuck(&self) -> bool {
         matches!(self.phase, Phase::Stuck { .. })
     }
-
-    fn failed(&self, cause: Cause, reason: String) -> Outcome {
-        Outcome::Failed(Failure { phase: self.phase.kind(), cause, reason, tail: "".into() })
-    }
 }
 
 impl Host {
@@ -60,7 +56,7 @@ impl Host {
         match &change.phase {
             Phase::Aborting { .. } => change.from.as_ref().map(|release| (release.id.clone(), None)),
             phase if matches!(phase.step(), Some(Step::Probing | Step::Joining | Step::Soaking)) => {
-                change.wanted().map(|release| (release.id.clone(), Some(change.fence)))
+                change.wanted().map(|release| (release.id.clone(), Some(change.under())))
             }
             _ => None,
         }
@@ -200,7 +196,7 @@ impl Host {
 
     fn judge_stopping(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
         if self.wait.acted.is_some() {
-            return Some(Outcome::Done);
+            return (!self.awaits_other(change)).then_some(Outcome::Done);
         }
         let limit = self.stop_limit();
         if self.over(limit, now) && !change.is_stuck() && !self.must_look_again(change, now) {
@@ -225,7 +221,7 @@ impl Host {
     fn judge_starting(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
         let Some(wanted) = change.wanted() else { return Some(Outcome::Done) };
         if self.wait.acted.is_some() {
-            return match self.life(&wanted.id, Some(change.fence)) {
+            return match self.life(&wanted.id, Some(change.under())) {
                 Life::Runs => Some(Outcome::Done),
                 Life::Ended(_) if change.is_stuck() => Some(Outcome::Done),
                 Life::Ended(exit) => Some(self.exited(change, exit, now)),
@@ -248,7 +244,7 @@ impl Host {
     fn judge_life(&self, change: &Change, now: Timestamp) -> Option<Option<Outcome>> {
         let wanted = change.wanted()?;
         let probing = change.phase.step() == Some(Step::Probing);
-        match self.life(&wanted.id, Some(change.fence)) {
+        match self.life(&wanted.id, Some(change.under())) {
             Life::Runs => None,
             Life::Unsure => Some(self.judge_unsure(change, now)),
             // The keeper starts it again.
@@ -310,8 +306,8 @@ impl Host {
 
     fn judge_joining(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
         if !(self.wait.standing_ok && self.wait.acted.is_some()) {
-            // A fault of the balancer's API says nothing about the release.
-            return None;
+            // A fault of the balancer's API says nothing about the release. If it refuses a second port for good, the first serves on.
+            return self.judge_denial(change).filter(|_| self.other_serves() && change.rejoins.is_none());
         }
         let standing = self.seen.standing.as_ref()?;
         if *standing == TargetHealth::InService {
@@ -352,7 +348,7 @@ impl Host {
         // The soak's end is looked at, too: what was read before may be from before the host had left at all.
         let looked = !self.setup.headful || self.wait.seen_after(self.wait.read, self.policy().soak);
         if self.has_soaked(now) && healthy && looked && self.is_in_service() {
-            return Some(Outcome::Done);
+            return (!self.other_is_registered()).then_some(Outcome::Done);
         }
         let patience = self.policy().soak + deadlines.healthy.max(deadlines.join);
         if frozen.is_unfit_for(patience, now) && !change.is_stuck() {

@@ -7,10 +7,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{event::ReportId, phase::Phase};
+use super::{event::ReportId, phase::Phase, sides::Sides};
 use crate::{
     Fence, Incarnation, Policy, Release, ReleaseId,
-    fleet::{command::Report, host::PhaseKind, service::COMPLETED_KEPT},
+    fleet::{Order, command::Report, host::PhaseKind, service::COMPLETED_KEPT},
 };
 
 /// Releases whose migration is remembered, for the case that the cluster forgets it in a recovery.
@@ -32,6 +32,9 @@ pub struct Ledger {
     pub fence: Option<Fence>,
     /// The change under way.
     pub change: Option<Change>,
+    /// Which side serves and what is left on the other; none while side B is not in use.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sides: Option<Sides>,
     /// The last migration granted to this host.
     pub migration: Option<MigrationNote>,
     /// The grants of migrations before that, oldest first: one for each release, and no more than are needed after a recovery.
@@ -114,6 +117,24 @@ pub struct Change {
     /// How often the host was frozen in the present wait.
     #[serde(default)]
     pub frozen: Freezes,
+    /// The order of its steps.
+    #[serde(default, skip_serializing_if = "Order::replaces")]
+    pub order: Order,
+    /// The grant of a process that joins again without a start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rejoins: Option<Fence>,
+}
+
+impl Change {
+    /// The grant under which the process runs that it is about.
+    pub(super) fn under(&self) -> Fence {
+        self.rejoins.unwrap_or(self.fence)
+    }
+
+    /// The fleet's word for a phase of it. To clear the empty side is part of starting there.
+    pub(super) fn kind_of(&self, phase: &Phase) -> PhaseKind {
+        phase.kind().max(self.order.first())
+    }
 }
 
 /// How often a host was frozen, and for how long in all.
@@ -170,18 +191,25 @@ pub struct Unanswered {
 pub enum Stored {
     /// The first format.
     V1(Box<Ledger>),
+    /// The same while side B is in use. An agent that knows one side only would start a second copy, so it must refuse the file.
+    V2(Box<Ledger>),
 }
 
 impl From<Ledger> for Stored {
     fn from(ledger: Ledger) -> Self {
-        Self::V1(Box::new(ledger))
+        let overlaps = ledger.change.as_ref().is_some_and(|change| !change.order.replaces());
+        if overlaps || ledger.sides.is_some() {
+            Self::V2(Box::new(ledger))
+        } else {
+            Self::V1(Box::new(ledger))
+        }
     }
 }
 
 impl From<Stored> for Ledger {
     fn from(stored: Stored) -> Self {
         match stored {
-            Stored::V1(ledger) => *ledger,
+            Stored::V1(ledger) | Stored::V2(ledger) => *ledger,
         }
     }
 }

@@ -19,7 +19,9 @@ mod outside;
 pub mod phase;
 mod registering;
 mod reports;
+mod retiring;
 mod seen;
+mod sides;
 pub mod sighting;
 mod staging;
 mod steady;
@@ -40,6 +42,8 @@ pub use health::Health;
 pub use ledger::{Ledger, Stored};
 pub use outside::{Exit, FaultKind, MigrationRun, Observation, Process, TargetHealth};
 pub use phase::{Phase, Step};
+pub use retiring::{Other, Retirement};
+pub use sides::{Side, Sides};
 pub use sighting::Sighting;
 
 use crate::{Policy, Release, Revision, Timestamp, fleet::assignment::ServiceAssignment};
@@ -61,6 +65,8 @@ pub struct Setup {
     pub asks_ready: bool,
     /// How many instances it is to have from its next start on. At least 1.
     pub instances: u32,
+    /// The first port of side B, if new releases are to start beside old ones.
+    pub beside: Option<u16>,
     /// Any number drawn by the caller: it spreads retries, so that hosts do not call in step.
     pub seed: u64,
 }
@@ -79,6 +85,7 @@ pub struct Host {
     assigned: Option<(Revision, ServiceAssignment)>,
     seen: Seen,
     wait: Wait,
+    other_wait: Wait,
     calls: Calls,
     staging: Staging,
     ahead: Ahead,
@@ -95,6 +102,9 @@ struct Calls {
     probe: Call,
     /// Leave, stop, start or join: never two of them at once.
     act: Call,
+    /// Leave or stop, on the other side.
+    other_act: Call,
+    other_standing: Call,
     keep: Call,
     query_staged: Call,
     stage: Call,
@@ -105,12 +115,14 @@ struct Calls {
 }
 
 impl Calls {
-    fn all(&self) -> [&Call; 11] {
+    fn all(&self) -> [&Call; 13] {
         [
             &self.observe,
             &self.act,
             &self.standing,
             &self.probe,
+            &self.other_act,
+            &self.other_standing,
             &self.keep,
             &self.migrate,
             &self.stop_migration,
@@ -136,6 +148,7 @@ impl Host {
             assigned: None,
             seen: Seen::default(),
             wait: Wait::default(),
+            other_wait: Wait::default(),
             calls: Calls::default(),
             staging: Staging::default(),
             ahead: Ahead::default(),
@@ -182,7 +195,7 @@ impl Host {
         let calls = self.calls.all().into_iter().filter_map(Call::deadline);
         let steps = self.change_deadlines().into_iter().chain(self.migration_deadlines()).flatten();
         let others = self.staging_deadlines().chain(self.reports.deadlines()).chain(self.heartbeat());
-        calls.chain(steps).chain(others).filter(|due| self.at < *due).min()
+        calls.chain(self.retirement_deadline()).chain(steps).chain(others).filter(|due| self.at < *due).min()
     }
 
     fn take(&mut self, event: Event, now: Timestamp) {
@@ -193,6 +206,18 @@ impl Host {
             Event::ReportAnswered { id, answer, took } => self.report_answered(id, answer, took, now),
             Event::ProcessChanged(observed) => self.news(observed, now),
             Event::Observed { ticket, result } => self.observed(ticket, result, now),
+            Event::StandingRead { ticket, result, .. } if self.calls.other_standing.answered(ticket) => {
+                self.other_standing_read(result, now);
+            }
+            Event::Left { ticket, result } if self.calls.other_act.answered(ticket) => {
+                self.other_left(result, now);
+            }
+            Event::Stopped { ticket, result } if self.calls.other_act.answered(ticket) => {
+                self.other_stopped(result, now);
+            }
+            // Asked before the sides were swapped: the answer only lets the next call go out.
+            Event::Joined { ticket, .. } | Event::Started { ticket, .. }
+                if self.calls.other_act.answered(ticket) => {}
             Event::StandingRead { ticket, age, result } => self.standing_read(ticket, age, result, now),
             Event::StagedRead { ticket, result } => self.staged_read(ticket, result, now),
             Event::StageEnded { ticket, result } => self.stage_ended(ticket, result, now),
@@ -224,6 +249,7 @@ impl Host {
             return self
                 .log(format!("assignment of revision {revision} is older than one seen before: dropped"));
         }
+        let expected_overlap = self.expects_overlap();
         if self.ledger.policy != assignment.policy {
             self.remember().policy = assignment.policy.clone();
         }
@@ -257,6 +283,9 @@ impl Host {
         }
         self.note_signatures(&assignment, now);
         self.assigned = Some((revision, assignment));
+        if expected_overlap != self.expects_overlap() {
+            self.look_afresh(now);
+        }
     }
 
     /// Whether it wants a release here that the one before did not, or one to be run: then the store is asked whether it has it still.
@@ -282,6 +311,7 @@ impl Host {
         self.checkpoint(now);
         self.read_tails();
         self.act(now);
+        self.retire(now);
         self.watch_over(now);
         self.migrate(now);
     }
@@ -302,13 +332,13 @@ impl Host {
             let ticket = self.ticket();
             self.calls.standing.sent(ticket);
             self.wait.reading = now;
-            self.emit(Effect::QueryStanding { ticket, age: self.standing_age(now) });
+            self.emit_front(Effect::QueryStanding { ticket, age: self.standing_age(now) });
         }
         if self.setup.probe && self.calls.probe.is_due(now) {
             let ticket = self.ticket();
             self.calls.probe.sent(ticket);
             self.wait.probing = now;
-            self.emit(Effect::Probe { ticket });
+            self.emit_front(Effect::Probe { ticket });
         }
     }
 

@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Side;
 use crate::{Fence, ReleaseId};
 
 /// How an adapter classifies what went wrong; retries and limits are policy and decided elsewhere.
@@ -135,4 +136,28 @@ pub struct Observation {
     /// The processes of all instances, in order, where the service has more than one; `process` is what they are as one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub instances: Vec<Process>,
+    /// The same of side B, where the service has one. Its changes are counted in `change`, too.
+    #[serde(skip)]
+    pub beside: Option<Box<Observation>>,
+}
+
+impl Observation {
+    /// Both sides as one.
+    #[must_use]
+    pub fn with(self, beside: Self) -> Self {
+        Self { change: self.change + beside.change, beside: Some(Box::new(beside)), ..self }
+    }
+
+    /// What is known of one side.
+    #[must_use]
+    pub fn of(&self, side: Side) -> &Self {
+        self.beside.as_deref().filter(|_| side == Side::B).unwrap_or(self)
+    }
+
+    /// Whether no instance of this side runs.
+    #[must_use]
+    pub fn nothing_runs(&self) -> bool {
+        let runs = |process: &Process| matches!(process, Process::Running { .. });
+        !runs(&self.process) && !self.instances.iter().any(runs)
+    }
 }

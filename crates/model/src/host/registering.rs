@@ -13,9 +13,9 @@ use super::{
 use crate::Timestamp;
 
 /// After so long without effect, leaving or joining is asked for again: another agent may have undone it.
-const INSIST: Duration = Duration::from_secs(10);
+pub(super) const INSIST: Duration = Duration::from_secs(10);
 /// After a drain is over by the balancer's own account, so long is left for it to say so, and for us to be told.
-const DRAIN_SEEN: Duration = Duration::from_secs(30);
+pub(super) const DRAIN_SEEN: Duration = Duration::from_secs(30);
 
 impl Host {
     /// What leaving or joining should have changed did not change for long: it is asked for again.

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use super::{
-    GRANT_FRESH, Host, Phase, TAIL_LIMIT_BYTES,
+    GRANT_FRESH, Host, Phase, Side, TAIL_LIMIT_BYTES,
     ahead::Way,
     effect::Effect,
     event::{Answer, FaultSeen, ReportId, Ticket},
@@ -12,6 +12,7 @@ use super::{
 use crate::{
     Fence, ReleaseId, Timestamp,
     fleet::{
+        Overlap,
         assignment::{ChangeGrant, ServiceAssignment},
         command::Report,
         host::{Availability, PhaseKind},
@@ -34,7 +35,7 @@ pub(super) struct Reports {
     told: BTreeMap<Topic, Timestamp>,
     ask_at: Timestamp,
     /// The fleet has said yes before, too late.
-    asked: Option<Fence>,
+    asked: Option<(Fence, PhaseKind)>,
     refused: Option<String>,
 }
 
@@ -43,8 +44,8 @@ pub(super) struct Reports {
 enum Kind {
     /// The first of the ledger's.
     Queued,
-    /// The question whether a change may begin.
-    Ask(Fence),
+    /// The question whether a change may begin, with this phase.
+    Ask(Fence, PhaseKind),
     /// A difference between what the fleet believes and what is.
     Difference(Topic),
 }
@@ -54,6 +55,7 @@ enum Topic {
     Ended,
     MigrationEnded,
     Runs,
+    Overlap(Overlap),
     Availability,
     Staged(ReleaseId),
     NotStaged(ReleaseId),
@@ -63,6 +65,9 @@ impl Topic {
     /// The fleet shows that it was heard, or no longer asks: when it is untrue again, as when a release is wanted once more, it is told
     /// again at once.
     fn is_heard(&self, assigned: Option<&ServiceAssignment>) -> bool {
+        if let Self::Overlap(told) = self {
+            return assigned.and_then(|assigned| assigned.overlap.as_ref()) == Some(told);
+        }
         let Self::Staged(id) = self else { return false };
         assigned.is_some_and(|assigned| {
             assigned.staged.contains(id) || !assigned.stage.iter().any(|release| release.id == *id)
@@ -76,6 +81,7 @@ struct Tail {
     report: ReportId,
     fence: Fence,
     migration: bool,
+    side: Side,
     ticket: Option<Ticket>,
     until: Timestamp,
 }
@@ -118,7 +124,8 @@ impl Host {
         ledger.reports.push_back(Unanswered { id, report });
         if let Some((fence, migration)) = tail {
             let until = now + TAIL_PATIENCE;
-            self.reports.tails.push(Tail { report: id, fence, migration, ticket: None, until });
+            let side = if migration { Side::A } else { self.ledger.front() };
+            self.reports.tails.push(Tail { report: id, fence, migration, side, ticket: None, until });
         }
     }
 
@@ -129,8 +136,8 @@ impl Host {
                 let ticket = self.ticket();
                 let tail = &mut self.reports.tails[at];
                 tail.ticket = Some(ticket);
-                let (fence, migration) = (tail.fence, tail.migration);
-                self.emit(Effect::ReadTail { ticket, fence, migration });
+                let (fence, migration, side) = (tail.fence, tail.migration, tail.side);
+                self.emit(Effect::ReadTail { ticket, fence, migration }.on(side));
             }
         }
     }
@@ -174,10 +181,18 @@ impl Host {
         if self.seen.observed.is_none() {
             return;
         }
+        let overlap = self.overlap();
+        let believed = self.believed_overlap().unwrap_or(&overlap);
+        let topic = Topic::Overlap(overlap.clone());
         let next = match self.grant_to_begin() {
+            // The order of a grant depends on it, so it comes first.
+            _ if *believed != overlap && !self.reports.told.contains_key(&topic) => {
+                Some((Report::Overlap(overlap), Kind::Difference(topic)))
+            }
             Some(grant) if grant.revert => {
                 return self.decline(grant.fence, "asked to go back before it had begun", now);
             }
+            Some(grant) if believed.port != overlap.port || self.lacks_a_side(&grant) => None,
             // The store is being asked whether it has the release still.
             Some(_) if self.calls.query_staged.is_out() => None,
             Some(grant) if !self.may_ask(&grant) => {
@@ -221,7 +236,7 @@ impl Host {
     /// The grant that the fleet is to be asked about now.
     pub(super) fn about_to_ask(&self, now: Timestamp) -> Option<ChangeGrant> {
         let free = self.reports.in_flight.is_none() && self.reports.ask_at <= now;
-        self.grant_to_begin().filter(|grant| free && !grant.revert)
+        self.grant_to_begin().filter(|grant| free && !grant.revert && !self.lacks_a_side(grant))
     }
 
     /// Nothing is disturbed for a release that is not here. Until the store has answered, nobody knows, and it waits.
@@ -239,9 +254,12 @@ impl Host {
 
     fn ask(&self, grant: &ChangeGrant) -> (Report, Kind) {
         let fence = grant.fence;
-        let told = if self.reports.asked == Some(fence) { PhaseKind::Draining } else { grant.phase };
-        let report = Report::Moved { fence, from: told, to: PhaseKind::Draining, reason: None };
-        (report, Kind::Ask(fence))
+        let told =
+            self.reports.asked.filter(|(asked, _)| *asked == fence).map_or(grant.phase, |(_, told)| told);
+        let order = self.order_of(grant);
+        let old = grant.from.as_ref().filter(|_| !order.replaces());
+        let reason = old.map(|old| format!("beside {}", old.id));
+        (Report::Moved { fence, from: told, to: order.first(), reason }, Kind::Ask(fence, order.first()))
     }
 
     /// What the fleet believes and is not so. Told when all else is told, and again after a pause as long as it lasts.
@@ -324,7 +342,7 @@ impl Host {
             return self.log(format!("answer to report {} that is not waited for: dropped", id.0));
         };
         match (kind, answer) {
-            (Kind::Ask(fence), answer) => self.ask_answered(fence, answer, took, now),
+            (Kind::Ask(fence, first), answer) => self.ask_answered((fence, first), answer, took, now),
             (Kind::Queued, answer) => {
                 // In the middle of a change the ledger is written soon, with the next step: a report that is told again after a crash in
                 // between is answered again, and no step waits for the disk on its account.
@@ -333,7 +351,7 @@ impl Host {
                 if let Some(told) = ledger.reports.pop_front()
                     && let Answer::Refused(why) = answer
                 {
-                    self.log(format!("the fleet refused the report {}: {why}", subject(&told.report)));
+                    self.log(format!("the fleet refused the report {}: {why}", told.report.subject()));
                 }
             }
             (Kind::Difference(topic), answer) => {
@@ -345,7 +363,13 @@ impl Host {
         }
     }
 
-    fn ask_answered(&mut self, fence: Fence, answer: Answer, took: Duration, now: Timestamp) {
+    fn ask_answered(
+        &mut self,
+        (fence, first): (Fence, PhaseKind),
+        answer: Answer,
+        took: Duration,
+        now: Timestamp,
+    ) {
         if let Answer::Refused(why) = answer {
             self.reports.ask_at = now + AGAIN;
             self.reports.refused = Some(format!("the fleet does not let change {fence} begin: {why}"));
@@ -353,9 +377,9 @@ impl Host {
             return;
         }
         self.reports.refused = None;
-        self.reports.asked = Some(fence);
+        self.reports.asked = Some((fence, first));
         let grant = self.grant_to_begin().filter(|grant| grant.fence == fence && !grant.revert);
-        match grant {
+        match grant.filter(|grant| self.order_of(grant).first() == first && !self.lacks_a_side(grant)) {
             Some(grant) if took <= GRANT_FRESH => self.begin(grant, now),
             Some(_) => self.log(format!("leave to begin change {fence} took {took:?}: asked again")),
             None => {}
@@ -367,22 +391,4 @@ impl Host {
 fn end_of(text: &str) -> &str {
     let from = text.len().saturating_sub(TAIL_LIMIT_BYTES);
     (from..=text.len()).find_map(|at| text.get(at..)).unwrap_or_default()
-}
-
-/// What a report is about, for the log.
-fn subject(report: &Report) -> String {
-    match report {
-        Report::Staged { release } | Report::NotStaged { release, .. } => format!("on staging {release}"),
-        Report::Runs { .. } => "on what it runs".to_owned(),
-        Report::Moved { fence, from, to, .. } => format!("that change {fence} went from {from} to {to}"),
-        Report::Failed { fence, .. } => format!("that change {fence} failed"),
-        Report::Changed { fence } => format!("that change {fence} is done"),
-        Report::Reverted { fence } => format!("that change {fence} was taken back"),
-        Report::Stuck { fence, .. } => format!("that change {fence} is stuck"),
-        Report::Abandoned { fence, .. } => format!("that change {fence} was given up"),
-        Report::Parked { fence } => format!("that change {fence} is parked"),
-        Report::Availability { availability, .. } => format!("that it is {availability}"),
-        Report::MigrationStarted { fence } => format!("that migration {fence} was started"),
-        Report::MigrationEnded { fence, .. } => format!("that migration {fence} has ended"),
-    }
 }

@@ -167,7 +167,7 @@ impl Wait {
 impl Host {
     /// The process as last seen.
     pub(super) fn process(&self) -> Option<&Process> {
-        self.seen.observed.as_ref().map(|observed| &observed.process)
+        self.front().map(|observed| &observed.process)
     }
 
     /// What became of the process of `release`, started under `fence` where that is given.
@@ -193,9 +193,7 @@ impl Host {
 
     /// Whether no process of the service runs, as far as is known: no instance of it either.
     pub(super) fn nothing_runs(&self) -> bool {
-        let runs = |process: &Process| matches!(process, Process::Running { .. });
-        let seen = self.seen.observed.as_ref();
-        seen.is_some_and(|seen| !runs(&seen.process) && !seen.instances.iter().any(runs))
+        self.front().is_some_and(Observation::nothing_runs)
     }
 
     /// The supervisor's word when it was asked.
@@ -229,7 +227,8 @@ impl Host {
             self.seen.asked = false;
             return self.calls.observe.plan(now);
         }
-        if process_id(&observed.process) != self.process().and_then(process_id) {
+        let process = &observed.of(self.ledger.front()).process;
+        if process_id(process) != self.process().and_then(process_id) {
             // Another process: what was known of the one before does not count.
             (self.wait.passes, self.wait.misses, self.wait.miss) = (0, 0, None);
             self.seen.probe = None;
@@ -238,7 +237,7 @@ impl Host {
                 self.calls.probe.supersede(now);
                 self.calls.probe.plan(now);
             }
-        } else if is_ready(&observed.process) != self.process().is_some_and(is_ready) {
+        } else if is_ready(process) != self.process().is_some_and(is_ready) {
             // It has said so just now: the next probe need not wait for its turn.
             self.calls.probe.advance(now);
         }
@@ -288,7 +287,13 @@ impl Host {
                     self.wait.good = self.wait.read;
                 }
                 self.wait.not_in_service = if good { 0 } else { self.wait.not_in_service + 1 };
-                if matches!(standing, TargetHealth::Unused { .. }) {
+                // Some balancers take a target again only when its drain is over.
+                let rejoins = self.ledger.change.as_ref().is_some_and(|change| {
+                    change.rejoins.is_some() && change.phase.step() == Some(super::Step::Joining)
+                });
+                if matches!(standing, TargetHealth::Unused { .. })
+                    || rejoins && standing == TargetHealth::Draining
+                {
                     self.wait.unused = Some(now);
                 }
                 self.seen.standing = Some(standing);

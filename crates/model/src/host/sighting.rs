@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Host, Phase, Step,
     health::Health,
+    ledger::Change,
     outside::{Process, TargetHealth},
     seen::standing_words,
     words,
@@ -15,6 +16,8 @@ use crate::{
     Fence, ReleaseId, Revision, StageProgress, Timestamp,
     fleet::host::{Availability, PhaseKind},
 };
+
+const OTHER_DRAIN: &str = "the end of the drain on the other port";
 
 /// One service on one host as its host machine sees it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -36,6 +39,9 @@ pub struct Sighting {
     /// What makes a start fail here for certain, as was found ahead of one.
     #[serde(default)]
     pub obstacle: Option<String>,
+    /// The same of a start beside the release that runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub obstacle_beside: Option<String>,
     /// What it waits for, and what would end that.
     pub waits_for: Option<String>,
     /// The process; the first instance's.
@@ -68,7 +74,7 @@ impl Host {
         let change = self.ledger.change.as_ref();
         let asks = self.grant_to_begin();
         let phase = match (change, &asks) {
-            (Some(change), _) => change.phase.kind(),
+            (Some(change), _) => change.kind_of(&change.phase),
             (None, Some(_)) => PhaseKind::Granted,
             (None, None) => PhaseKind::Steady,
         };
@@ -84,11 +90,13 @@ impl Host {
             release: release.cloned(),
             since: self.wait.elapsed(now),
             availability: match (change, self.watch.mine) {
+                (Some(change), _) if !change.order.replaces() && self.stays_in(change) => Availability::In,
                 (Some(_), _) => Availability::Out,
                 (None, mine) => mine.unwrap_or(Availability::Unknown),
             },
             trouble: self.trouble(now),
             obstacle: self.obstacle(),
+            obstacle_beside: self.outlook().and_then(|outlook| outlook.beside.clone()),
             waits_for: self.waits_for(now),
             pid,
             restarts,
@@ -98,6 +106,16 @@ impl Host {
             staging_progress: None,
             unanswered: self.ledger.reports.len(),
         }
+    }
+
+    /// Whether one side or the other serves, in a change that overlaps.
+    fn stays_in(&self, change: &Change) -> bool {
+        let front = match &self.seen.standing {
+            Some(standing) => *standing == TargetHealth::InService,
+            // The balancer was not asked since the sides were swapped back.
+            None => !change.phase.is_going() && change.rejoins.is_some(),
+        };
+        self.other_serves() || front && !self.nothing_runs()
     }
 
     /// What went wrong last, of what the machine is about now.
@@ -132,6 +150,7 @@ impl Host {
             .or_else(miss)
             .or_else(unused)
             .or_else(stuck)
+            .or_else(|| self.overdue_drain(now))
             .or_else(|| self.untold_obstacle())
             .or_else(out)
             .or_else(|| self.migration.trouble().map(str::to_owned))
@@ -144,8 +163,9 @@ impl Host {
             return Some("the supervisor's word on what runs".to_owned());
         }
         let Some(change) = &self.ledger.change else {
-            if self.grant_to_begin().is_some() {
-                return Some("the fleet's leave to begin".to_owned());
+            if let Some(grant) = self.grant_to_begin() {
+                let what = if self.lacks_a_side(&grant) { OTHER_DRAIN } else { "the fleet's leave to begin" };
+                return Some(what.to_owned());
             }
             return self.ledger.returning.then(|| "its return to service".to_owned());
         };
@@ -155,6 +175,7 @@ impl Host {
             (_, Some(Step::Checking)) => "the balancer's word whether it is registered",
             (_, Some(Step::Leaving)) => "the end of the drain",
             (_, Some(Step::Settling)) => "in-flight work to settle",
+            (_, Some(Step::Stopping)) if self.wait.acted.is_some() => return Some(OTHER_DRAIN.to_owned()),
             (_, Some(Step::Stopping)) => "the process to be gone",
             (_, Some(Step::Starting)) => "the process to be started",
             (_, Some(Step::Probing | Step::Soaking)) if self.unasked_until().is_some() => {
@@ -165,6 +186,11 @@ impl Host {
                 if !self.is_in_service() && (self.has_soaked(now) || 0 < self.wait.not_in_service) =>
             {
                 "the balancer to say in service"
+            }
+            (_, Some(Step::Soaking))
+                if self.has_soaked(now) && self.is_healthy() && self.other_is_registered() =>
+            {
+                "the other port to leave the balancer"
             }
             (_, Some(Step::Soaking)) if self.has_soaked(now) => "the probe to pass",
             (_, Some(Step::Soaking)) => "the soak to be over",

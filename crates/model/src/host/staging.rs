@@ -156,6 +156,7 @@ impl Host {
         let Some((_, assigned)) = &self.assigned else { return };
         let mut keep = assigned.keep.clone();
         keep.extend(assigned.stage.iter().map(|release| release.id.clone()));
+        keep.extend(self.ledger.other().map(|other| other.release.clone()));
         let change = self.ledger.change.iter().flat_map(|change| [&change.goal, &change.from]).flatten();
         let migration = self.ledger.migration.iter().map(|note| &note.release);
         keep.extend(

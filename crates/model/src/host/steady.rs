@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{
-    Host,
+    Host, Side,
     call::Backoff,
     effect::Effect,
     event::{Denied, Ticket},
@@ -105,17 +105,17 @@ impl Host {
         if self.life(&release.id, None) == Life::Runs {
             return (self.setup.headful && self.is_healthy()).then_some(Effect::Join { ticket });
         }
-        Some(Effect::VerifyAndStart { ticket, fence: self.newest_fence(), release })
+        Some(Effect::VerifyAndStart { ticket, fence: self.newest_fence(self.ledger.front()), release })
     }
 
     /// The newest fence that was used here: what is started under it is refused nowhere.
-    fn newest_fence(&self) -> Fence {
-        let seen = self.seen.observed.as_ref().and_then(|observed| observed.fence);
+    pub(super) fn newest_fence(&self, side: Side) -> Fence {
+        let seen = self.seen.observed.as_ref().and_then(|observed| observed.of(side).fence);
         let never = Fence { incarnation: Incarnation::default(), revision: Revision(0) };
         seen.max(self.ledger.fence).unwrap_or(never)
     }
 
-    fn is_healthy(&self) -> bool {
+    pub(super) fn is_healthy(&self) -> bool {
         !self.setup.probe || 0 < self.wait.passes
     }
 
@@ -237,13 +237,9 @@ impl Host {
         };
         let ticket = self.ticket();
         self.calls.keep.sent(ticket);
-        let fence = self
-            .seen
-            .observed
-            .as_ref()
-            .and_then(|observed| observed.fence)
-            .map_or(under, |newest| newest.max(under));
-        self.emit(Effect::KeepRunning { ticket, fence, keep: true });
+        let fence =
+            self.front().and_then(|observed| observed.fence).map_or(under, |newest| newest.max(under));
+        self.emit_front(Effect::KeepRunning { ticket, fence, keep: true });
     }
 
     pub(super) fn kept(&mut self, ticket: Ticket, result: Result<(), Denied>, now: Timestamp) {

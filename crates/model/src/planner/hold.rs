@@ -105,6 +105,13 @@ pub enum Why {
         /// How far it is.
         phase: PhaseKind,
     },
+    /// An earlier release still drains on the host's other port.
+    Retiring {
+        /// The host.
+        host: HostId,
+        /// That release.
+        release: ReleaseId,
+    },
     /// All slots are taken.
     NoFreeSlot {
         /// How many there are.
@@ -199,6 +206,7 @@ impl Why {
             Self::MigrationUnknown { .. } => "migration_unknown",
             Self::MigrationFailed { .. } => "migration_failed",
             Self::Changing { .. } => "changing",
+            Self::Retiring { .. } => "retiring",
             Self::NoFreeSlot { .. } => "no_free_slot",
             Self::BudgetSpent { .. } => "budget_spent",
             Self::HostSilent { .. } | Self::MigratorSilent { .. } => "host_silent",
@@ -224,6 +232,7 @@ impl Why {
             | Self::MigrationUnknown { host, .. }
             | Self::MigrationFailed { host, .. }
             | Self::Changing { host, .. }
+            | Self::Retiring { host, .. }
             | Self::HostSilent { host, .. }
             | Self::MigratorSilent { host }
             | Self::HostStuck { host, .. }
@@ -254,6 +263,7 @@ impl fmt::Display for Why {
                 write!(f, "{host} has a slot, and has not begun")
             }
             Self::Changing { host, phase } => write!(f, "{host} is {phase}"),
+            Self::Retiring { host, release } => write!(f, "{release} still drains on {host}"),
             Self::NoFreeSlot { limit, holders, .. } => {
                 let taken = holders.len();
                 let holders = holders.iter().map(|(host, phase)| format!("{host} ({phase})"));

@@ -73,7 +73,8 @@ impl ServicePlanner<'_> {
                 self.hold_until(None, Why::RetryLater { host: host.clone(), reason }, Some(left));
             } else if !self.is_staged(host, wanted) {
                 self.hold(None, self.why_not_staged(host, wanted));
-            } else if self.migrate_on(None, host, wanted)
+            } else if self.has_drained(None, host, Some(wanted))
+                && self.migrate_on(None, host, wanted)
                 && self.take_room(None, host, self.service.policy.max_unavailable.get())
             {
                 self.steps.push(Step::Converge { host: host.clone() });

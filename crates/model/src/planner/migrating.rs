@@ -4,6 +4,7 @@ use super::{ServicePlanner, Why};
 use crate::{
     HostId, Release,
     fleet::{MigrationState, PartState, Rollout, Step},
+    policy::MigratePer,
 };
 
 impl ServicePlanner<'_> {
@@ -66,6 +67,16 @@ impl ServicePlanner<'_> {
         }
         if !self.answers(rollout, host) {
             return;
+        }
+        // A migration has to suit the release in service, but may remove what the one before that needs.
+        let retiring = self.fleet.declaring(self.name).find_map(|(other, here)| {
+            let shares = other == host || self.service.policy.migrate == MigratePer::Fleet;
+            let counts = shares && here.excluded.is_none() && !self.is_silent(other);
+            let release = here.overlap.retiring.as_ref().filter(|_| counts)?;
+            Some(Why::Retiring { host: other.clone(), release: release.clone() })
+        });
+        if let Some(why) = retiring {
+            return self.hold(rollout, why);
         }
         let granted = self.steps.iter().find_map(|step| match step {
             Step::GrantMigration { host, .. } => Some(host.clone()),

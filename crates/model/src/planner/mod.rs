@@ -4,6 +4,7 @@
 //! Absent on purpose: safety (the fleet machine checks every step again), I/O, clocks, memory: what outlives a call is in [`Sightings`].
 
 mod budget;
+mod handoff;
 pub mod hold;
 mod joining;
 mod migrating;
@@ -18,6 +19,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use self::budget::CapacityBudget;
 pub use self::{
+    handoff::Successors,
     hold::{Hold, TimedHold, Why},
     preview::{Forecast, Preview, preview},
     sightings::Sightings,
@@ -25,8 +27,8 @@ pub use self::{
 use crate::{
     HostId, Release, ServiceName, Timestamp,
     fleet::{
-        Act, Availability, Fleet, HostService, PhaseKind, Rollout, RolloutPhase, Service, Step, Timer,
-        supported_level,
+        Act, Availability, Fleet, HANDS_OFF, HostService, PhaseKind, Rollout, RolloutPhase, Service, Step,
+        Timer, supported_level,
     },
 };
 
@@ -39,6 +41,8 @@ pub struct Plan {
     pub holds: Vec<(Hold, Option<Duration>)>,
     /// When to plan again, even if nothing changes.
     pub wake: Option<Timestamp>,
+    /// Who gets a slot that is freed before the next plan.
+    pub successors: Successors,
 }
 
 /// Chooses what to do next, given what is committed, what was heard, and the time.
@@ -62,6 +66,10 @@ pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
         planner.decide();
         plan.wake = earliest(plan.wake, planner.wake);
         plan.holds.append(&mut planner.holds);
+        if let Some(active) = service.active.filter(|_| HANDS_OFF <= fleet.level && !planner.next.is_empty())
+        {
+            plan.successors.0.insert(name.clone(), (active, planner.next));
+        }
         if !planner.steps.is_empty() {
             plan.acts.push(Act::Plan {
                 service: name.clone(),
@@ -87,6 +95,7 @@ struct ServicePlanner<'a> {
     now: Timestamp,
     budget: CapacityBudget,
     steps: Vec<Step>,
+    next: Vec<HostId>,
     holds: Vec<(Hold, Option<Duration>)>,
     /// The same, to be found at once: a large fleet has many.
     told: BTreeSet<Hold>,
@@ -112,6 +121,7 @@ impl<'a> ServicePlanner<'a> {
             now,
             budget,
             steps: Vec::new(),
+            next: Vec::new(),
             holds: Vec::new(),
             told: BTreeSet::new(),
             wake: None,
@@ -211,6 +221,15 @@ impl<'a> ServicePlanner<'a> {
             self.hold_until(None, Why::LeaderLearning, self.sightings.learns_for([host], self.now));
         }
         heard
+    }
+
+    /// Whether no earlier release drains in the way of a change to `to`; otherwise says so.
+    fn has_drained(&mut self, rollout: Option<&Rollout>, host: &HostId, to: Option<&Release>) -> bool {
+        let Some(release) = self.here(host).and_then(|here| here.drains_before(self.service, to)) else {
+            return true;
+        };
+        self.hold(rollout, Why::Retiring { host: host.clone(), release: release.clone() });
+        false
     }
 
     /// Commits from time to time how long a wait has lasted, so that the next leader goes on from there.

@@ -210,7 +210,9 @@ impl Played<'_> {
             if self.carry_out(plan.acts) || self.stage.migrate() || self.turn() {
                 continue;
             }
+            let drains = plan.holds.iter().any(|(hold, _)| matches!(hold.why, Why::Retiring { .. }));
             match self.wait(plan.holds) {
+                _ if drains && self.stage.retire() => (),
                 Some(time) => self.stage.now = self.stage.now + time,
                 None => return End::Held,
             }
@@ -301,7 +303,7 @@ impl Played<'_> {
             let serves = here.availability == Availability::In;
             let sick = here.counts_toward_capacity() && !serves && change.phase == PhaseKind::Granted;
             let goes = !stage.silent.contains(host) && ideal::goes_on(here);
-            goes.then(|| (serves, Going { host: host.clone(), sick }))
+            goes.then(|| (serves, Going { host: host.clone(), sick, beside: !change.order.replaces() }))
         });
         let mut going: Vec<(bool, Going)> = going.collect();
         // The planner's order: whoever is out goes first.

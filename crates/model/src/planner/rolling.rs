@@ -1,6 +1,6 @@
 //! Waves and turns.
 
-use super::{ServicePlanner, Why, budget::Full};
+use super::{ServicePlanner, Why, budget::Full, handoff::NAMED};
 use crate::{
     HostId,
     fleet::{Availability, HostService, PartState, PhaseKind, Rollout, RolloutKind, Step, Timer},
@@ -59,7 +59,9 @@ impl ServicePlanner<'_> {
             let here = self.here(host);
             let serves = here.is_some_and(|here| here.availability == Availability::In);
             let good = failed.is_some() && here.is_none_or(|here| here.current.as_ref() != failed);
-            let busy = here.is_some_and(|here| here.change.is_some());
+            let busy = here.is_some_and(|here| {
+                here.change.is_some() || here.drains_before(self.service, rollout.target.as_ref()).is_some()
+            });
             (self.is_silent(host), !self.sightings.heard(host), busy, good, serves, *host)
         });
         hosts
@@ -112,6 +114,8 @@ impl ServicePlanner<'_> {
             } else if self.take_room(Some(rollout), host, slots) {
                 self.steps.push(Step::Grant { rollout: rollout.id, host: (*host).clone() });
                 blocked = false;
+            } else if self.next.len() < NAMED {
+                self.next.push((*host).clone());
             }
         }
         blocked
@@ -123,7 +127,9 @@ impl ServicePlanner<'_> {
         if here.change.is_some() {
             return false; // named already
         }
-        if !self.answers(Some(rollout), host) {
+        if !self.answers(Some(rollout), host)
+            || !self.has_drained(Some(rollout), host, rollout.target.as_ref())
+        {
             return false;
         }
         if let Some(left) = self.sightings.retry_in(self.name, host, self.now) {

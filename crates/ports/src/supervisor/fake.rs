@@ -223,7 +223,8 @@ impl State {
             }
         };
         let migration = self.migrations.last().map(|(launch, run)| (launch.release.clone(), *run));
-        Observation { change: self.change, process, migration, fence: self.fence, instances: Vec::new() }
+        let (change, fence) = (self.change, self.fence);
+        Observation { change, process, migration, fence, beside: None, instances: Vec::new() }
     }
 
     /// Runs the program: its process id, or how it ended.

@@ -117,6 +117,8 @@ words! {
     Report::Abandoned { .. } => "abandoned",
     Report::Parked { .. } => "parked",
     Report::Availability { .. } => "availability",
+    Report::HandedOff { .. } => "handed off",
+    Report::Overlap(_) => "overlap",
     Report::MigrationStarted { .. } => "migration started",
     Report::MigrationEnded { .. } => "migration ended",
 }
@@ -232,6 +234,7 @@ words! {
     Why::HostSilent { .. } | Why::MigratorSilent { .. } => "host_silent",
     Why::HostStuck { .. } => "host_stuck",
     Why::HostFailed { .. } => "host_failed",
+    Why::Retiring { .. } => "retiring",
     Why::RetryLater { .. } => "retry_later",
     Why::WaveSoak { .. } => "wave_soak",
     Why::Paused { .. } => "paused",
@@ -262,6 +265,7 @@ words! {
     Effect::ReadTail { .. } => "read tail",
     Effect::Propose { .. } => "propose",
     Effect::Log(_) => "log",
+    Effect::Beside(_) => "beside",
 }
 
 /// What happens to the log.
@@ -292,7 +296,6 @@ pub(crate) const UNMET: &[(Group, &str, &str)] = &[
     (Group::Command, "require tls", NO_TLS),
     (Group::Refusal, "not allowed", NO_TLS),
     (Group::Refusal, "second key", NO_TLS),
-    (Group::Command, "raise level", "all agents are of one build, and know one level"),
     (Group::Request, "follow", "there are no channels: they are pushes whose answer is remembered"),
     (Group::Request, "break migration lock", "people break the grant that they were shown"),
     (Group::Request, "sign", "no host requires signatures"),

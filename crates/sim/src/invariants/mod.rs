@@ -15,6 +15,7 @@ mod p09_staged_first;
 mod p10_reasons;
 mod p11_acknowledged;
 mod p12_caller;
+mod p13_no_gap;
 mod recorded;
 mod users;
 
@@ -27,7 +28,7 @@ use model::{
 
 use crate::{
     HostNo, Scenario, ServiceNo,
-    world::{Leader, World},
+    world::{Leader, Spot, World},
 };
 
 /// What an invariant says: nothing, or which promise was broken and how.
@@ -82,24 +83,20 @@ impl Invariants {
     }
 
     /// A host leaves or joins the balancer.
-    pub(crate) fn balances(
-        &mut self,
-        world: &World,
-        host: HostNo,
-        service: ServiceNo,
-        join: bool,
-    ) -> Verdict {
+    pub(crate) fn balances(&mut self, world: &World, spot: Spot, join: bool) -> Verdict {
         if join {
-            return p04_order::joins(world, host, service);
+            return p04_order::joins(world, spot);
         }
-        self.capacity.disturbs(world, &self.overridden, host, service)
+        p13_no_gap::leaves(world, spot)?;
+        self.capacity.disturbs(world, &self.overridden, spot.host, spot.service)
     }
 
     /// A process is about to be told to stop.
-    pub(crate) fn stops(&mut self, world: &World, host: HostNo, service: ServiceNo) -> Verdict {
-        p08_outlives::stops(world, host, service)?;
-        p04_order::stops(world, host, service)?;
-        self.capacity.disturbs(world, &self.overridden, host, service)
+    pub(crate) fn stops(&mut self, world: &World, spot: Spot) -> Verdict {
+        p08_outlives::stops(world, spot)?;
+        p04_order::stops(world, spot)?;
+        p13_no_gap::stops(world, spot)?;
+        self.capacity.disturbs(world, &self.overridden, spot.host, spot.service)
     }
 
     /// A process is about to be started.
@@ -128,7 +125,9 @@ impl Invariants {
 
     /// A change has ended on a host, which has just written it down.
     pub(crate) fn ends(&self, world: &World, host: HostNo, service: ServiceNo, fence: Fence) -> Verdict {
-        p04_order::ends(world, host, service, fence)
+        let front = world.front(host, service);
+        p04_order::ends(world, front, fence)?;
+        p13_no_gap::ends(world, front, fence)
     }
 
     /// A leader has planned.
@@ -143,6 +142,7 @@ impl Invariants {
 
     /// All is over.
     pub(crate) fn settled(&mut self, world: &World) -> Verdict {
+        p13_no_gap::settled(world)?;
         p11_acknowledged::settled(world)
     }
 }

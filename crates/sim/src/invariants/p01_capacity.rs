@@ -121,7 +121,7 @@ fn as_counted(before: &Fleet, after: &Fleet, name: &ServiceName, service: &Servi
             within(after, name, service, here, availability, host.as_str())?;
             slots(after, name, service, here, granted.purpose, host.as_str())?;
         }
-        let begun = here.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Draining);
+        let begun = here.change.as_ref().is_some_and(|change| change.phase == change.order.first());
         if begun && change.is_some_and(|change| change.phase == PhaseKind::Granted) {
             within(after, name, service, here, availability, host.as_str())?;
         }

@@ -9,7 +9,10 @@ use model::{
 };
 
 use super::{Applied, Verdict};
-use crate::{HostNo, ServiceNo, world::World};
+use crate::{
+    HostNo, ServiceNo,
+    world::{Spot, World},
+};
 
 /// A migration that counts by itself: of a release, on a host where it is run on each.
 type Key = (ServiceNo, ReleaseId, Option<HostNo>);
@@ -69,7 +72,8 @@ impl MigrateOnce {
         release: &Release,
     ) -> Verdict {
         let other = (0..world.hosts.len()).find(|host| {
-            let run = world.hosts[*host].keepers[service].migration.as_ref().filter(|run| run.end.is_none());
+            let run =
+                world.keeper(Spot::first(*host, service)).migration.as_ref().filter(|run| run.end.is_none());
             run.is_some_and(|run| !self.broken.contains(&(service, run.fence)))
         });
         if let Some(other) = other {

@@ -8,60 +8,61 @@ use model::{
 };
 
 use super::Verdict;
-use crate::{HostNo, ServiceNo, scenario::ms, world::World};
+use crate::{
+    scenario::ms,
+    world::{Spot, World},
+};
 
 /// A process is about to be told to stop.
-pub(crate) fn stops(world: &World, host: HostNo, service: ServiceNo) -> Verdict {
-    if !world.scenario.service(service).headful {
+pub(crate) fn stops(world: &World, spot: Spot) -> Verdict {
+    if !world.scenario.service(spot.service).headful {
         return Ok(());
     }
     // What was started after the host had left never got a request.
-    let left = world.balancers[service].targets[host].left;
-    let idle = world.hosts[host].keepers[service].process().is_none_or(|process| left < process.started);
-    match world.standing(service, host) {
+    let left = world.target(spot).left;
+    let idle = world.keeper(spot).process().is_none_or(|process| left < process.started);
+    match world.standing(spot) {
         TargetHealth::Absent => Ok(()),
         TargetHealth::Draining if idle => Ok(()),
-        standing => {
-            Err(("P4", format!("h{host} stops its process, and the balancer has it as {standing:?}")))
-        }
+        standing => Err(("P4", format!("{spot} stops its process, and the balancer has it as {standing:?}"))),
     }
 }
 
 /// A host is about to be registered.
-pub(crate) fn joins(world: &World, host: HostNo, service: ServiceNo) -> Verdict {
-    let change = world.hosts[host].disks[service].ledger.change.as_ref();
+pub(crate) fn joins(world: &World, spot: Spot) -> Verdict {
+    let change = world.ledger(spot).change.as_ref();
     // What was never stopped joins again as it is.
     if change.is_some_and(|change| matches!(change.phase, Phase::Aborting { .. })) {
         return Ok(());
     }
-    let process = world.hosts[host].keepers[service].process();
-    let probed = !world.scenario.service(service).probe
+    let process = world.keeper(spot).process();
+    let probed = !world.scenario.service(spot.service).probe
         || process.is_some_and(|process| process.healthy_since.is_some());
     // One that is gone by now was seen to run before.
     if process.is_some() && !probed {
-        return Err(("P4", format!("h{host} joins the balancer before its process was ever healthy")));
+        return Err(("P4", format!("{spot} joins the balancer before its process was ever healthy")));
     }
     Ok(())
 }
 
 /// A change has ended on a host, as it has just written down: where it came through, it has been in service for as long as it must. It may
 /// tell of it much later.
-pub(crate) fn ends(world: &World, host: HostNo, service: ServiceNo, fence: Fence) -> Verdict {
-    let ledger = &world.hosts[host].disks[service].ledger;
+pub(crate) fn ends(world: &World, spot: Spot, fence: Fence) -> Verdict {
+    let ledger = world.ledger(spot);
     let changed = |report: &Report| matches!(report, Report::Changed { fence: of } if *of == fence);
     if !ledger.reports.iter().any(|unanswered| changed(&unanswered.report)) {
         return Ok(());
     }
-    let spec = world.scenario.service(service);
+    let spec = world.scenario.service(spot.service);
     let Some(serving) = &ledger.serving else { return Ok(()) };
-    let Some(process) = world.hosts[host].keepers[service].process() else { return Ok(()) };
+    let Some(process) = world.keeper(spot).process() else { return Ok(()) };
     if process.release != serving.id || !spec.headful {
         return Ok(());
     }
     // Clocks run a little fast or slow, and policies change.
     let soak = spec.policies.iter().map(|policy| ms(policy.soak)).min().unwrap_or_default() * 9 / 10;
-    let balancer = &world.balancers[service];
-    let target = &balancer.targets[host];
+    let balancer = &world.balancers[spot.service];
+    let target = world.target(spot);
     // Asked at the end of the soak, the balancer still told of the time before the host had left: nobody could know better.
     let told_of = world.at.saturating_sub(balancer.stale + 2 * world.scenario.noise.call);
     if 0 < balancer.stale && told_of <= target.left {
@@ -70,7 +71,7 @@ pub(crate) fn ends(world: &World, host: HostNo, service: ServiceNo, fence: Fence
     let first = target.first_in_service;
     if first.is_none_or(|first| world.at < first + soak) {
         let since = first.map_or_else(|| "never".to_owned(), |first| format!("for {} ms", world.at - first));
-        let text = format!("h{host} gives its slot back, and was in service {since} of {soak} ms");
+        let text = format!("{spot} gives its slot back, and was in service {since} of {soak} ms");
         return Err(("P4", text));
     }
     Ok(())

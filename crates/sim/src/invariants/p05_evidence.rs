@@ -66,9 +66,10 @@ fn frees(act: &Act, host: &HostId, of: Fence) -> bool {
 /// The grant that a report says is over.
 fn gives_back(report: &Report) -> Option<Fence> {
     match report {
-        Report::Changed { fence } | Report::Reverted { fence } | Report::Abandoned { fence, .. } => {
-            Some(*fence)
-        }
+        Report::Changed { fence }
+        | Report::HandedOff { fence, .. }
+        | Report::Reverted { fence }
+        | Report::Abandoned { fence, .. } => Some(*fence),
         _ => None,
     }
 }

@@ -1,17 +1,17 @@
-//! P8 the service outlives the agent: nothing is stopped outside a change, and after a reboot what last was in soaked service serves again,
+//! P8 the service outlives the agent: what serves is not stopped outside a change, and after a reboot what last was in soaked service serves again,
 //! without a quorum and without the balancer's or the store's help.
 
 use super::Verdict;
 use crate::{
-    HostNo, ServiceNo,
-    world::{Runs, World},
+    HostNo,
+    world::{Runs, Spot, World},
 };
 
 /// A process is about to be told to stop.
-pub(crate) fn stops(world: &World, host: HostNo, service: ServiceNo) -> Verdict {
-    let ledger = &world.hosts[host].disks[service].ledger;
-    if ledger.change.is_none() {
-        return Err(("P8", format!("h{host} stops its process, and no change is under way")));
+pub(crate) fn stops(world: &World, spot: Spot) -> Verdict {
+    let ledger = world.ledger(spot);
+    if ledger.change.is_none() && ledger.front() == spot.side {
+        return Err(("P8", format!("{spot} stops its process, and no change is under way")));
     }
     Ok(())
 }
@@ -25,7 +25,7 @@ pub(crate) fn serves_again(world: &World, host: HostNo) -> Verdict {
         let well = world.traits(service, &serving.id).ill_on(host).is_none();
         let disk = &here.disks[service];
         let there = disk.staged.contains(&serving.id) && !disk.spoilt.contains(&serving.id);
-        let keeper = &here.keepers[service];
+        let keeper = world.keeper(world.front(host, service));
         let runs = match &keeper.runs {
             Runs::Running(process) => process.release == serving.id,
             // The keeper starts it again in a moment.

@@ -6,30 +6,27 @@
 use std::collections::BTreeSet;
 
 use super::Verdict;
-use crate::{HostNo, ServiceNo, world::World};
+use crate::world::{Spot, World};
 
 /// What it remembers.
 #[derive(Default)]
 pub(crate) struct Users {
     /// Where something else than us made the service fail, until it serves again.
-    failed: BTreeSet<(HostNo, ServiceNo)>,
+    failed: BTreeSet<Spot>,
 }
 
 impl Users {
     /// The service itself failed on a host, or what it stands on.
-    pub(crate) fn fails(&mut self, host: HostNo, service: ServiceNo) {
-        self.failed.insert((host, service));
+    pub(crate) fn fails(&mut self, spot: Spot) {
+        self.failed.insert(spot);
     }
 
     /// Something has changed: requests go elsewhere, or are answered otherwise.
-    pub(crate) fn look(&mut self, world: &World, host: HostNo, service: ServiceNo) -> Verdict {
-        if world.serves(host, service) {
-            self.failed.remove(&(host, service));
-        } else if world.routes(service, host) && !self.failed.contains(&(host, service)) {
-            return Err((
-                "users",
-                format!("requests of {service} go to h{host}, which does not answer them"),
-            ));
+    pub(crate) fn look(&mut self, world: &World, spot: Spot) -> Verdict {
+        if world.serves(spot) {
+            self.failed.remove(&spot);
+        } else if world.routes(spot) && !self.failed.contains(&spot) {
+            return Err(("users", format!("requests go to {spot}, which does not answer them")));
         }
         Ok(())
     }

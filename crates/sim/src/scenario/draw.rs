@@ -34,6 +34,7 @@ impl Scenario {
         let services: Vec<Service> = services.map(|name| service(&mut chance, name, hosts)).collect();
         let mut scenario = Self { seed, hosts, services, items: Vec::new(), noise: noise(&mut chance) };
         scenario.items = items(&mut chance, &scenario);
+        scenario.services.iter_mut().for_each(|service| overlap(&mut Chance::new(seed, 6), service));
         scenario
     }
 
@@ -45,6 +46,8 @@ impl Scenario {
         let service = Service {
             name: NAMES[0],
             headful: true,
+            beside: false,
+            singleton: false,
             probe: true,
             policies: vec![Policy { soak: Duration::from_secs(1), ..Policy::default() }],
             releases: RELEASES.iter().map(|id| good(id)).collect(),
@@ -55,6 +58,15 @@ impl Scenario {
             (at + chance.below(10), Item::Push { service: 0, release: number % RELEASES.len() })
         });
         Self { seed, hosts, services: vec![service], items: pushes.collect(), noise: Noise::CALM }
+    }
+}
+
+/// Gives some services a second port, and drains that outlast a change.
+fn overlap(chance: &mut Chance, service: &mut Service) {
+    if service.headful && chance.one_in(3) {
+        (service.beside, service.singleton) = (true, chance.one_in(10));
+        service.policies[2].beside = chance.one_in(2);
+        service.drain.0 *= *chance.pick(&[1, 9]);
     }
 }
 
@@ -85,6 +97,8 @@ fn service(chance: &mut Chance, name: &'static str, hosts: usize) -> Service {
     Service {
         name,
         headful,
+        beside: false,
+        singleton: false,
         probe: headful || !chance.one_in(3),
         policies,
         releases,
@@ -118,6 +132,7 @@ fn policy(chance: &mut Chance) -> Policy {
         },
         settle: if chance.one_in(3) { seconds(chance, 0, 1000) } else { Duration::ZERO },
         stop_grace: Duration::from_secs(3),
+        beside: true,
     }
 }
 

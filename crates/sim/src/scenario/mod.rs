@@ -35,6 +35,10 @@ pub(crate) struct Service {
     pub(crate) name: &'static str,
     /// Behind a balancer.
     pub(crate) headful: bool,
+    /// Most hosts have a second port for it.
+    pub(crate) beside: bool,
+    /// A second copy on a host exits at once.
+    pub(crate) singleton: bool,
     /// It is probed.
     pub(crate) probe: bool,
     /// How it is rolled at first, and what `policy set` changes to.

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use model::{
     HostId, ReleaseId, Revision,
     fleet::{Act, Assignment, Declaration, Enrolment, Fleet, Reply, SUPPORTED_LEVEL},
-    host::{Answer, Event, Host, Ledger, Setup},
+    host::{Answer, Event, Host, Ledger},
 };
 
 use super::{From, Happening, Keeper, World};
-use crate::{At, HostNo, ServiceNo, clock::Clock};
+use crate::{At, HostNo, clock::Clock};
 
 /// Between two words of a host to the leader, in milliseconds.
 const SIGHTING: u64 = 1_000;
@@ -53,7 +53,7 @@ pub(crate) struct HostSim {
     pub(crate) disks: Vec<Disk>,
     /// Releases that were ever staged here, for each service.
     pub(crate) had: Vec<std::collections::BTreeSet<ReleaseId>>,
-    pub(crate) keepers: Vec<Keeper>,
+    pub(crate) keepers: Vec<[Keeper; 2]>,
     /// How many things keep it from asking each service.
     pub(crate) unasked: Vec<u32>,
     /// How many mistakes are in what its configuration says of each service.
@@ -114,7 +114,7 @@ impl World {
         let services = self.services.len();
         self.names.insert(name.clone(), number);
         for balancer in &mut self.balancers {
-            balancer.targets.push(super::Target::default());
+            balancer.targets.push(Default::default());
         }
         self.hosts.push(HostSim {
             state: format!("state of {name}"),
@@ -135,7 +135,7 @@ impl World {
             doom: None,
             disks: vec![Disk::default(); services],
             had: vec![std::collections::BTreeSet::new(); services],
-            keepers: (0..services).map(|_| Keeper::default()).collect(),
+            keepers: (0..services).map(|_| Default::default()).collect(),
             unasked: vec![0; services],
             odd: vec![0; services],
             behind: None,
@@ -147,18 +147,6 @@ impl World {
         });
         let after = self.chance.below(300);
         self.later(after, Happening::Start { host: number });
-    }
-
-    /// What a host's configuration says of a service.
-    pub(crate) fn setup(&self, host: HostNo, service: ServiceNo) -> Setup {
-        let spec = self.scenario.service(service);
-        Setup {
-            headful: spec.headful,
-            probe: spec.probe,
-            asks_ready: false,
-            instances: 1,
-            seed: self.scenario.seed ^ ((host as u64) << 8) ^ service as u64,
-        }
     }
 
     pub(super) fn start_agent(&mut self, host: HostNo) {

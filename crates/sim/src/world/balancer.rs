@@ -4,18 +4,18 @@ use std::{collections::VecDeque, time::Duration};
 
 use model::host::TargetHealth;
 
-use super::{Happening, World};
-use crate::{At, HostNo, ServiceNo, scenario::Ill};
+use super::{Happening, Spot, World};
+use crate::{At, ServiceNo, scenario::Ill};
 
 /// How far back its answers can lie, in milliseconds.
 const MEMORY: u64 = 5_000;
 /// Between two looks at a target, at the least and at the most, in milliseconds.
 const LOOKS: (u64, u64) = (50, 1_500);
 
-/// One balancer, with a target for each host.
+/// One balancer, with a target for each side of each host.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Balancer {
-    pub(crate) targets: Vec<Target>,
+    pub(crate) targets: Vec<[Target; 2]>,
     pub(crate) throttled: u32,
     pub(crate) slow: u32,
     pub(crate) answers_lost: u32,
@@ -55,8 +55,8 @@ pub(crate) enum Place {
 
 impl World {
     /// What is so.
-    pub(crate) fn standing(&self, service: ServiceNo, host: HostNo) -> TargetHealth {
-        let target = &self.balancers[service].targets[host];
+    pub(crate) fn standing(&self, spot: Spot) -> TargetHealth {
+        let target = self.target(spot);
         match (target.place, target.found) {
             (Place::Absent, _) => TargetHealth::Absent,
             (Place::Draining(until), _) if until <= self.at => TargetHealth::Absent,
@@ -68,44 +68,44 @@ impl World {
     }
 
     /// What it says: what is so, or what was.
-    pub(crate) fn says(&self, service: ServiceNo, host: HostNo) -> TargetHealth {
-        let balancer = &self.balancers[service];
+    pub(crate) fn says(&self, spot: Spot) -> TargetHealth {
+        let balancer = &self.balancers[spot.service];
         let then = self.at.saturating_sub(balancer.stale);
         if balancer.stale == 0 {
-            return self.standing(service, host);
+            return self.standing(spot);
         }
-        let past = balancer.targets[host].past.iter().rev().find(|(at, _)| *at <= then);
-        past.map_or_else(|| self.standing(service, host), |(_, was)| was.clone())
+        let past = self.target(spot).past.iter().rev().find(|(at, _)| *at <= then);
+        past.map_or_else(|| self.standing(spot), |(_, was)| was.clone())
     }
 
     /// Whether it sends requests to this host.
-    pub(crate) fn routes(&self, service: ServiceNo, host: HostNo) -> bool {
-        self.standing(service, host) == TargetHealth::InService
+    pub(crate) fn routes(&self, spot: Spot) -> bool {
+        self.standing(spot) == TargetHealth::InService
     }
 
-    pub(super) fn register(&mut self, service: ServiceNo, host: HostNo) {
-        if self.balancers[service].targets[host].place == Place::Registered {
+    pub(super) fn register(&mut self, spot: Spot) {
+        if self.target(spot).place == Place::Registered {
             return;
         }
-        self.place(service, host, Place::Registered);
-        self.balancer_will_look(service, host);
+        self.place(spot, Place::Registered);
+        self.balancer_will_look(spot);
     }
 
     /// It is registered late, unless it has left meanwhile.
-    pub(super) fn registers(&mut self, service: ServiceNo, host: HostNo, leaves: u64) {
-        if self.balancers[service].targets[host].leaves == leaves {
-            self.register(service, host);
+    pub(super) fn registers(&mut self, spot: Spot, leaves: u64) {
+        if self.target(spot).leaves == leaves {
+            self.register(spot);
         }
     }
 
-    pub(super) fn deregister(&mut self, service: ServiceNo, host: HostNo) {
-        self.balancers[service].targets[host].leaves += 1;
-        if self.balancers[service].targets[host].place != Place::Registered {
+    pub(super) fn deregister(&mut self, spot: Spot) {
+        self.target_mut(spot).leaves += 1;
+        if self.target(spot).place != Place::Registered {
             return;
         }
-        let drain = self.drain_of(service);
-        self.balancers[service].targets[host].left = self.at;
-        self.place(service, host, Place::Draining(self.at + drain));
+        let drain = self.drain_of(spot.service);
+        self.target_mut(spot).left = self.at;
+        self.place(spot, Place::Draining(self.at + drain));
     }
 
     fn drain_of(&self, service: ServiceNo) -> u64 {
@@ -124,26 +124,26 @@ impl World {
     }
 
     /// It forgets a target, as if somebody else had deregistered it.
-    pub(super) fn lose(&mut self, service: ServiceNo, host: HostNo) {
-        if self.balancers[service].targets[host].place == Place::Registered {
-            self.place(service, host, Place::Absent);
+    pub(super) fn lose(&mut self, spot: Spot) {
+        if self.target(spot).place == Place::Registered {
+            self.place(spot, Place::Absent);
         }
     }
 
-    fn place(&mut self, service: ServiceNo, host: HostNo, place: Place) {
-        let target = &mut self.balancers[service].targets[host];
+    fn place(&mut self, spot: Spot, place: Place) {
+        let target = self.target_mut(spot);
         target.place = place;
         target.found = None;
         if place == Place::Registered {
             target.first_in_service = None;
         }
-        self.told(|| format!("balancer of {service}: h{host} is {place:?}"));
-        self.noted(service, host);
+        self.told(|| format!("balancer: {spot} is {place:?}"));
+        self.noted(spot);
     }
 
-    fn noted(&mut self, service: ServiceNo, host: HostNo) {
-        let (at, now) = (self.at, self.standing(service, host));
-        let target = &mut self.balancers[service].targets[host];
+    fn noted(&mut self, spot: Spot) {
+        let (at, now) = (self.at, self.standing(spot));
+        let target = self.target_mut(spot);
         if now == TargetHealth::InService {
             target.in_service_since.get_or_insert(at);
             target.first_in_service.get_or_insert(at);
@@ -154,35 +154,33 @@ impl World {
             target.past.pop_front();
         }
         target.past.push_back((at, now));
-        self.users_see(host, service);
+        self.users_see(spot);
     }
 
     /// It looks at a target again, some time from now.
-    pub(super) fn balancer_will_look(&mut self, service: ServiceNo, host: HostNo) {
-        let target = &mut self.balancers[service].targets[host];
+    pub(super) fn balancer_will_look(&mut self, spot: Spot) {
+        let target = self.target_mut(spot);
         if target.looks || target.place != Place::Registered {
             return;
         }
         target.looks = true;
         let (least, most) = LOOKS;
         let after = self.chance.between(least, most);
-        self.later(after, Happening::Check { service, host });
+        self.later(after, Happening::Check { spot });
     }
 
-    pub(super) fn check(&mut self, service: ServiceNo, host: HostNo) {
-        let sick = self.hosts[host].keepers[service]
-            .process()
-            .is_some_and(|process| self.traits(service, &process.release).ill_on(host) == Some(Ill::Sick));
-        let healthy = self.serves(host, service) && !sick;
-        let target = &mut self.balancers[service].targets[host];
+    pub(super) fn check(&mut self, spot: Spot) {
+        let sick = self.keeper(spot).process().is_some_and(|process| {
+            self.traits(spot.service, &process.release).ill_on(spot.host) == Some(Ill::Sick)
+        });
+        let healthy = self.serves(spot) && !sick;
+        let target = self.target_mut(spot);
         target.looks = false;
         if target.place != Place::Registered || target.found == Some(healthy) {
             return;
         }
         target.found = Some(healthy);
-        self.told(|| {
-            format!("balancer of {service}: h{host} is found {}", if healthy { "healthy" } else { "sick" })
-        });
-        self.noted(service, host);
+        self.told(|| format!("balancer: {spot} is found {}", if healthy { "healthy" } else { "sick" }));
+        self.noted(spot);
     }
 }

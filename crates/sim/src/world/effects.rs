@@ -7,7 +7,7 @@ use model::{
     host::{Denied, Effect, Event, FaultKind, FaultSeen, Miss, Observation, Ticket},
 };
 
-use super::{Happening, Runs, World};
+use super::{Happening, Runs, Spot, World};
 use crate::{
     HostNo, ServiceNo,
     scenario::{Ill, Work, ms},
@@ -21,8 +21,7 @@ const SLOW: (u64, u64) = (6_000, 20_000);
 /// Where a call comes from.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Caller {
-    pub(crate) host: HostNo,
-    pub(crate) service: ServiceNo,
+    spot: Spot,
     run: u64,
 }
 
@@ -37,10 +36,12 @@ impl World {
         if here.stopped != 0 {
             return self.later(700, Happening::Call { host, service, run, effect: Box::new(effect) });
         }
-        let from = Caller { host, service, run };
+        let (side, effect) = effect.by_side();
+        let spot = Spot { host, service, side };
+        let from = Caller { spot, run };
         match effect {
             Effect::Observe { ticket } => {
-                let result = Ok(self.hosts[host].keepers[service].observed());
+                let result = Ok(self.observed(spot));
                 self.answer(from, 1, Event::Observed { ticket, result });
             }
             // Each host asks for itself: an answer that is shared counts no longer than one of its own.
@@ -70,7 +71,7 @@ impl World {
             Effect::Probe { ticket } => {
                 let result = if 0 < self.hosts[host].unasked[service] {
                     Err(Miss::Unasked("ask the service: no such program".to_owned()))
-                } else if self.serves(host, service) {
+                } else if self.serves(spot) {
                     Ok(())
                 } else {
                     Err(Miss::Service("status 503".to_owned()))
@@ -85,36 +86,32 @@ impl World {
             Effect::ReadTail { ticket, .. } => {
                 self.answer(from, 1, Event::TailRead { ticket, result: Ok("the end".into()) });
             }
-            Effect::Persist(_) | Effect::Propose { .. } | Effect::Log(_) => (),
+            Effect::Persist(_) | Effect::Propose { .. } | Effect::Log(_) | Effect::Beside(_) => (),
         }
     }
 
     fn answer(&mut self, from: Caller, after: u64, event: Event) {
-        let Caller { host, service, run } = from;
+        let Caller { spot: Spot { host, service, .. }, run } = from;
         self.later(after, Happening::ToMachine { host, service, run, event: Box::new(event) });
-    }
-
-    fn observed(&self, from: Caller) -> Observation {
-        self.hosts[from.host].keepers[from.service].observed()
     }
 
     fn query_standing(&mut self, from: Caller, ticket: Ticket) {
         let back = self.way();
-        let balancer = &self.balancers[from.service];
+        let balancer = &self.balancers[from.spot.service];
         let (after, result) = if 0 < balancer.throttled {
             (back, Err(fault(FaultKind::Throttled, "slow down")))
         } else if 0 < balancer.slow && self.chance.one_in(2) {
             (BALANCER_LIMIT, Err(fault(FaultKind::Transient, "no answer within 10 s")))
         } else if 0 < balancer.slow {
-            (SLOW.0, Ok(self.says(from.service, from.host)))
+            (SLOW.0, Ok(self.says(from.spot)))
         } else {
-            (back, Ok(self.says(from.service, from.host)))
+            (back, Ok(self.says(from.spot)))
         };
         self.answer(from, after, Event::StandingRead { ticket, age: Duration::ZERO, result });
     }
 
     fn balance(&mut self, from: Caller, ticket: Ticket, join: bool) {
-        let drain = self.tells_drain(from.service);
+        let drain = self.tells_drain(from.spot.service);
         let event = |result: Result<(), FaultSeen>| {
             if join {
                 Event::Joined { ticket, result }
@@ -123,7 +120,7 @@ impl World {
             }
         };
         let back = self.way();
-        let balancer = &self.balancers[from.service];
+        let balancer = &self.balancers[from.spot.service];
         if 0 < balancer.throttled {
             return self.answer(from, back, event(Err(fault(FaultKind::Throttled, "slow down"))));
         }
@@ -131,18 +128,17 @@ impl World {
         if 0 < balancer.slow && self.chance.one_in(3) {
             return self.answer(from, BALANCER_LIMIT, event(Err(fault(FaultKind::Transient, "no answer"))));
         }
-        self.watch(|invariants, world| invariants.balances(world, from.host, from.service, join));
+        self.watch(|invariants, world| invariants.balances(world, from.spot, join));
         if join {
-            let late = self.balancers[from.service].registers_late;
+            let late = self.balancers[from.spot.service].registers_late;
             if late == 0 {
-                self.register(from.service, from.host);
+                self.register(from.spot);
             } else {
-                let leaves = self.balancers[from.service].targets[from.host].leaves;
-                let (service, host) = (from.service, from.host);
-                self.later(late, Happening::Registers { service, host, leaves });
+                let leaves = self.target(from.spot).leaves;
+                self.later(late, Happening::Registers { spot: from.spot, leaves });
             }
         } else {
-            self.deregister(from.service, from.host);
+            self.deregister(from.spot);
         }
         if lost {
             let what = fault(FaultKind::Transient, "no answer within 10 s");
@@ -152,7 +148,7 @@ impl World {
     }
 
     fn stop(&mut self, from: Caller, ticket: Ticket, fence: Fence, grace: u64) {
-        let keeper = &mut self.hosts[from.host].keepers[from.service];
+        let keeper = self.keeper_mut(from.spot);
         if let Some(newest) = keeper.newest.filter(|newest| fence < *newest) {
             return self.answer(from, 1, Event::Stopped { ticket, result: Err(Denied::Stale { newest }) });
         }
@@ -164,23 +160,23 @@ impl World {
                 let first = !process.stopping;
                 keeper.waiting.push((ticket, from.run));
                 if first {
-                    self.watch(|invariants, world| invariants.stops(world, from.host, from.service));
-                    self.terminate(from.host, from.service, grace);
+                    self.watch(|invariants, world| invariants.stops(world, from.spot));
+                    self.terminate(from.spot, grace);
                 }
                 return;
             }
             Runs::Exited { .. } => {
                 keeper.runs = Runs::Nothing;
-                self.keeper_news(from.host, from.service);
+                self.keeper_news(from.spot);
             }
             Runs::Nothing => (),
         }
-        let result = Ok(self.observed(from));
+        let result = Ok(self.observed(from.spot));
         self.answer(from, 2, Event::Stopped { ticket, result });
     }
 
     fn start(&mut self, from: Caller, ticket: Ticket, fence: Fence, release: &Release) {
-        let verified = self.is_staged(from.host, from.service, &release.id);
+        let verified = self.is_staged(from.spot.host, from.spot.service, &release.id);
         let result = match verified {
             Err(fault) => Err(Denied::Fault(fault)),
             Ok(()) => self.starts(from, fence, release),
@@ -190,30 +186,32 @@ impl World {
     }
 
     fn starts(&mut self, from: Caller, fence: Fence, release: &Release) -> Result<Observation, Denied> {
-        let keeper = &mut self.hosts[from.host].keepers[from.service];
+        let keeper = self.keeper_mut(from.spot);
         if let Some(newest) = keeper.newest.filter(|newest| fence < *newest) {
             return Err(Denied::Stale { newest });
         }
         if let Runs::Running(process) = &keeper.runs {
             if process.release == release.id && process.fence == fence {
-                return Ok(keeper.observed());
+                return Ok(self.observed(from.spot));
             }
             return Err(Denied::Occupied { text: format!("{} runs", process.release) });
         }
         keeper.newest = Some(fence);
         keeper.keep = false;
-        if self.traits(from.service, &release.id).ill_on(from.host) == Some(Ill::NoExec) {
-            self.hosts[from.host].keepers[from.service].runs = Runs::Nothing;
-            self.keeper_news(from.host, from.service);
+        if self.traits(from.spot.service, &release.id).ill_on(from.spot.host) == Some(Ill::NoExec) {
+            self.keeper_mut(from.spot).runs = Runs::Nothing;
+            self.keeper_news(from.spot);
             return Err(Denied::Exec { text: format!("start {}: no such file", release.id) });
         }
-        self.watch(|invariants, world| invariants.starts(world, from.host, from.service, release, fence));
-        self.spawn(from.host, from.service, &release.id, fence, 0);
-        Ok(self.observed(from))
+        self.watch(|invariants, world| {
+            invariants.starts(world, from.spot.host, from.spot.service, release, fence)
+        });
+        self.spawn(from.spot, &release.id, fence, 0);
+        Ok(self.observed(from.spot))
     }
 
     fn keep_running(&mut self, from: Caller, ticket: Ticket, fence: Fence, keep: bool) {
-        let keeper = &mut self.hosts[from.host].keepers[from.service];
+        let keeper = self.keeper_mut(from.spot);
         if let Some(newest) = keeper.newest.filter(|newest| fence < *newest) {
             return self.answer(from, 1, Event::Kept { ticket, result: Err(Denied::Stale { newest }) });
         }
@@ -223,14 +221,14 @@ impl World {
             let ended = matches!(keeper.runs, Runs::Exited { .. });
             if keep && ended && !before {
                 let pid = keeper.pid();
-                self.later(1000, Happening::Restart { host: from.host, service: from.service, pid });
+                self.later(1000, Happening::Restart { spot: from.spot, pid });
             }
         }
         self.answer(from, 1, Event::Kept { ticket, result: Ok(()) });
     }
 
     fn migrate(&mut self, from: Caller, ticket: Ticket, fence: Fence, release: &Release) {
-        let verified = self.is_staged(from.host, from.service, &release.id);
+        let verified = self.is_staged(from.spot.host, from.spot.service, &release.id);
         let result = match verified {
             Err(fault) => Err(Denied::Fault(fault)),
             Ok(()) => self.migrates(from, fence, release),
@@ -240,27 +238,29 @@ impl World {
     }
 
     fn migrates(&mut self, from: Caller, fence: Fence, release: &Release) -> Result<Observation, Denied> {
-        let keeper = &mut self.hosts[from.host].keepers[from.service];
+        let keeper = self.keeper_mut(from.spot);
         if let Some(newest) = keeper.newest_migration.filter(|newest| fence < *newest) {
             return Err(Denied::Stale { newest });
         }
         if let Some(last) = &keeper.migration {
             if last.fence == fence {
-                return Ok(keeper.observed());
+                return Ok(self.observed(from.spot));
             }
             if last.end.is_none() {
                 return Err(Denied::Occupied { text: format!("the migration of {} runs", last.release) });
             }
         }
         keeper.newest_migration = Some(fence);
-        self.watch(|invariants, world| invariants.migrates(world, from.host, from.service, release));
-        self.spawn_migration(from.host, from.service, &release.id, fence);
-        self.amid(from.host, from.service, Work::Migration);
-        Ok(self.observed(from))
+        self.watch(|invariants, world| {
+            invariants.migrates(world, from.spot.host, from.spot.service, release)
+        });
+        self.spawn_migration(from.spot, &release.id, fence);
+        self.amid(from.spot.host, from.spot.service, Work::Migration);
+        Ok(self.observed(from.spot))
     }
 
     fn stop_migration(&mut self, from: Caller, ticket: Ticket, fence: Fence) {
-        let keeper = &self.hosts[from.host].keepers[from.service];
+        let keeper = self.keeper(from.spot);
         if let Some(newest) = keeper.newest_migration.filter(|newest| fence < *newest) {
             return self.answer(
                 from,
@@ -269,9 +269,9 @@ impl World {
             );
         }
         if keeper.migrates() {
-            self.end_migration(from.host, from.service, model::host::Exit::Signal(15), false);
+            self.end_migration(from.spot, model::host::Exit::Signal(15), false);
         }
-        let result = Ok(self.observed(from));
+        let result = Ok(self.observed(from.spot));
         self.answer(from, 3, Event::MigrationStopped { ticket, result });
     }
 }

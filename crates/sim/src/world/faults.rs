@@ -98,8 +98,14 @@ impl World {
                 self.later(down.ms(), Happening::Start { host });
             }
             Item::AgentDiesAt { host, effects, down } => self.hosts[host].doom = Some((effects, down.ms())),
-            Item::KeeperDies { service, host } => self.hosts[host].keepers[service].adopted = true,
-            Item::RecordLost { service, host } => self.record_lost(host, service),
+            Item::KeeperDies { service, host } => {
+                let spot = self.hit(host, service);
+                self.keeper_mut(spot).adopted = true;
+            }
+            Item::RecordLost { service, host } => {
+                let spot = self.hit(host, service);
+                self.record_lost(spot);
+            }
             Item::PowerLost { host, .. } => self.power_lost(host),
             Item::AgentFrozen { host, .. } => self.hosts[host].frozen += 1,
             Item::HostFrozen { host, .. } => {
@@ -126,10 +132,11 @@ impl World {
                 disk.spoilt = disk.staged.clone();
             }
             Item::Killed { service, host } => {
-                if let Some(process) = self.hosts[host].keepers[service].process() {
+                let spot = self.hit(host, service);
+                if let Some(process) = self.keeper(spot).process() {
                     let (pid, release) = (process.pid, process.release.clone());
                     self.killed.insert((service, release));
-                    self.ends_unasked(host, service, pid, Exit::Signal(9));
+                    self.ends_unasked(spot, pid, Exit::Signal(9));
                 }
             }
             Item::AnotherLeads { unaware } => {
@@ -193,22 +200,27 @@ impl World {
             Item::DrainsLong { service, drain, .. } => {
                 self.balancers[service].drains = on.then_some(drain.ms());
             }
-            Item::LosesTarget { service, host } if on => self.lose(service, host),
+            Item::LosesTarget { service, host } if on => {
+                let spot = self.hit(host, service);
+                self.lose(spot);
+            }
             _ => (),
         }
     }
 
     fn store_loses(&mut self, service: ServiceNo, host: HostNo) {
         let here = &mut self.hosts[host];
-        let kept: BTreeSet<_> =
-            here.keepers[service].process().map(|process| process.release.clone()).into_iter().collect();
+        let kept: BTreeSet<_> = here.keepers[service]
+            .iter()
+            .filter_map(|keeper| Some(keeper.process()?.release.clone()))
+            .collect();
         here.disks[service].spoilt.retain(|release| kept.contains(release));
         here.disks[service].staged = kept;
     }
 
     fn balancers_will_look(&mut self, host: HostNo) {
-        for service in 0..self.services.len() {
-            self.balancer_will_look(service, host);
+        for spot in self.spots(host) {
+            self.balancer_will_look(spot);
         }
     }
 
@@ -219,8 +231,8 @@ impl World {
         }
         self.hosts[host].power = false;
         self.services_fail(host);
-        for service in 0..self.services.len() {
-            let keeper = &mut self.hosts[host].keepers[service];
+        for spot in self.spots(host) {
+            let keeper = self.keeper_mut(spot);
             if let Runs::Running(process) = keeper.runs.clone() {
                 keeper.runs = Runs::Exited {
                     release: process.release,
@@ -232,7 +244,7 @@ impl World {
             keeper.keep = false;
             keeper.waiting.clear();
             keeper.change += 1;
-            self.end_migration(host, service, Exit::Unknown, false);
+            self.end_migration(spot, Exit::Unknown, false);
         }
         self.balancers_will_look(host);
     }
@@ -253,8 +265,8 @@ impl World {
     }
 
     fn services_fail(&mut self, host: HostNo) {
-        for service in 0..self.services.len() {
-            self.service_fails(host, service);
+        for spot in self.spots(host) {
+            self.service_fails(spot);
         }
     }
 
@@ -264,7 +276,7 @@ impl World {
         here.state = format!("{}, built anew", here.state);
         here.disks.fill(Disk::default());
         for (keeper, had) in here.keepers.iter_mut().zip(&mut here.had) {
-            *keeper = keeper.blank();
+            *keeper = keeper.each_ref().map(super::Keeper::blank);
             had.clear();
         }
         self.told(|| format!("h{host} is built anew"));
@@ -281,8 +293,8 @@ impl World {
         if here.frozen == 0 {
             self.thaw(host);
         }
-        for service in 0..self.services.len() {
-            self.users_see(host, service);
+        for spot in self.spots(host) {
+            self.users_see(spot);
         }
         self.balancers_will_look(host);
     }

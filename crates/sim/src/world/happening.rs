@@ -5,6 +5,7 @@ use model::{
     host::{Effect, Event, ReportId},
 };
 
+use super::Spot;
 use crate::{HostNo, ServiceNo};
 
 /// Something that is to happen.
@@ -41,17 +42,17 @@ pub(crate) enum Happening {
     /// A leader finds out that it no longer leads.
     Deposed { reign: u64 },
     /// A process becomes healthy, or sick.
-    Health { host: HostNo, service: ServiceNo, pid: u32, healthy: bool },
+    Health { spot: Spot, pid: u32, healthy: bool },
     /// A process ends by itself.
-    Exit { host: HostNo, service: ServiceNo, pid: u32 },
+    Exit { spot: Spot, pid: u32 },
     /// A keeper starts it again.
-    Restart { host: HostNo, service: ServiceNo, pid: u32 },
+    Restart { spot: Spot, pid: u32 },
     /// A process that was told to stop is gone.
-    Gone { host: HostNo, service: ServiceNo, pid: u32 },
+    Gone { spot: Spot, pid: u32 },
     /// A migration ends.
-    MigrationEnds { host: HostNo, service: ServiceNo, run: u64 },
+    MigrationEnds { spot: Spot, run: u64 },
     /// A balancer looks at a target.
-    Check { service: ServiceNo, host: HostNo },
+    Check { spot: Spot },
     /// An agent is started.
     Start { host: HostNo },
     /// An agent is started again.
@@ -67,7 +68,7 @@ pub(crate) enum Happening {
     /// Somebody asks, for the so many-th time.
     Asks { letter: usize, tries: u32 },
     /// A target is registered late.
-    Registers { service: ServiceNo, host: HostNo, leaves: u64 },
+    Registers { spot: Spot, leaves: u64 },
     /// The operator looks after what waits.
     Tidy,
 }

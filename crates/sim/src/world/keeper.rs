@@ -5,9 +5,9 @@ use model::{
     host::{Denied, Event, Exit, FaultKind, FaultSeen, Observation, Ticket, ledger::MigrationProgress},
 };
 
-use super::{Happening, World, faults::SERVES_AGAIN};
+use super::{Happening, Spot, World, faults::SERVES_AGAIN};
 use crate::{
-    At, HostNo, ServiceNo,
+    At, ServiceNo,
     scenario::{Ill, Traits},
 };
 
@@ -124,7 +124,14 @@ impl Keeper {
             };
             (run.release.clone(), seen)
         });
-        Observation { change: self.change, process, migration, fence: self.newest, instances: Vec::new() }
+        Observation {
+            change: self.change,
+            process,
+            migration,
+            fence: self.newest,
+            instances: Vec::new(),
+            beside: None,
+        }
     }
 
     /// The last process's.
@@ -145,38 +152,31 @@ impl World {
     }
 
     /// Whether requests that come to this host are answered.
-    pub(crate) fn serves(&self, host: HostNo, service: ServiceNo) -> bool {
-        let here = &self.hosts[host];
+    pub(crate) fn serves(&self, spot: Spot) -> bool {
+        let here = &self.hosts[spot.host];
         here.power
             && here.stopped == 0
-            && here.keepers[service].process().is_some_and(|process| process.healthy && !process.stopping)
+            && self.keeper(spot).process().is_some_and(|process| process.healthy && !process.stopping)
     }
 
     /// Users send requests, whatever has changed.
-    pub(super) fn users_see(&mut self, host: HostNo, service: ServiceNo) {
-        self.watch(|invariants, world| invariants.users.look(world, host, service));
+    pub(super) fn users_see(&mut self, spot: Spot) {
+        self.watch(|invariants, world| invariants.users.look(world, spot));
     }
 
     /// Not by our doing a host no longer answers, if it did.
-    pub(super) fn service_fails(&mut self, host: HostNo, service: ServiceNo) {
+    pub(super) fn service_fails(&mut self, spot: Spot) {
         self.watch(|invariants, _| {
-            invariants.users.fails(host, service);
+            invariants.users.fails(spot);
             Ok(())
         });
     }
 
     /// A process is started. Returns its pid.
-    pub(super) fn spawn(
-        &mut self,
-        host: HostNo,
-        service: ServiceNo,
-        release: &ReleaseId,
-        fence: Fence,
-        restarts: u32,
-    ) {
-        let traits = self.traits(service, release).clone();
+    pub(super) fn spawn(&mut self, spot: Spot, release: &ReleaseId, fence: Fence, restarts: u32) {
+        let traits = self.traits(spot.service, release).clone();
         let started = self.at;
-        let keeper = &mut self.hosts[host].keepers[service];
+        let keeper = self.keeper_mut(spot);
         keeper.pid += 1;
         let pid = keeper.pid;
         keeper.adopted = false;
@@ -190,32 +190,31 @@ impl World {
             healthy: false,
             stopping: false,
         });
-        self.told(|| format!("h{host} {service}: {release} runs, pid {pid}"));
+        self.told(|| format!("{spot}: {release} runs, pid {pid}"));
         let healthy = traits.healthy_after.ms() + 1;
-        match traits.ill_on(host) {
-            Some(Ill::Exits) => self.later(20, Happening::Exit { host, service, pid }),
+        let locked =
+            self.scenario.service(spot.service).singleton && self.keeper(spot.other()).process().is_some();
+        match locked.then_some(Ill::Exits).or(traits.ill_on(spot.host)) {
+            Some(Ill::Exits) => self.later(20, Happening::Exit { spot, pid }),
             Some(Ill::ExitsLater(after)) => {
-                self.later(healthy, Happening::Health { host, service, pid, healthy: true });
-                self.later(healthy + after.ms(), Happening::Exit { host, service, pid });
+                self.later(healthy, Happening::Health { spot, pid, healthy: true });
+                self.later(healthy + after.ms(), Happening::Exit { spot, pid });
             }
             Some(Ill::NeverHealthy) => (),
             Some(Ill::FallsSick(after)) => {
-                self.later(healthy, Happening::Health { host, service, pid, healthy: true });
-                self.later(
-                    healthy + after.ms() + 1,
-                    Happening::Health { host, service, pid, healthy: false },
-                );
+                self.later(healthy, Happening::Health { spot, pid, healthy: true });
+                self.later(healthy + after.ms() + 1, Happening::Health { spot, pid, healthy: false });
             }
             Some(Ill::Sick | Ill::NoExec) | None => {
-                self.later(healthy, Happening::Health { host, service, pid, healthy: true });
+                self.later(healthy, Happening::Health { spot, pid, healthy: true });
             }
         }
-        self.keeper_news(host, service);
+        self.keeper_news(spot);
     }
 
-    pub(super) fn health(&mut self, host: HostNo, service: ServiceNo, pid: u32, healthy: bool) {
+    pub(super) fn health(&mut self, spot: Spot, pid: u32, healthy: bool) {
         let at = self.at;
-        let Runs::Running(process) = &mut self.hosts[host].keepers[service].runs else { return };
+        let Runs::Running(process) = &mut self.keeper_mut(spot).runs else { return };
         if process.pid != pid {
             return;
         }
@@ -223,150 +222,144 @@ impl World {
         if healthy {
             process.healthy_since.get_or_insert(at);
         } else {
-            self.service_fails(host, service);
+            self.service_fails(spot);
         }
-        self.users_see(host, service);
-        self.told(|| format!("h{host} {service}: {}", if healthy { "healthy" } else { "sick" }));
-        self.balancer_will_look(service, host);
+        self.users_see(spot);
+        self.told(|| format!("{spot}: {}", if healthy { "healthy" } else { "sick" }));
+        self.balancer_will_look(spot);
     }
 
-    pub(super) fn exit(&mut self, host: HostNo, service: ServiceNo, pid: u32) {
-        self.ends_unasked(host, service, pid, Exit::Code(1));
+    pub(super) fn exit(&mut self, spot: Spot, pid: u32) {
+        self.ends_unasked(spot, pid, Exit::Code(1));
     }
 
-    pub(super) fn ends_unasked(&mut self, host: HostNo, service: ServiceNo, pid: u32, exit: Exit) {
-        let keeper = &mut self.hosts[host].keepers[service];
+    pub(super) fn ends_unasked(&mut self, spot: Spot, pid: u32, exit: Exit) {
+        let keeper = self.keeper_mut(spot);
         let Runs::Running(process) = &keeper.runs else { return };
         if process.pid != pid || process.stopping {
             return;
         }
         let exit = if keeper.adopted { Exit::Unknown } else { exit };
         let process = process.clone();
-        self.service_fails(host, service);
-        let keeper = &mut self.hosts[host].keepers[service];
+        self.service_fails(spot);
+        let keeper = self.keeper_mut(spot);
         keeper.runs =
             Runs::Exited { release: process.release, fence: process.fence, exit, restarts: process.restarts };
         if keeper.keep {
-            self.later(RESTART_PAUSE, Happening::Restart { host, service, pid });
+            self.later(RESTART_PAUSE, Happening::Restart { spot, pid });
         }
-        self.told(|| format!("h{host} {service}: pid {pid} ends by itself"));
-        self.keeper_news(host, service);
-        self.balancer_will_look(service, host);
+        self.told(|| format!("{spot}: pid {pid} ends by itself"));
+        self.keeper_news(spot);
+        self.balancer_will_look(spot);
     }
 
-    pub(super) fn restart(&mut self, host: HostNo, service: ServiceNo, pid: u32) {
-        let keeper = &self.hosts[host].keepers[service];
+    pub(super) fn restart(&mut self, spot: Spot, pid: u32) {
+        let keeper = self.keeper(spot);
         let Runs::Exited { release, fence, restarts, .. } = keeper.runs.clone() else { return };
-        if keeper.keep && keeper.pid == pid && self.hosts[host].power {
-            self.spawn(host, service, &release, fence, restarts + 1);
+        if keeper.keep && keeper.pid == pid && self.hosts[spot.host].power {
+            self.spawn(spot, &release, fence, restarts + 1);
         }
     }
 
     /// The process is told to stop.
-    pub(super) fn terminate(&mut self, host: HostNo, service: ServiceNo, grace: u64) {
-        let Runs::Running(process) = &mut self.hosts[host].keepers[service].runs else { return };
+    pub(super) fn terminate(&mut self, spot: Spot, grace: u64) {
+        let Runs::Running(process) = &mut self.keeper_mut(spot).runs else { return };
         process.stopping = true;
         let (pid, release) = (process.pid, process.release.clone());
-        self.users_see(host, service);
-        let after = if self.traits(service, &release).deaf { grace + 1 } else { OBEYS.min(grace + 1) };
-        self.told(|| format!("h{host} {service}: pid {pid} is told to stop"));
-        self.later(after, Happening::Gone { host, service, pid });
+        self.users_see(spot);
+        let after = if self.traits(spot.service, &release).deaf { grace + 1 } else { OBEYS.min(grace + 1) };
+        self.told(|| format!("{spot}: pid {pid} is told to stop"));
+        self.later(after, Happening::Gone { spot, pid });
     }
 
-    pub(super) fn gone(&mut self, host: HostNo, service: ServiceNo, pid: u32) {
-        let keeper = &mut self.hosts[host].keepers[service];
+    pub(super) fn gone(&mut self, spot: Spot, pid: u32) {
+        let keeper = self.keeper_mut(spot);
         if keeper.process().is_some_and(|process| process.pid == pid) {
             keeper.runs = Runs::Nothing;
-            self.keeper_news(host, service);
+            self.keeper_news(spot);
         }
-        let keeper = &mut self.hosts[host].keepers[service];
-        let (waiting, observed) = (std::mem::take(&mut keeper.waiting), keeper.observed());
+        let keeper = self.keeper_mut(spot);
+        let (waiting, observed) = (std::mem::take(&mut keeper.waiting), self.observed(spot));
         for (ticket, run) in waiting {
             let event = Box::new(Event::Stopped { ticket, result: Ok(observed.clone()) });
-            self.later(2, Happening::ToMachine { host, service, run, event });
+            self.later(2, Happening::ToMachine { host: spot.host, service: spot.service, run, event });
         }
     }
 
     /// `bin/migrate` is started.
-    pub(super) fn spawn_migration(
-        &mut self,
-        host: HostNo,
-        service: ServiceNo,
-        release: &ReleaseId,
-        fence: Fence,
-    ) {
-        let traits = self.traits(service, release).clone();
-        let keeper = &mut self.hosts[host].keepers[service];
+    pub(super) fn spawn_migration(&mut self, spot: Spot, release: &ReleaseId, fence: Fence) {
+        let traits = self.traits(spot.service, release).clone();
+        let keeper = self.keeper_mut(spot);
         keeper.migrations += 1;
         let number = keeper.migrations;
         keeper.migration = Some(MigrationRun { release: release.clone(), fence, number, end: None });
-        let takes = traits.migrates_on(host).0.ms() + 1;
-        self.told(|| format!("h{host} {service}: bin/migrate of {release} runs"));
-        self.later(takes, Happening::MigrationEnds { host, service, run: number });
-        self.keeper_news(host, service);
+        let takes = traits.migrates_on(spot.host).0.ms() + 1;
+        self.told(|| format!("{spot}: bin/migrate of {release} runs"));
+        self.later(takes, Happening::MigrationEnds { spot, run: number });
+        self.keeper_news(spot);
     }
 
-    pub(super) fn migration_ends(&mut self, host: HostNo, service: ServiceNo, run: u64) {
-        let keeper = &self.hosts[host].keepers[service];
+    pub(super) fn migration_ends(&mut self, spot: Spot, run: u64) {
+        let keeper = self.keeper(spot);
         let Some(migration) = keeper.migration.clone() else { return };
-        if migration.number != run || migration.end.is_some() || !self.hosts[host].power {
+        if migration.number != run || migration.end.is_some() || !self.hosts[spot.host].power {
             return;
         }
-        let (_, code) = self.traits(service, &migration.release).migrates_on(host);
+        let (_, code) = self.traits(spot.service, &migration.release).migrates_on(spot.host);
         let exit = if keeper.adopted { Exit::Unknown } else { Exit::Code(code) };
-        self.end_migration(host, service, exit, code == 0);
+        self.end_migration(spot, exit, code == 0);
     }
 
-    pub(super) fn end_migration(&mut self, host: HostNo, service: ServiceNo, exit: Exit, well: bool) {
-        let Some(migration) = &mut self.hosts[host].keepers[service].migration else { return };
+    pub(super) fn end_migration(&mut self, spot: Spot, exit: Exit, well: bool) {
+        let Some(migration) = &mut self.keeper_mut(spot).migration else { return };
         if migration.end.is_some() {
             return;
         }
         migration.end = Some(exit);
         let release = migration.release.clone();
-        self.told(|| format!("h{host} {service}: bin/migrate of {release} ends: {exit:?}"));
+        self.told(|| format!("{spot}: bin/migrate of {release} ends: {exit:?}"));
         self.watch(|invariants, _| {
-            invariants.migrate_once.ended(host, service, &release, well);
+            invariants.migrate_once.ended(spot.host, spot.service, &release, well);
             Ok(())
         });
-        self.keeper_news(host, service);
+        self.keeper_news(spot);
     }
 
     /// A keeper is gone with its record and with what it ran; another one is there, which knows nothing. Not between the start of a migration and
     /// the agent's note that it runs: after that moment nobody could know that it was started.
-    pub(super) fn record_lost(&mut self, host: HostNo, service: ServiceNo) {
-        let note = self.hosts[host].disks[service].ledger.migration.as_ref();
+    pub(super) fn record_lost(&mut self, spot: Spot) {
+        let note = self.hosts[spot.host].disks[spot.service].ledger.migration.as_ref();
         if note.is_some_and(|note| note.state == MigrationProgress::Called) {
             return;
         }
-        self.hosts[host].disturbed = self.at;
-        let boot = self.hosts[host].boots;
-        self.later(SERVES_AGAIN, Happening::Serves { host, boot });
-        self.end_migration(host, service, Exit::Unknown, false);
-        self.service_fails(host, service);
-        let keeper = &mut self.hosts[host].keepers[service];
+        self.hosts[spot.host].disturbed = self.at;
+        let boot = self.hosts[spot.host].boots;
+        self.later(SERVES_AGAIN, Happening::Serves { host: spot.host, boot });
+        self.end_migration(spot, Exit::Unknown, false);
+        self.service_fails(spot);
+        let keeper = self.keeper_mut(spot);
         let waiting = std::mem::take(&mut keeper.waiting);
         *keeper = keeper.blank();
         for (ticket, run) in waiting {
             let gone =
                 FaultSeen { kind: FaultKind::Transient, text: "ask the keeper: it is gone".to_owned() };
             let event = Box::new(Event::Stopped { ticket, result: Err(Denied::Fault(gone)) });
-            self.later(1, Happening::ToMachine { host, service, run, event });
+            self.later(1, Happening::ToMachine { host: spot.host, service: spot.service, run, event });
         }
-        self.keeper_news(host, service);
-        self.balancer_will_look(service, host);
+        self.keeper_news(spot);
+        self.balancer_will_look(spot);
     }
 
     /// The keeper tells the agent, unasked, that something has changed.
-    pub(super) fn keeper_news(&mut self, host: HostNo, service: ServiceNo) {
-        self.users_see(host, service);
-        let keeper = &mut self.hosts[host].keepers[service];
+    pub(super) fn keeper_news(&mut self, spot: Spot) {
+        self.users_see(spot);
+        let keeper = self.keeper_mut(spot);
         keeper.change += 1;
-        let event = Box::new(Event::ProcessChanged(keeper.observed()));
-        let run = self.hosts[host].runs;
-        if self.hosts[host].agent.is_some() {
+        let event = Box::new(Event::ProcessChanged(self.observed(spot)));
+        let run = self.hosts[spot.host].runs;
+        if self.hosts[spot.host].agent.is_some() {
             let after = self.chance.between(1, 5);
-            self.later(after, Happening::ToMachine { host, service, run, event });
+            self.later(after, Happening::ToMachine { host: spot.host, service: spot.service, run, event });
         }
     }
 }

@@ -45,6 +45,7 @@ pub(crate) struct Leader {
     planned: bool,
     wake: Option<At>,
     sequence: u64,
+    successors: planner::Successors,
     refused: BTreeMap<ServiceName, (Revision, At)>,
     /// Why what waits does, as planned last.
     pub(crate) holds: Vec<planner::Hold>,
@@ -149,6 +150,7 @@ impl World {
         self.told(|| format!("h{host} leads"));
         self.coverage.met(Group::Consensus, ELECTED);
         self.leaders.push(Leader {
+            successors: planner::Successors::default(),
             host,
             reign: self.reigns,
             sightings: Sightings::new(SILENT_AFTER, now),
@@ -222,6 +224,7 @@ impl World {
         leader.sightings.observe(&fleet, now);
         let plan = planner::plan(&fleet, &leader.sightings, now);
         leader.holds = plan.holds.iter().map(|(hold, _)| hold.clone()).collect();
+        leader.successors = plan.successors;
         let wake = plan.wake.map(|wake| self.hosts[host].clock.when(wake));
         let (at, acts) = (self.at, plan.acts);
         let leader = &mut self.leaders[place];
@@ -333,7 +336,10 @@ impl World {
     /// A proposal is at the leader: it is committed, and the answer goes back, if it can.
     pub(super) fn arrives(&mut self, letter: usize, from: HostNo) {
         let Some(leader) = self.working_leader() else { return };
-        let command = self.letters[letter].command.clone();
+        let mut command = self.letters[letter].command.clone();
+        if let Some(leader) = self.leaders.last() {
+            leader.successors.add_to(&mut command.act);
+        }
         let reply = self.commit(&command);
         let waits = matches!(self.letters[letter].of, From::Nobody);
         if waits || !self.network.carries(leader, from) || self.is_lost() {

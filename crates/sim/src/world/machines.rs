@@ -2,7 +2,7 @@
 
 use model::{
     fleet::{Act, PhaseKind, Report},
-    host::{Effect, Event},
+    host::{Effect, Event, Setup},
 };
 
 use super::{From, Happening, World};
@@ -13,6 +13,20 @@ use crate::{
 };
 
 impl World {
+    /// What a host's configuration says of a service.
+    pub(crate) fn setup(&self, host: HostNo, service: ServiceNo) -> Setup {
+        let spec = self.scenario.service(service);
+        Setup {
+            headful: spec.headful,
+            probe: spec.probe,
+            asks_ready: false,
+            instances: 1,
+            // Some hosts lack the key, and a mistake takes it away for a while.
+            beside: (spec.beside && host % 4 != 3 && self.hosts[host].odd[service] == 0).then_some(180),
+            seed: self.scenario.seed ^ ((host as u64) << 8) ^ service as u64,
+        }
+    }
+
     pub(super) fn deadline(&mut self, host: HostNo, service: ServiceNo, run: u64) {
         let at = self.at;
         let here = &mut self.hosts[host];
@@ -106,7 +120,7 @@ impl World {
                     here.change.as_ref().map(|change| change.fence).filter(|_| ledger.change.is_none());
                 *here = *ledger;
                 let wants = self.hosts[host].disks[service].ledger.serving.as_ref();
-                let runs = self.hosts[host].keepers[service].process().map(|process| &process.release);
+                let runs = self.keeper(self.front(host, service)).process().map(|process| &process.release);
                 // What is not there at the end of its change has to come back in its time.
                 if ends.is_some() && wants.map(|release| &release.id) != runs {
                     self.hosts[host].disturbed = self.at;
@@ -171,6 +185,9 @@ impl World {
 
 /// Calls that do not leave the host.
 fn is_near(effect: &Effect) -> bool {
+    if let Effect::Beside(effect) = effect {
+        return is_near(effect);
+    }
     matches!(
         effect,
         Effect::Observe { .. }

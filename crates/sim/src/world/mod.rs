@@ -11,6 +11,7 @@ mod machines;
 mod network;
 mod people;
 mod settling;
+mod spot;
 mod stores;
 mod words;
 
@@ -34,6 +35,7 @@ pub(crate) use self::{
     leading::{Leader, SILENT_AFTER},
     network::Network,
     people::Pushed,
+    spot::Spot,
 };
 use crate::{At, Chance, Coverage, HostNo, Scenario, ServiceNo, invariants::Invariants, scenario::Item};
 
@@ -224,11 +226,11 @@ impl World {
     /// What a frozen host's processes do waits until it thaws.
     fn is_frozen(&self, happening: &Happening) -> bool {
         match happening {
-            Happening::Health { host, .. }
-            | Happening::Exit { host, .. }
-            | Happening::Restart { host, .. }
-            | Happening::Gone { host, .. }
-            | Happening::MigrationEnds { host, .. } => self.hosts[*host].stopped != 0,
+            Happening::Health { spot, .. }
+            | Happening::Exit { spot, .. }
+            | Happening::Restart { spot, .. }
+            | Happening::Gone { spot, .. }
+            | Happening::MigrationEnds { spot, .. } => self.hosts[spot.host].stopped != 0,
             _ => false,
         }
     }
@@ -255,12 +257,12 @@ impl World {
             Happening::Plan { reign } => self.plan(reign),
             Happening::Propose { reign } => self.propose_planned(reign),
             Happening::Deposed { reign } => self.leaders.retain(|leader| leader.reign != reign),
-            Happening::Health { host, service, pid, healthy } => self.health(host, service, pid, healthy),
-            Happening::Exit { host, service, pid } => self.exit(host, service, pid),
-            Happening::Restart { host, service, pid } => self.restart(host, service, pid),
-            Happening::Gone { host, service, pid } => self.gone(host, service, pid),
-            Happening::MigrationEnds { host, service, run } => self.migration_ends(host, service, run),
-            Happening::Check { service, host } => self.check(service, host),
+            Happening::Health { spot, pid, healthy } => self.health(spot, pid, healthy),
+            Happening::Exit { spot, pid } => self.exit(spot, pid),
+            Happening::Restart { spot, pid } => self.restart(spot, pid),
+            Happening::Gone { spot, pid } => self.gone(spot, pid),
+            Happening::MigrationEnds { spot, run } => self.migration_ends(spot, run),
+            Happening::Check { spot } => self.check(spot),
             Happening::Start { host } => self.start_agent(host),
             Happening::Bounce { host } => self.restart_agent(host),
             Happening::Succeeds { host } => self.remove_old(host),
@@ -268,7 +270,7 @@ impl World {
             Happening::Evidence { host } => self.evidence(host),
             Happening::Serves { host, boot } => self.must_serve(host, boot),
             Happening::Asks { letter, tries } => self.asks(letter, tries),
-            Happening::Registers { service, host, leaves } => self.registers(service, host, leaves),
+            Happening::Registers { spot, leaves } => self.registers(spot, leaves),
             Happening::Tidy => self.tidy(),
         }
     }

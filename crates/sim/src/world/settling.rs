@@ -7,7 +7,7 @@ use model::{
     host::{Phase, TargetHealth},
 };
 
-use super::{Happening, World};
+use super::{Happening, Spot, World};
 use crate::{At, HostNo, ServiceNo};
 
 /// Longest time until everything has settled, in milliseconds.
@@ -95,7 +95,8 @@ impl World {
             }
             // Somebody else deregistered it, which is noticed and not fought over: maintenance brings it back.
             let lost = self.number(host).is_some_and(|number_of| {
-                self.standing(number, number_of) == TargetHealth::Absent && self.serves(number_of, number)
+                let spot = self.front(number_of, number);
+                self.standing(spot) == TargetHealth::Absent && self.serves(spot)
             });
             let quiet = service.active.is_none() && here.change.is_none() && here.parked.is_none();
             if quiet
@@ -157,7 +158,7 @@ impl World {
             ledger.serving.as_ref().is_some_and(|it| self.traits(number, &it.id).ill_on(host).is_some());
         let hopeless =
             wanted.is_none_or(|wanted| known.failed.as_ref().is_some_and(|(it, _)| *it == wanted.id));
-        let rests = ledger.change.is_none() || stuck && (ill || hopeless);
+        let rests = ledger.change.is_none() && ledger.other().is_none() || stuck && (ill || hopeless);
         if !agent.enrolled || !rests || !ledger.reports.is_empty() {
             return false;
         }
@@ -181,17 +182,20 @@ impl World {
             let ill = self.traits(number, &current.id).ill_on(host).is_some();
             ill || known.availability == Availability::In && self.is_in_service(host, number)
         });
-        known.change.is_none() && (there && (well || stuck) || known.excluded.is_some())
+        known.change.is_none()
+            && known.overlap.retiring.is_none()
+            && (there && (well || stuck) || known.excluded.is_some())
     }
 
     /// Whether requests come to a host and are answered.
     pub(crate) fn is_in_service(&self, host: HostNo, service: ServiceNo) -> bool {
         let spec = self.scenario.service(service);
         if spec.headful {
-            return self.routes(service, host) && self.serves(host, service);
+            return Spot::both(host, service).into_iter().any(|spot| self.routes(spot) && self.serves(spot));
         }
-        let runs = self.hosts[host].keepers[service].process().is_some();
-        runs && (!spec.probe || self.serves(host, service))
+        let spot = Spot::first(host, service);
+        let runs = self.keeper(spot).process().is_some();
+        runs && (!spec.probe || self.serves(spot))
     }
 
     fn unsettled(&self) -> String {

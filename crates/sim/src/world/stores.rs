@@ -62,7 +62,7 @@ impl World {
         }
         let one = releases.get(drawn.index(releases.len().max(1)));
         let releases = one.map(|release| (release.id.clone(), "no such interpreter".to_owned()));
-        Outlook { host: None, releases: releases.into_iter().collect() }
+        Outlook { host: None, beside: None, releases: releases.into_iter().collect() }
     }
 
     pub(super) fn collect(

@@ -364,7 +364,14 @@ fn observe(record: &Record) -> Observation {
         };
         (run.launch.release.clone(), state)
     });
-    Observation { change: record.change, process, migration, fence: record.fence, instances: Vec::new() }
+    Observation {
+        change: record.change,
+        process,
+        migration,
+        fence: record.fence,
+        beside: None,
+        instances: Vec::new(),
+    }
 }
 
 #[cfg(test)]

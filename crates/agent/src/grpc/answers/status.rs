@@ -142,6 +142,9 @@ fn of_host(
     let phase = here.change.as_ref().map_or(PhaseKind::Steady, |change| change.phase);
     let same = seen.filter(|seen| seen.phase == phase);
     let said = same.and_then(|seen| seen.trouble.clone());
+    // The fleet counts a host that overlaps as out, to be safe. Whether it is, only the host knows.
+    let overlaps = here.change.as_ref().is_some_and(|change| !change.order.replaces());
+    let own_word = seen.filter(|_| overlaps && view.is_some_and(|view| !view.silent.contains_key(host)));
     let active = service.active();
     let target = active.and_then(|active| active.target.as_ref());
     let last_failure = here.failed.as_ref();
@@ -151,7 +154,8 @@ fn of_host(
         zone: record.and_then(|record| record.zone.clone()),
         current: here.current.clone().map(Into::into),
         change: here.change.as_ref().map(|change| of_change(fleet, change, same, quiet)),
-        availability: v1::Availability::from(here.availability).into(),
+        availability: v1::Availability::from(own_word.map_or(here.availability, |seen| seen.availability))
+            .into(),
         counted: here.counted,
         excluded: here.excluded.clone().map(Into::into),
         parked: here.parked.clone().map(Into::into),
@@ -184,6 +188,7 @@ fn of_change(fleet: &Fleet, change: &Change, same: Option<&Sighting>, quiet: Dur
         since_ms: same.map_or(0, |seen| millis(seen.since + quiet)),
         revert: change.revert,
         rollout: change.purpose.rollout().map(|rollout| rollout.0),
+        beside: !change.order.replaces(),
         park: change.purpose == Purpose::Park,
         granted_at_ms: granted_at_ms(fleet, change.fence),
     }

@@ -36,7 +36,14 @@ fn keeper(text: &str) -> Observation {
         }
     };
     let newest = newest.parse().map(fence).ok();
-    Observation { change: 4, process, migration: None, fence: newest.or(started), instances: vec![] }
+    Observation {
+        change: 4,
+        process,
+        migration: None,
+        fence: newest.or(started),
+        beside: None,
+        instances: vec![],
+    }
 }
 
 fn keepers(text: &str) -> Vec<Observation> {

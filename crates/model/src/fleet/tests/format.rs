@@ -168,6 +168,8 @@ fn every_report(fence: Fence) -> Vec<Report> {
         Report::Abandoned { fence, reason: reason.clone() },
         Report::Parked { fence },
         Report::MigrationStarted { fence },
+        Report::Overlap(Overlap { port: Some(180), retiring: Some(id("a")), warm: true }),
+        Report::HandedOff { fence, rollout: RolloutId(30), next: vec![h(2)] },
     ];
     for to in PhaseKind::ALL {
         reports.push(Report::Moved { fence, from: PhaseKind::Granted, to, reason: None });

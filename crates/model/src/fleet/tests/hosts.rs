@@ -193,6 +193,7 @@ fn an_assignment_is_the_hosts_own_view() {
     lab.grant(2).unwrap();
     let view = lab.fleet.assignment(&h(2)).services.remove(&web()).unwrap();
     let change = ChangeGrant {
+        order: Default::default(),
         fence: lab.fence(2),
         rollout: Some(rollout),
         to: Some(release("m1")),

@@ -11,7 +11,7 @@ fn of_host(why: &str) -> Outlook {
 }
 
 fn of_release(id: &str, why: &str) -> Outlook {
-    Outlook { host: None, releases: [(release(id).id, why.to_owned())].into() }
+    Outlook { beside: None, host: None, releases: [(release(id).id, why.to_owned())].into() }
 }
 
 /// What the fleet was told of releases that are not staged, and of changes that were given up.

@@ -41,7 +41,8 @@ use crate::{
     },
 };
 
-const SETUP: Setup = Setup { headful: false, probe: false, asks_ready: false, instances: 1, seed: 7 };
+const SETUP: Setup =
+    Setup { headful: false, probe: false, asks_ready: false, instances: 1, beside: None, seed: 7 };
 const HEADFUL: Setup = Setup { headful: true, probe: true, ..SETUP };
 const HEADLESS: Setup = Setup { headful: false, probe: true, ..SETUP };
 const BARE: Setup = Setup { headful: false, probe: false, ..SETUP };
@@ -62,6 +63,7 @@ fn release(id: &str) -> Release {
 fn nothing(current: Option<&str>) -> ServiceAssignment {
     ServiceAssignment {
         signatures: Default::default(),
+        overlap: None,
         stage: vec![],
         keep: BTreeSet::new(),
         migrate: None,
@@ -86,6 +88,7 @@ fn grant(revision: u64, from: Option<&str>, to: Option<&str>) -> ChangeGrant {
         park: false,
         revert: false,
         phase: PhaseKind::Granted,
+        order: Default::default(),
     }
 }
 

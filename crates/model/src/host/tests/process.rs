@@ -115,6 +115,7 @@ impl World {
             process: self.process.clone(),
             migration: self.migration.clone(),
             fence: self.newest,
+            beside: None,
             instances: self.instances.clone(),
         }
     }

@@ -11,7 +11,8 @@ fn knows(staged: &[&str]) -> Host {
     let mut host = Host::new(BARE, Ledger::default());
     let effects = host.handle(Event::Booted, Timestamp(0));
     let process = Process::Stopped;
-    let observed = Observation { change: 0, process, migration: None, fence: None, instances: vec![] };
+    let observed =
+        Observation { change: 0, process, migration: None, fence: None, beside: None, instances: vec![] };
     for effect in effects {
         let answer = match effect {
             Effect::Observe { ticket } => Event::Observed { ticket, result: Ok(observed.clone()) },

@@ -221,8 +221,14 @@ fn news_that_were_overtaken_are_dropped() {
     world.exit_now();
     world.run(secs(5));
     world.forget();
-    let old =
-        Observation { change: 0, process: Process::Stopped, migration: None, fence: None, instances: vec![] };
+    let old = Observation {
+        change: 0,
+        process: Process::Stopped,
+        migration: None,
+        fence: None,
+        beside: None,
+        instances: vec![],
+    };
     world.later(1, Event::ProcessChanged(old));
     world.run(secs(5));
     assert_eq!((world.told(), world.acts.clone()), (vec![], vec![]));

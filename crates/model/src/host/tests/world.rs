@@ -294,10 +294,11 @@ pub(super) fn name(report: &Report) -> String {
     match report {
         Report::Staged { release } => format!("staged {release}"),
         Report::NotStaged { release, .. } => format!("not staged {release}"),
+        Report::Overlap(_) => "overlap".into(),
         Report::Runs { .. } => "runs".into(),
         Report::Moved { from, to, .. } => format!("{from} > {to}"),
         Report::Failed { .. } => "failed".into(),
-        Report::Changed { .. } => "changed".into(),
+        Report::Changed { .. } | Report::HandedOff { .. } => "changed".into(),
         Report::Reverted { .. } => "reverted".into(),
         Report::Stuck { .. } => "stuck".into(),
         Report::Abandoned { .. } => "abandoned".into(),

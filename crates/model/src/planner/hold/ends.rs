@@ -34,6 +34,7 @@ impl Hold {
                 advice![retry, ", or another release is pushed"]
             }
             Why::Changing { .. } => advice!["its steps end; each has a deadline"],
+            Why::Retiring { .. } => self.or_abort("the balancer's deregistration delay is over".into()),
             Why::NoFreeSlot { drained, holders, .. } => match &drained[..] {
                 [] => advice!["a holder is done; ", Remedy::ListLocks(of()), " shows them"],
                 [host, ..] => {

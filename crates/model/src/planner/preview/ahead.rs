@@ -110,6 +110,8 @@ pub struct Going {
     pub host: HostId,
     /// It was out before, and costs none of the budget.
     pub sick: bool,
+    /// It stays in service: the new release starts beside the old one.
+    pub beside: bool,
 }
 
 /// Where a push would end.

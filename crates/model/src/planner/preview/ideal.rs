@@ -3,7 +3,7 @@
 use super::Stage;
 use crate::{
     HostId,
-    fleet::{Act, HostService, MigrationEnd, PhaseKind, Purpose, Report},
+    fleet::{Act, HostService, MigrationEnd, Overlap, PhaseKind, Purpose, Report},
 };
 
 /// Whether a host with a slot comes to its end by itself: not one that could not go back, nor one that rests for maintenance.
@@ -43,6 +43,16 @@ impl Stage<'_> {
         });
         let missing: Vec<_> = missing.collect();
         self.reports(missing)
+    }
+
+    /// What drains beside a release in service is done. Returns whether anything did.
+    pub(super) fn retire(&mut self) -> bool {
+        let draining = self.heard().filter(|(_, here)| here.overlap.retiring.is_some());
+        let done = draining.map(|(host, here)| {
+            (host.clone(), Report::Overlap(Overlap { port: here.overlap.port, ..Overlap::default() }))
+        });
+        let done: Vec<_> = done.collect();
+        self.reports(done)
     }
 
     /// Whoever has the migration lock runs `bin/migrate`. Returns whether anybody had it.

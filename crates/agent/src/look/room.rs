@@ -1,0 +1,76 @@
+//! Whether a second copy of a service fits beside the one that runs: its ports, and as much memory again.
+
+use std::{collections::BTreeSet, fs, net::SocketAddr, path::Path};
+
+use super::listeners::{is_taken, of_ports, owned};
+
+/// What keeps a copy of these processes from starting at these addresses.
+pub(crate) fn for_room(addresses: &[SocketAddr], pids: BTreeSet<u32>) -> Option<String> {
+    let Some(taken) = addresses.iter().find(|address| is_taken(**address)) else {
+        return lacks_memory(Path::new("/proc"), pids);
+    };
+    let by = of_ports(&[*taken]).pop().map_or_else(|| "a connection".to_owned(), |by| owned(by).to_string());
+    Some(format!("port {} is taken by {by}: free it", taken.port()))
+}
+
+/// Files that are mapped are left out: the kernel can drop them, and counts them as available.
+fn lacks_memory(proc: &Path, pids: BTreeSet<u32>) -> Option<String> {
+    let free = number(&proc.join("meminfo"), "MemAvailable:")?;
+    // All programs of the host would fit once more.
+    if number(&proc.join("meminfo"), "AnonPages:")? <= free {
+        return None;
+    }
+    // By shares, as forked workers have pages in common.
+    let of = |pid: &u32| number(&proc.join(format!("{pid}/smaps_rollup")), "Pss_Anon:");
+    let used: u64 = with_descendants(proc, pids).iter().filter_map(of).sum();
+    // Without the figures of the moment: each new reason is an entry of the log.
+    (free < used)
+        .then(|| "the service uses more memory than is available for a second copy: free some".to_owned())
+}
+
+fn with_descendants(proc: &Path, mut pids: BTreeSet<u32>) -> BTreeSet<u32> {
+    let all = fs::read_dir(proc).into_iter().flatten().flatten().filter_map(|entry| {
+        let pid: u32 = entry.file_name().to_str()?.parse().ok()?;
+        Some((pid, u32::try_from(number(&entry.path().join("status"), "PPid:")?).ok()?))
+    });
+    let mut others: Vec<(u32, u32)> = all.collect();
+    while let Some(at) = others.iter().position(|(_, parent)| pids.contains(parent)) {
+        pids.insert(others.swap_remove(at).0);
+    }
+    pids
+}
+
+fn number(file: &Path, key: &str) -> Option<u64> {
+    let text = fs::read_to_string(file).ok()?;
+    text.lines().find_map(|line| line.strip_prefix(key))?.split_whitespace().next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_workers_of_a_service_count_and_its_neighbours_do_not() {
+        let proc = tempfile::tempdir().unwrap();
+        for (pid, parent) in [(20, 1), (30, 20), (10, 30), (40, 1)] {
+            let dir = proc.path().join(pid.to_string());
+            fs::create_dir(&dir).unwrap();
+            fs::write(dir.join("status"), format!("Name:\tx\nPPid:\t{parent}\n")).unwrap();
+            fs::write(dir.join("smaps_rollup"), "Pss:  900 kB\nPss_Anon:  100 kB\n").unwrap();
+        }
+        for (free, lacks) in [(299, true), (300, false)] {
+            fs::write(proc.path().join("meminfo"), format!("MemAvailable: {free} kB\nAnonPages: 400 kB\n"))
+                .unwrap();
+            assert_eq!(lacks_memory(proc.path(), [20].into()).is_some(), lacks, "{free} kB");
+        }
+    }
+
+    #[test]
+    fn this_kernel_has_the_figures() {
+        for (file, key) in
+            [("meminfo", "MemAvailable:"), ("meminfo", "AnonPages:"), ("self/smaps_rollup", "Pss_Anon:")]
+        {
+            assert!(Some(0) < number(&Path::new("/proc").join(file), key), "{key}");
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! The same service behind the same kind of balancer, rolled in turns by us and by what people would use instead.
+
+mod tool;
+
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context, Result, ensure};
+use demo::{
+    load::{Load, LoadOptions},
+    releases::{Bad, Recipe},
+    timeline::Moment,
+};
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::time::{Instant, sleep};
+
+use self::tool::{Peer, Tool};
+use crate::{
+    Run,
+    overhead::account::Account,
+    report::{Figure, Section, Table},
+    stage::{Rolled, Service},
+    stats::median,
+};
+
+/// What the service takes by itself.
+const SERVICE: Service = Service { start: Duration::from_millis(500), stop: Duration::from_millis(200) };
+/// The scripts have the same.
+const SOAK: Duration = Duration::from_secs(1);
+
+pub(crate) async fn measure(run: &Run) -> Result<Section> {
+    let mut section = run.section();
+    let mut tools = vec![Tool::Deployinator, Tool::Script];
+    match tool::ansible().filter(|_| !run.quick) {
+        Some(version) => {
+            section.notes.push(format!("Ansible is `{version}`, with a local connection."));
+            tools.push(Tool::Ansible);
+        }
+        None => section.notes.push("Ansible was left out: it needs ansible-playbook, and a full run.".into()),
+    }
+    let mut peers = Vec::new();
+    for tool in tools {
+        peers.push((Peer::serving(run, tool, run.size(2, 5)).await?, Vec::new(), 0));
+    }
+    for round in 0..run.size(1, 3) {
+        for (peer, ratios, failed) in &mut peers {
+            eprintln!("  {:?}: a good release", peer.tool);
+            let load = load(peer);
+            ratios.push(good(peer, &format!("r{round}")).await?);
+            *failed += load.stop().await.failed;
+        }
+    }
+    let best_other = peers[1..].iter().map(|(_, ratios, _)| median(ratios.clone())).fold(f64::MAX, f64::min);
+    let head =
+        ["tool", "a release that exits is taken back in", "hosts left out after SIGKILL", "failed requests"];
+    let mut table = Table::new("When something goes wrong", head);
+    for (mut peer, ratios, failed) in peers {
+        let (tool, samples, ratio) = (peer.tool, ratios.len(), median(ratios));
+        let figure = Figure::new(format!("{tool:?}: wall time by ideal"), format!("{ratio:.2}"), samples);
+        let figure = figure.number(ratio, "ratio");
+        section.figures.push(match tool {
+            Tool::Deployinator => figure.target("the lowest", ratio < best_other),
+            Tool::Script | Tool::Ansible => figure,
+        });
+        eprintln!("  {tool:?}: a bad release, then killed");
+        let load = load(&peer);
+        let (back, out) = (bad(&peer).await?, killed(&mut peer).await?);
+        let failed = failed + load.stop().await.failed;
+        table.row([
+            format!("{tool:?}"),
+            format!("{:.1} s", back.as_secs_f64()),
+            out.to_string(),
+            failed.to_string(),
+        ]);
+    }
+    section.tables.push(table);
+    Ok(section)
+}
+
+/// Two requests of a second in flight for each host.
+fn load(peer: &Peer) -> Load {
+    Load::start(LoadOptions {
+        short_workers: 0,
+        long_workers: 2 * peer.stage.fleet.agents.len(),
+        upload_workers: 0,
+        long_ms: 1000..=1000,
+        ..LoadOptions::new(peer.stage.balancer.data_address())
+    })
+}
+
+/// Wall time by ideal.
+async fn good(peer: &Peer, name: &str) -> Result<f64> {
+    let (release, pushed) = (peer.stage.release(name, SERVICE)?, SystemTime::now());
+    let ran = peer.command(&release).output().await?;
+    let rolled = Rolled { pushed, ended: SystemTime::now(), id: 0 };
+    ensure!(ran.status.success(), "{:?} failed: {ran:?}", peer.tool);
+    Ok(Account::of(&rolled, &peer.stage.timeline()?, &peer.stage.standings(), 1, SOAK)?.ratio())
+}
+
+/// How long the tool takes to notice, and to bring the old release back.
+async fn bad(peer: &Peer) -> Result<Duration> {
+    let release = peer.stage.write(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("bad") })?;
+    let began = Instant::now();
+    let ran = peer.command(&release).output().await?;
+    ensure!(!ran.status.success() && peer.out() == 0, "{:?} did not take it back: {ran:?}", peer.tool);
+    Ok(began.elapsed())
+}
+
+/// Kills the tool while a host stops its old release. Returns how many hosts stay out if nobody comes.
+async fn killed(peer: &mut Peer) -> Result<usize> {
+    let (release, began) = (peer.stage.release("killed", SERVICE)?, SystemTime::now());
+    let mut tool = peer.command(&release).spawn()?;
+    let host = loop {
+        let mut marks = peer.stage.timeline()?.into_iter();
+        if let Some(told) = marks.find(|mark| began <= mark.at && mark.moment == Moment::Told) {
+            break told.host;
+        }
+        ensure!(tool.try_wait()?.is_none(), "{:?} ended before it stopped anything", peer.tool);
+        sleep(Duration::from_millis(10)).await;
+    };
+    let group =
+        tool.id().and_then(|pid| Pid::from_raw(pid.try_into().ok()?)).context("the tool's process")?;
+    kill_process_group(group, Signal::KILL)?;
+    tool.wait().await?;
+    if peer.tool == Tool::Deployinator {
+        // Its agents do the work, so that host's dies too. systemd would start it again.
+        let fleet = &mut peer.stage.fleet;
+        let number = fleet.number(&host).context("the host that changes")?;
+        fleet.kill(number)?;
+        sleep(Duration::from_secs(1)).await;
+        fleet.start(number)?;
+    }
+    Ok(peer.out_after(peer.patience).await)
+}

@@ -1,0 +1,58 @@
+//! As many agents as a large fleet has, on this machine: how long a rollout takes, and what the leader uses at rest.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use demo::{fleet::Shape, releases::Recipe};
+
+use crate::{
+    Run, idle,
+    report::{Figure, Section},
+    stage::{Stage, policy},
+};
+
+/// Hosts that form the cluster. The others know only these.
+const FIRST: usize = 3;
+/// Hosts that are started at a time.
+const BATCH: usize = 50;
+/// Most memory of the leader, in MB.
+const LEADER_MB: f64 = 64.0;
+
+pub(crate) async fn measure(run: &Run) -> Result<Section> {
+    let hosts = run.size(FIRST + 1, run.agents);
+    let agent = "log = \"warn\"\n".to_owned();
+    let mut stage =
+        Stage::formed(&run.dir, Shape { hosts: FIRST, unprobed: true, agent, ..Shape::default() }).await?;
+    for count in FIRST + 1..=hosts {
+        let number = stage.fleet.add_knowing(&Vec::from_iter(0..FIRST))?;
+        stage.fleet.start(number)?;
+        if count % BATCH == 0 || count == hosts {
+            stage.fleet.formed().await?;
+            eprintln!("  {count} of {hosts} agents have enrolled");
+        }
+    }
+    let slots = u32::try_from(run.size(hosts, hosts / 10))?;
+    let mut took = Duration::ZERO;
+    // Hosts that have never served take no slot, so the second rollout is the one that counts.
+    for name in ["a", "b"] {
+        let recipe = Recipe { first: "exec sleep 100000".into(), migrates: false, ..Recipe::good(name) };
+        took = stage.roll(0, &stage.write(&recipe)?, &policy(slots, Duration::from_secs(1))).await?.took();
+        eprintln!("  release {name} took {} s", took.as_secs());
+    }
+    let leader = stage.fleet.status().await?.leader.and_then(|leader| stage.fleet.number(&leader));
+    let pid = leader.and_then(|leader| stage.fleet.agents[leader].pid()).context("find the leader")?;
+    let rest = Duration::from_millis(if run.quick { 100 } else { 10_000 });
+    tokio::time::sleep(rest).await;
+    let idle::Taken { rss_mb, cpu, .. } = idle::watch(&[pid], rest).await?[&pid];
+    let figure = |what: String, value: f64, unit| {
+        Figure::new(what, format!("{value:.0} {unit}"), 1).number(value, unit)
+    };
+    let memory = figure(format!("leader of {hosts} at rest, resident"), rss_mb, "MB");
+    let mut section = run.section();
+    section.figures = vec![
+        figure(format!("rollout over {hosts} hosts, {slots} at once"), took.as_secs_f64(), "s"),
+        figure(format!("leader of {hosts} at rest, of a core"), cpu, "%"),
+        if 1000 <= hosts { memory.target(format!("< {LEADER_MB} MB"), rss_mb < LEADER_MB) } else { memory },
+    ];
+    Ok(section)
+}

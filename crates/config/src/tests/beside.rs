@@ -1,0 +1,27 @@
+//! The second port of a service.
+
+const BALANCER: &str = "balancer = { kind = 'local', url = 'http://127.0.0.1:7500' }";
+
+fn read(lines: &str) -> Result<Option<u16>, String> {
+    let more = format!("[service.api]\nport = 9000\n{lines}");
+    let read = crate::parse("dir", &[("1.toml".into(), crate::EXAMPLE.into()), ("2.toml".into(), more)]);
+    let settings = read.map_err(|problems| format!("{problems:?}"))?;
+    Ok(settings.services[&"api".parse::<model::ServiceName>().unwrap()].beside)
+}
+
+#[test]
+fn it_needs_a_balancer_and_ports_of_its_own() {
+    assert_eq!(read(&format!("beside = 8999\n{BALANCER}")), Ok(Some(8999)));
+    let arn = "arn:aws:elasticloadbalancing:eu-west-1:123456789012:targetgroup/web/0123456789abcdef";
+    let group = format!("balancer = {{ kind = 'aws', target_groups = [{{ arn = '{arn}', port = 80 }}] }}");
+    for (lines, balancer, problem) in [
+        ("beside = 9100", "", "needs a balancer"),
+        ("beside = 9100\nsocket = 'held'", BALANCER, "use one of them"),
+        ("beside = 9100", &group, "a port of its own"),
+        ("beside = 9001\ninstances = 2", BALANCER, "9001 is taken already, by service.api.port"),
+        ("beside = 65535\ninstances = 2", BALANCER, "none above 65535"),
+    ] {
+        let said = read(&format!("{lines}\n{balancer}")).unwrap_err();
+        assert!(said.contains(problem), "{lines}: {said}");
+    }
+}

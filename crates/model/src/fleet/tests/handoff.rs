@@ -1,0 +1,55 @@
+//! A slot is granted in the entry that frees it.
+
+use std::time::Duration;
+
+use super::*;
+use crate::{Timestamp, planner};
+
+/// h1 changes and three wait. Returns its last report, as a leader would write it now.
+fn changing(level: u32) -> (Lab, Act) {
+    let mut lab = Lab::serving(4);
+    lab.apply(Act::RaiseLevel { level });
+    lab.staged("b");
+    lab.wave(&[1, 2, 3, 4]);
+    lab.grant(1).unwrap();
+    lab.begins(1);
+    let mut sightings = planner::Sightings::new(Duration::from_secs(5), Timestamp(0));
+    (1..=4).for_each(|host| sightings.hear(&h(host), Timestamp(0)));
+    let mut act = Act::Report { host: h(1), service: web(), report: Report::Changed { fence: lab.fence(1) } };
+    planner::plan(&lab.fleet, &sightings, Timestamp(0)).successors.add_to(&mut act);
+    (lab, act)
+}
+
+fn holders_after(mut lab: Lab, act: Act) -> Vec<u32> {
+    assert_eq!(lab.apply(act), Reply::Done);
+    (1..=4).filter(|host| lab.here(*host).change.is_some()).collect()
+}
+
+#[test]
+fn the_next_host_has_it_once_all_agents_know_of_that() {
+    for (level, holders) in [(1, vec![]), (2, vec![2])] {
+        let (lab, act) = changing(level);
+        assert_eq!(holders_after(lab, act), holders);
+    }
+}
+
+#[test]
+fn what_has_happened_since_the_plan_counts() {
+    let ask = |request| Act::Ask { service: web(), by: by("because"), request };
+    for (meanwhile, holders) in [
+        (ask(Request::Pause), vec![]),
+        (Act::Silent { host: h(2) }, vec![]),
+        (ask(Request::Exclude { host: h(2) }), vec![3]),
+    ] {
+        let (mut lab, act) = changing(2);
+        lab.apply(meanwhile.clone());
+        assert_eq!(holders_after(lab, act), holders, "{meanwhile:?}");
+    }
+}
+
+#[test]
+fn a_host_does_not_choose_its_successor() {
+    let (lab, act) = changing(2);
+    let command = Command { proposer: "h1/x".into(), sequence: 1, at: WallTime(0), act };
+    assert_no(&lab.fleet.check_proposer(&command), "not now");
+}

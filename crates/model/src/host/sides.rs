@@ -1,0 +1,245 @@
+//! A service with two sides, each with its own ports, keepers and targets.
+//!
+//! Steps of a change, and the watch between changes, are always about the *front* side. A change that overlaps makes the empty side
+//! the front, and takes the usual steps there; to go back, it swaps the sides again. `retiring` looks after the other side.
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Host,
+    effect::Effect,
+    ledger::{Change, Ledger},
+    outside::{Observation, Process},
+    phase::{Outcome, Phase, Step, Why},
+    retiring::{Other, Retirement},
+};
+use crate::{
+    Fence, Release, Timestamp,
+    fleet::{Cause, ChangeGrant, Failure, Order, Overlap, PhaseKind},
+};
+
+/// One of a service's two sets of ports, keepers and targets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Side {
+    /// At `port`. Migrations always run here.
+    #[default]
+    A,
+    /// At `beside`.
+    B,
+}
+
+impl Side {
+    /// The opposite one.
+    #[must_use]
+    pub fn other(self) -> Self {
+        match self {
+            Self::A => Self::B,
+            Self::B => Self::A,
+        }
+    }
+}
+
+/// What the ledger holds while side B is in use.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sides {
+    /// The first port of side B, whatever the configuration says by now.
+    pub port: u16,
+    /// The side that serves, or is about to.
+    pub front: Side,
+    /// What is left on the other one.
+    pub other: Option<Other>,
+}
+
+impl Ledger {
+    /// The side that serves, or is about to.
+    #[must_use]
+    pub fn front(&self) -> Side {
+        self.sides.as_ref().map_or(Side::A, |sides| sides.front)
+    }
+
+    /// What is left on the other side.
+    #[must_use]
+    pub fn other(&self) -> Option<&Other> {
+        self.sides.as_ref()?.other.as_ref()
+    }
+}
+
+impl Change {
+    /// The way to a fresh start, if the old process turns out to be broken: its successor may have taken a file away from it.
+    pub(super) fn restart_after(&self, outcome: &Outcome) -> Option<Phase> {
+        match (&self.phase, outcome, self.rejoins) {
+            (Phase::Reverting { step: Step::Probing, why }, Outcome::Failed(failure), Some(_))
+                if failure.cause == Cause::Release =>
+            {
+                Some(Phase::Reverting { step: Step::Leaving, why: why.clone() })
+            }
+            _ => None,
+        }
+    }
+
+    /// The present step has failed. A service that cannot run twice fails just as a bad release does, so a trial blames none.
+    pub(super) fn failed(&self, cause: Cause, reason: String) -> Outcome {
+        let phase = self.kind_of(&self.phase);
+        let doubt = match phase {
+            _ if self.order != Order::Trial || cause != Cause::Release => None,
+            PhaseKind::Starting | PhaseKind::Probing => {
+                Some("the service may be unable to run twice on a host")
+            }
+            PhaseKind::Joining => Some("the balancer may be unable to reach the other port"),
+            _ => None,
+        };
+        let (cause, reason) = match doubt {
+            Some(doubt) => (
+                Cause::Surroundings,
+                format!("{reason}; {doubt} (a policy with beside = false stops it first)"),
+            ),
+            None => (cause, reason),
+        };
+        Outcome::Failed(Failure { phase, cause, reason, tail: "".into() })
+    }
+}
+
+impl Host {
+    /// What the supervisor said last of the front side.
+    pub(super) fn front(&self) -> Option<&Observation> {
+        Some(self.seen.observed.as_ref()?.of(self.ledger.front()))
+    }
+
+    /// The same of the other side.
+    pub(super) fn back(&self) -> Option<&Observation> {
+        Some(self.seen.observed.as_ref()?.of(self.ledger.front().other()))
+    }
+
+    pub(super) fn emit_front(&mut self, effect: Effect) {
+        self.emit(effect.on(self.ledger.front()));
+    }
+
+    /// What the fleet should believe of the two sides.
+    pub(super) fn overlap(&self) -> Overlap {
+        let retiring = self.ledger.other().filter(|other| match other.step {
+            Retirement::Serving => false,
+            // A release that failed may never have joined.
+            Retirement::Stopping => other.warm,
+            _ => true,
+        });
+        Overlap {
+            port: self.setup.beside,
+            retiring: retiring.map(|other| other.release.clone()),
+            warm: retiring.is_some_and(|other| other.warm),
+        }
+    }
+
+    /// What it does believe; none where it cannot be told.
+    pub(super) fn believed_overlap(&self) -> Option<&Overlap> {
+        self.assigned.as_ref()?.1.overlap.as_ref()
+    }
+
+    /// Whether the next change is likely to start something on the other side, which is empty.
+    pub(super) fn expects_overlap(&self) -> bool {
+        let may = self.setup.beside.is_some() && self.policy().beside && self.believed_overlap().is_some();
+        may && self.ledger.serving.is_some() && self.ledger.other().is_none()
+    }
+
+    /// The order in which this host takes a grant: a host that is stuck or parked has nothing to keep in service.
+    pub(super) fn order_of(&self, grant: &ChangeGrant) -> Order {
+        let serves = self.ledger.change.is_none() && self.ledger.serving.is_some();
+        if serves && self.setup.beside.is_some() && self.policy().beside {
+            grant.order
+        } else {
+            Order::Replace
+        }
+    }
+
+    /// Whether the change cannot begin before the other side is empty.
+    pub(super) fn lacks_a_side(&self, grant: &ChangeGrant) -> bool {
+        !self.order_of(grant).replaces() && self.ledger.other().is_some() && self.warm(grant).is_none()
+    }
+
+    /// The fence of the process that a change wants, if that is still draining here. A restart wants a new one.
+    pub(super) fn warm(&self, grant: &ChangeGrant) -> Option<Fence> {
+        self.ledger.other().filter(|other| other.warm && other.step < Retirement::Stopping)?;
+        self.runs_behind(grant.to.as_ref().filter(|_| grant.to != grant.from)?)
+    }
+
+    /// The fence under which `release` runs on the other side.
+    fn runs_behind(&self, wanted: &Release) -> Option<Fence> {
+        match &self.back()?.process {
+            Process::Running { release, fence, .. } if *release == wanted.id => Some(*fence),
+            _ => None,
+        }
+    }
+
+    /// Brings the other side to the front, at the beginning of a change that overlaps.
+    pub(super) fn step_aside(&mut self, now: Timestamp) {
+        let (Some(port), Some(serving)) = (self.setup.beside, &self.ledger.serving) else { return };
+        let old = Other { release: serving.id.clone(), step: Retirement::Serving, warm: true };
+        self.remember().sides.get_or_insert(Sides { port, front: Side::A, other: None });
+        self.swap(old, now);
+    }
+
+    /// Brings the old side to the front again, where `next` turns an overlap back. Returns the phase to go on with there.
+    pub(super) fn step_back(&mut self, change: &Change, next: Phase, now: Timestamp) -> Phase {
+        let (Phase::Going { step }, Some(from), Some(goal)) = (&change.phase, &change.from, &change.goal)
+        else {
+            return next;
+        };
+        if change.order.replaces() {
+            return next;
+        }
+        let runs = self.runs_behind(from);
+        let next = match (next, runs) {
+            (Phase::Reverting { why, .. }, Some(_)) => Phase::Reverting { step: Step::Probing, why },
+            (Phase::Reverting { why, .. }, None) => Phase::Reverting { step: Step::Leaving, why },
+            (Phase::Aborting { reason }, None) if change.fallback => {
+                Phase::Reverting { step: Step::Leaving, why: Why::Abandoned { reason } }
+            }
+            (next @ Phase::Aborting { .. }, _) => next,
+            (next, _) => return next,
+        };
+        let never_left = self.ledger.other().is_some_and(|old| old.step == Retirement::Serving);
+        let step = match step {
+            Step::Stopping | Step::Starting | Step::Probing if change.rejoins.is_none() => {
+                Retirement::Stopping
+            }
+            // What it answers, however badly, is more than nothing.
+            Step::Joining | Step::Soaking if !(never_left && runs.is_some()) => Retirement::Serving,
+            _ => Retirement::Leaving,
+        };
+        self.swap(Other { release: goal.id.clone(), step, warm: false }, now);
+        if let Some(change) = &mut self.remember().change {
+            change.rejoins = runs;
+        }
+        next
+    }
+
+    fn swap(&mut self, other: Other, now: Timestamp) {
+        if let Some(sides) = &mut self.remember().sides {
+            (sides.front, sides.other) = (sides.front.other(), Some(other));
+        }
+        // A call that is under way stays with its side, so that the next one there cannot overtake it.
+        std::mem::swap(&mut self.calls.act, &mut self.calls.other_act);
+        self.calls.keep.reset();
+        (self.seen.probe, self.seen.standing) = (None, None);
+        self.enter_retirement(now);
+    }
+
+    /// Whether a change that stops first has to see the other side empty, too. A host that fell out of service does not stay out for
+    /// a drain.
+    pub(super) fn awaits_other(&self, change: &Change) -> bool {
+        let may_meet =
+            self.setup.beside.is_some() && self.policy().beside && change.goal.is_some() && !change.park;
+        change.order.replaces() && self.ledger.other().is_some_and(|other| !(may_meet && other.warm))
+    }
+
+    /// Once `beside` is out of the configuration and both sides are empty, the service returns to `port`.
+    pub(super) fn go_home(&mut self, change: &Change) {
+        if change.order.replaces()
+            && self.setup.beside.is_none()
+            && self.ledger.sides.is_some()
+            && self.ledger.other().is_none()
+        {
+            self.remember().sides = None;
+        }
+    }
+}

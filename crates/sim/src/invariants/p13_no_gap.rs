@@ -1,0 +1,61 @@
+//! P13 no gap: no act of ours leaves a host that overlaps without a target in service. The old release runs until the new one has
+//! soaked, gets no new requests after that, and is gone in the end.
+
+use model::{Fence, fleet::Report};
+
+use super::Verdict;
+use crate::world::{Spot, World};
+
+/// The balancer still tells of the time before `at`: no host could know better.
+fn is_untold(world: &World, spot: Spot, at: u64) -> bool {
+    let stale = world.balancers[spot.service].stale;
+    0 < stale && world.at <= at + stale + 3 * world.scenario.noise.call
+}
+
+/// A target is about to be deregistered.
+pub(crate) fn leaves(world: &World, spot: Spot) -> Verdict {
+    let replaces = world.ledger(spot).change.as_ref().is_some_and(|change| change.order.replaces());
+    if replaces || !(world.routes(spot) && world.serves(spot)) {
+        return Ok(());
+    }
+    // It may have failed by itself since, or not be running at all.
+    let other = world.target(spot.other());
+    let took_over = other.first_in_service.is_some_and(|since| other.left < since);
+    if took_over || is_untold(world, spot, other.left) {
+        return Ok(());
+    }
+    Err(("P13", format!("{spot} leaves, and its other side is {:?}", world.standing(spot.other()))))
+}
+
+/// A process is about to be told to stop.
+pub(crate) fn stops(world: &World, spot: Spot) -> Verdict {
+    let ledger = world.ledger(spot);
+    let unproven =
+        ledger.change.as_ref().is_some_and(|change| !change.order.replaces() && change.phase.is_going());
+    if unproven && ledger.front() != spot.side {
+        return Err(("P13", format!("{spot} is stopped before its successor has soaked")));
+    }
+    Ok(())
+}
+
+/// A change has ended with this side in front.
+pub(crate) fn ends(world: &World, front: Spot, fence: Fence) -> Verdict {
+    let done = world.ledger(front).reports.iter().any(|queued| queued.report == Report::Changed { fence });
+    if done && world.routes(front.other()) && world.serves(front.other()) {
+        return Err(("P13", format!("{front} is done, and its old release still gets requests")));
+    }
+    Ok(())
+}
+
+/// All is over.
+pub(crate) fn settled(world: &World) -> Verdict {
+    for host in (0..world.hosts.len()).filter(|host| !world.hosts[*host].terminated) {
+        for service in 0..world.services.len() {
+            let back = world.front(host, service).other();
+            if world.ledger(back).change.is_none() && world.keeper(back).process().is_some() {
+                return Err(("P13", format!("a process is left on {back}")));
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,150 @@
+//! A single host whose new releases start beside the old ones, while agent, keepers and machine die.
+
+use std::{collections::BTreeSet, fs, time::Duration};
+
+use anyhow::{Result, ensure};
+use demo::{
+    fleet::BESIDE_PORT,
+    releases::{Bad, Recipe},
+};
+use fakeaws::{BalancerKind, GroupOptions};
+use model::host::{Ledger, Retirement, Step, Stored};
+use rustix::process::Signal;
+use tokio::time::{Instant, sleep};
+
+use super::{begin_on, completed, play_in, powerless_hosts::slow, scale_in, service};
+use crate::{
+    fleet::{Lab, PATIENCE, WEB, instance},
+    layout::{Declared, Layout, SERVICE, instances},
+    machine::kill,
+    traffic::Traffic,
+};
+
+const POLICY: &str = "soak = \"3s\"\n[deadlines]\nhealthy = \"10s\"\n";
+
+/// The step of a change, and that of the other side.
+type State = (Option<Step>, Option<Retirement>);
+
+/// The states that last. The drain comes first: a rollout that gets there ends the trial of the port.
+const LONG: [State; 4] = [
+    (None, Some(Retirement::Draining)),
+    (Some(Step::Probing), Some(Retirement::Serving)),
+    (Some(Step::Soaking), Some(Retirement::Serving)),
+    (Some(Step::Soaking), Some(Retirement::Draining)),
+];
+
+fn group() -> GroupOptions {
+    GroupOptions { deregistration_delay: Duration::from_secs(6), ..instances() }
+}
+
+fn layout(kind: BalancerKind) -> Layout {
+    let web =
+        Declared { more: format!("beside = {BESIDE_PORT}\n"), ..Declared::behind(WEB, SERVICE, group()) };
+    let lag = (kind == BalancerKind::Network).then_some(Duration::from_secs(10));
+    Layout { hosts: 1, services: vec![web], kind, lag, long_ms: 500..=2_500, ..Layout::default() }
+}
+
+/// Waits for a state. The ledger has each before it begins, and can be read while the agent is dead.
+async fn reaches(lab: &Lab, wanted: impl Fn(State) -> bool) -> Result<State> {
+    let (file, began) = (lab.hosts[0].socket().with_file_name("services/web/ledger.json"), Instant::now());
+    loop {
+        let ledger = Ledger::from(serde_json::from_slice::<Stored>(&fs::read(&file)?)?);
+        let state =
+            (ledger.change.as_ref().and_then(|change| change.phase.step()), ledger.other().map(|it| it.step));
+        if wanted(state) {
+            return Ok(state);
+        }
+        ensure!(began.elapsed() < 2 * PATIENCE, "the host stays at {state:?}");
+        sleep(Duration::from_millis(if state.0.is_some() { 3 } else { 30 })).await;
+    }
+}
+
+/// One release runs, behind one target.
+async fn is_tidy(lab: &Lab, release: &str) -> Result<()> {
+    completed(lab, release).await?;
+    reaches(lab, |state| state == (None, None)).await?;
+    let targets = lab.cloud.targets(WEB).await?;
+    let registered = targets.iter().filter(|target| !["draining", "unused"].contains(&&*target.state));
+    ensure!(registered.count() == 1 && lab.hosts[0].pids_of("--start-ms")?.len() == 1, "{targets:?}");
+    Ok(())
+}
+
+/// Kills agent and keepers in each state that the host is seen in, until its other side is empty again.
+async fn kill_all_along(lab: &mut Lab) -> Result<BTreeSet<State>> {
+    let mut hit = BTreeSet::new();
+    loop {
+        let state =
+            reaches(lab, |state| !hit.contains(&state) && (state.1.is_some() || !hit.is_empty())).await?;
+        if state == (None, None) {
+            eprintln!("killed in {hit:?}");
+            return Ok(hit);
+        }
+        lab.hosts[0].kill_agent()?;
+        for keeper in lab.hosts[0].pids_of("keeper --dir")? {
+            kill(keeper, Signal::KILL)?;
+        }
+        lab.start_agent(0)?;
+        hit.insert(state);
+    }
+}
+
+async fn one_host(kind: BalancerKind) -> Result<()> {
+    play_in(layout(kind), async |lab: &mut Lab| {
+        let mut serving = String::new();
+        for (number, state) in LONG.into_iter().enumerate() {
+            serving = format!("power-{number}");
+            begin_on(lab, WEB, &slow(&serving)?, POLICY).await?;
+            reaches(lab, |now| now == state).await?;
+            lab.hosts[0].switch_off();
+            lab.boot(0)?;
+            is_tidy(lab, &serving).await?;
+        }
+        let (traffic, began) = (Traffic::start(lab).await?, Instant::now());
+        begin_on(lab, WEB, &Recipe { bad: Some(Bad::Health), ..Recipe::good("bad") }, POLICY).await?;
+        kill_all_along(lab).await?;
+        is_tidy(lab, &serving).await?;
+        ensure!(service(&lab.status().await?, WEB)?["quarantine"][0].is_object(), "it is not quarantined");
+        begin_on(lab, WEB, &slow("good")?, POLICY).await?;
+        let hit = kill_all_along(lab).await?;
+        ensure!(LONG.len() <= hit.len(), "killed only in {hit:?}");
+        is_tidy(lab, "good").await?;
+        traffic.end(lab, &format!("one host, {kind:?}"), 1, began.elapsed()).await
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s19_one_host_behind_an_alb_loses_no_request_unless_its_machine_dies() -> Result<()> {
+    one_host(BalancerKind::Application).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s19_one_host_behind_an_nlb_loses_no_request_unless_its_machine_dies() -> Result<()> {
+    one_host(BalancerKind::Network).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s19_a_fixed_health_port_holds_and_a_host_that_is_taken_away_drains_its_second_port() -> Result<()> {
+    play_in(layout(BalancerKind::Application), async |lab: &mut Lab| {
+        lab.cloud.put_group(WEB, &GroupOptions { health_port: Some(SERVICE), ..group() }).await?;
+        begin_on(lab, WEB, &Recipe::good("second"), POLICY).await?;
+        lab.wait("a hold", async |lab: &Lab| Ok(lab.status().await?.to_string().contains("traffic-port")))
+            .await?;
+        lab.cloud.put_group(WEB, &group()).await?;
+        is_tidy(lab, "second").await?;
+
+        scale_in::make_group(lab).await?;
+        scale_in::add_to_group(lab, 0).await?;
+        let never = Recipe { bad: Some(Bad::Health), ..Recipe::good("never") };
+        begin_on(lab, WEB, &never, "[deadlines]\nhealthy = \"1h\"\n").await?;
+        reaches(lab, |(step, _)| step == Some(Step::Probing)).await?;
+        lab.cloud.scale_in(&instance(lab.hosts[0].number)).await?;
+        lab.wait("the drain of the second port", async |lab: &Lab| {
+            let targets = lab.cloud.targets(WEB).await?;
+            let runs = lab.cloud.instances().await?.iter().all(|instance| instance.state == "running");
+            Ok(runs && targets.iter().any(|target| target.port == BESIDE_PORT && target.state == "draining"))
+        })
+        .await
+    })
+    .await
+}
