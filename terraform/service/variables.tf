@@ -32,7 +32,7 @@ variable "port" {
 variable "beside" {
   type        = number
   default     = null
-  description = "A second port, which is opened to the load balancer too. Each new release starts beside the old one, so no host leaves service."
+  description = "A second port, which is opened to the load balancer too. Each new release starts beside the old one, so no host leaves service. A change closes the old port at once, while hosts may serve there: keep it open by a rule of your own until they are replaced."
 
   validation {
     condition     = var.beside == null ? true : 1 <= var.beside && var.beside <= 65535 && var.beside != 7100

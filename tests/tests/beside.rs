@@ -120,6 +120,20 @@ async fn a_release_that_dies_in_its_soak_gives_way_to_the_old_process() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_old_process_that_the_new_one_has_broken_is_started_anew() -> Result<()> {
+    let mut stage = serving(1, "", &Recipe::good("r1")).await?;
+    done(&stage, &[0], RESTART).await?;
+    let alone = async || <[u32; 1]>::try_from(service_pids(&stage.fleet.agents[0])).ok();
+    let [old] = within("one copy runs", alone).await?;
+    let breaks = Recipe { first: format!("kill -STOP {old}; exit 1"), ..Recipe::good("r2") };
+    let push =
+        stage.push(&stage.release(&breaks)?, v1::Policy { stop_grace_ms: Some(100), ..policy() }).await?;
+    assert_eq!(stage.watch(&push).ended().await?.exit_code, 1);
+    assert_ne!(stage.pids().await?["h1"], old);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_service_that_cannot_run_twice_is_found_out_and_no_release_is_blamed() -> Result<()> {
     let lock = tempfile::NamedTempFile::new()?;
     let first =
@@ -191,7 +205,8 @@ async fn hosts_overlap_once_the_last_old_agent_is_gone_and_none_comes_back_in_be
     let both = service_pids(&stage.fleet.agents[0]);
     older.replace("beside =", "# beside =")?;
     let ended = older.ends().await?;
-    assert!(ended.code != 0 && ended.said.contains("XXX"), "{}", ended.said);
+    // A voter stops at its log, any other host at its ledger.
+    assert!(ended.code != 0 && ended.said.contains("unknown variant"), "{}", ended.said);
     assert_eq!((both.len(), &both), (2, &service_pids(&stage.fleet.agents[0])));
     Ok(())
 }

@@ -32,7 +32,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let mut tools = vec![Tool::Deployinator, Tool::Script];
     match tool::ansible().filter(|_| !run.quick) {
         Some(version) => {
-            section.notes.push(format!("Ansible is `{version}`, with a local connection."));
+            section.notes.push(format!("Ansible is `{version}`, with a local connection. It asks once a second, and waits out ten tries where a release exits."));
             tools.push(Tool::Ansible);
         }
         None => section.notes.push("Ansible was left out: it needs ansible-playbook, and a full run.".into()),
@@ -73,6 +73,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         ]);
     }
     section.tables.push(table);
+    section.notes.push("Of Deployinator, the command line and the changing host's agent are killed, and the agent is started again as by systemd. Nobody runs the other tools again.".into());
     Ok(section)
 }
 

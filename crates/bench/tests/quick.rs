@@ -54,10 +54,13 @@ fn a_quick_run_measures_everything_and_cleans_up() {
     assert_eq!(processes_of(&states), Vec::<String>::new(), "processes are left");
 }
 
-/// Every process that was told of `dir`.
+/// Every process that was told of `dir`, or works there.
 fn processes_of(dir: &Path) -> Vec<String> {
     let dir = dir.to_str().unwrap();
     let processes = fs::read_dir("/proc").unwrap().flatten();
-    let lines = processes.filter_map(|process| fs::read_to_string(process.path().join("cmdline")).ok());
+    let lines = processes.filter_map(|process| {
+        let cwd = fs::read_link(process.path().join("cwd")).ok()?;
+        Some(format!("{} in {}", fs::read_to_string(process.path().join("cmdline")).ok()?, cwd.display()))
+    });
     lines.filter(|line| line.contains(dir)).collect()
 }

@@ -78,7 +78,7 @@ pub(crate) fn lab(shell: &Shell, options: &Options) -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     // These take longest, and would run alone at the end.
-    names.sort_by_key(|name| !name.contains(USERDATA));
+    names.sort_by_key(|name| !(name.contains(USERDATA) || name.contains("_an_nlb_")));
     let path = match names.iter().any(|name| name.contains(USERDATA)) {
         true => terraform::path(shell)?,
         false => std::env::var_os("PATH").unwrap_or_default(),

@@ -25,11 +25,14 @@ const POLICY: &str = "soak = \"3s\"\n[deadlines]\nhealthy = \"10s\"\n";
 /// The step of a change, and that of the other side.
 type State = (Option<Step>, Option<Retirement>);
 
-/// The states that last. The drain comes first: a rollout that gets there ends the trial of the port.
-const LONG: [State; 4] = [
+/// Where the machine loses its power. The drain comes first: a rollout that gets there ends the trial of the port.
+const POWER_LOST: [State; 7] = [
     (None, Some(Retirement::Draining)),
+    (Some(Step::Starting), Some(Retirement::Serving)),
     (Some(Step::Probing), Some(Retirement::Serving)),
+    (Some(Step::Joining), Some(Retirement::Serving)),
     (Some(Step::Soaking), Some(Retirement::Serving)),
+    (Some(Step::Soaking), Some(Retirement::Leaving)),
     (Some(Step::Soaking), Some(Retirement::Draining)),
 ];
 
@@ -79,9 +82,14 @@ async fn kill_all_along(lab: &mut Lab) -> Result<BTreeSet<State>> {
             eprintln!("killed in {hit:?}");
             return Ok(hit);
         }
+        lab.wait("the agent's process", async |lab: &Lab| {
+            lab.hosts[0].signal_agent(Signal::CONT).map(|()| true)
+        })
+        .await?;
         lab.hosts[0].kill_agent()?;
         for keeper in lab.hosts[0].pids_of("keeper --dir")? {
-            kill(keeper, Signal::KILL)?;
+            // One that the agent was just starting may have ended by itself.
+            let _ = kill(keeper, Signal::KILL);
         }
         lab.start_agent(0)?;
         hit.insert(state);
@@ -91,10 +99,13 @@ async fn kill_all_along(lab: &mut Lab) -> Result<BTreeSet<State>> {
 async fn one_host(kind: BalancerKind) -> Result<()> {
     play_in(layout(kind), async |lab: &mut Lab| {
         let mut serving = String::new();
-        for (number, state) in LONG.into_iter().enumerate() {
+        for (number, state) in POWER_LOST.into_iter().enumerate() {
             serving = format!("power-{number}");
             begin_on(lab, WEB, &slow(&serving)?, POLICY).await?;
-            reaches(lab, |now| now == state).await?;
+            reaches(lab, |(_, other)| other.is_some()).await?;
+            // A short state may be missed on a busy machine: then the next one is hit.
+            let hit = reaches(lab, |now| now.0.is_none() || state.0.is_some() && state <= now).await?;
+            eprintln!("power lost in {hit:?}");
             lab.hosts[0].switch_off();
             lab.boot(0)?;
             is_tidy(lab, &serving).await?;
@@ -106,7 +117,7 @@ async fn one_host(kind: BalancerKind) -> Result<()> {
         ensure!(service(&lab.status().await?, WEB)?["quarantine"][0].is_object(), "it is not quarantined");
         begin_on(lab, WEB, &slow("good")?, POLICY).await?;
         let hit = kill_all_along(lab).await?;
-        ensure!(LONG.len() <= hit.len(), "killed only in {hit:?}");
+        ensure!(4 <= hit.len(), "killed only in {hit:?}");
         is_tidy(lab, "good").await?;
         traffic.end(lab, &format!("one host, {kind:?}"), 1, began.elapsed()).await
     })

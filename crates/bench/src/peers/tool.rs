@@ -37,7 +37,7 @@ pub(super) enum Tool {
 pub(super) struct Peer {
     pub(super) tool: Tool,
     pub(super) stage: Stage,
-    /// How long a release has to get healthy, and a fleet to mend itself.
+    /// How long a fleet has to mend itself.
     pub(super) patience: Duration,
 }
 
@@ -55,7 +55,7 @@ impl Peer {
     /// A fleet with a first release in service.
     pub(super) async fn serving(run: &Run, tool: Tool, hosts: usize) -> Result<Self> {
         let stage = Stage::unstarted(&run.dir, Shape { hosts, ..Shape::default() }).await?;
-        let mut peer = Self { tool, stage, patience: Duration::from_secs(if run.quick { 5 } else { 10 }) };
+        let mut peer = Self { tool, stage, patience: Duration::from_secs(if run.quick { 1 } else { 10 }) };
         let first = peer.stage.release("first", super::SERVICE)?;
         if tool == Tool::Deployinator {
             peer.stage.form().await?;
@@ -107,10 +107,7 @@ impl Peer {
         };
         command.args(words).current_dir(dir).env("HOME", dir).env("LC_ALL", "C.UTF-8").env("no_proxy", "*");
         command.env("BALANCER", format!("{}/groups/{SERVICE}", self.stage.balancer.admin_url()));
-        command
-            .env("RELEASE", release)
-            .env("CTL", dir.join("ctl"))
-            .env("PATIENCE", self.patience.as_secs().to_string());
+        command.env("RELEASE", release).env("CTL", dir.join("ctl"));
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
         command
     }

@@ -16,6 +16,7 @@ use super::{
 use crate::{
     Release, ReleaseId, Timestamp,
     fleet::{
+        Order,
         assignment::{ChangeGrant, ServiceAssignment},
         host::Availability,
     },
@@ -52,8 +53,16 @@ struct Found {
 
 impl Ahead {
     fn obstacle(&self, release: &ReleaseId) -> Option<&String> {
+        self.obstacle_in(Order::Beside, release)
+    }
+
+    fn obstacle_in(&self, order: Order, release: &ReleaseId) -> Option<&String> {
         let Found { outlook, .. } = self.found.as_ref()?;
-        outlook.host.as_ref().or(outlook.beside.as_ref()).or_else(|| outlook.releases.get(release))
+        outlook
+            .host
+            .as_ref()
+            .or(outlook.beside.as_ref().filter(|_| !order.replaces()))
+            .or_else(|| outlook.releases.get(release))
     }
 
     /// Whether the last look was about this release.
@@ -201,10 +210,11 @@ impl Host {
         if !fresh || !self.ahead.knows(&to.id) || back.is_some_and(|back| !self.ahead.knows(&back.id)) {
             return Way::Unknown;
         }
-        if let Some(why) = self.ahead.obstacle(&to.id) {
+        let order = self.order_of(grant);
+        if let Some(why) = self.ahead.obstacle_in(order, &to.id) {
             return Way::Blocked(why.clone());
         }
-        match back.and_then(|back| Some((back, self.ahead.obstacle(&back.id)?))) {
+        match back.and_then(|back| Some((back, self.ahead.obstacle_in(order, &back.id)?))) {
             Some((back, why)) => {
                 Way::Blocked(format!("{} runs, and could not be started again: {why}", back.id))
             }

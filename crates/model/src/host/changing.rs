@@ -126,7 +126,7 @@ impl Host {
             self.go_home(&change);
         }
         if let Some(phase) = change.restart_after(&outcome) {
-            return self.move_to(phase, &change, outcome, now);
+            return self.move_to(phase, &change, Outcome::Gone, now);
         }
         match change.phase.after(outcome.clone(), self.terms(&change)) {
             Ok(Next::Phase(phase)) => self.move_to(phase, &change, outcome, now),

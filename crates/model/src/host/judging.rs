@@ -306,7 +306,7 @@ impl Host {
 
     fn judge_joining(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
         if !(self.wait.standing_ok && self.wait.acted.is_some()) {
-            // A fault of the balancer's API says nothing about the release. If it refuses a second port for good, the first serves on.
+            // A fault of the balancer's API says nothing about the release. If it refuses a second port permanently, the first keeps serving.
             return self.judge_denial(change).filter(|_| self.other_serves() && change.rejoins.is_none());
         }
         let standing = self.seen.standing.as_ref()?;

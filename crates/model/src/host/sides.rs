@@ -68,10 +68,11 @@ impl Ledger {
 impl Change {
     /// The way to a fresh start, if the old process turns out to be broken: its successor may have taken a file away from it.
     pub(super) fn restart_after(&self, outcome: &Outcome) -> Option<Phase> {
-        match (&self.phase, outcome, self.rejoins) {
-            (Phase::Reverting { step: Step::Probing, why }, Outcome::Failed(failure), Some(_))
-                if failure.cause == Cause::Release =>
-            {
+        self.rejoins
+            .filter(|_| matches!(outcome, Outcome::Failed(failure) if failure.cause == Cause::Release))?;
+        match &self.phase {
+            Phase::Going { step: Step::Probing } => Some(Phase::Going { step: Step::Leaving }),
+            Phase::Reverting { step: Step::Probing, why } => {
                 Some(Phase::Reverting { step: Step::Leaving, why: why.clone() })
             }
             _ => None,

@@ -18,9 +18,10 @@ pub(crate) fn leaves(world: &World, spot: Spot) -> Verdict {
     if replaces || !(world.routes(spot) && world.serves(spot)) {
         return Ok(());
     }
-    // It may have failed by itself since, or not be running at all.
     let other = world.target(spot.other());
-    let took_over = other.first_in_service.is_some_and(|since| other.left < since);
+    // It may have died and been taken out while this call was on its way.
+    let just_died = !world.serves(spot.other()) && world.at <= other.left + world.scenario.noise.call;
+    let took_over = other.first_in_service.is_some_and(|since| other.left < since || just_died);
     if took_over || is_untold(world, spot, other.left) {
         return Ok(());
     }
