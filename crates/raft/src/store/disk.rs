@@ -7,7 +7,7 @@ use std::{
 };
 
 use openraft::AsyncRuntime as _;
-use redb::{Database, Durability, StorageBackend};
+use redb::{Database, StorageBackend};
 use tokio::{sync::mpsc, time::sleep};
 
 use super::{Inner, LOG, META, SNAPSHOT, Store, check, flush};
@@ -138,7 +138,7 @@ impl Store {
 
     /// Makes the tables of an empty file.
     pub(super) fn tables(&self) -> io::Result<()> {
-        self.write(Durability::Immediate, |transaction| {
+        self.write(|transaction| {
             transaction.open_table(META)?;
             transaction.open_table(LOG)?;
             transaction.open_table(SNAPSHOT)?;

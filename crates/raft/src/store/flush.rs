@@ -1,11 +1,10 @@
 //! Makes appended entries durable, on a thread of its own. While the disk works, the entries are already on their way
 //! to the peers, and one flush serves all entries that waited when it began.
 //!
-//! Promise: an entry is reported as durable only after a flush has ended that began after the entry was written. Every
+//! Promise: an entry is reported as durable only after a flush has ended that began after the entry was appended. Every
 //! waiting caller gets an answer, also when the store is closed.
 //!
-//! Absent: writing during a flush. redb has one writer at a time, so the next write (entries, a vote, a purge) waits
-//! for the flush under way, and makes everything before it durable too. Readers do not wait.
+//! Appending, committing and reading do not wait for a flush, unless the disk is far behind. A vote, a truncation, a purge and a snapshot do.
 
 use std::{
     io,
@@ -34,7 +33,7 @@ pub(super) fn start(store: Weak<Inner>) -> io::Result<Flushes> {
 
 fn run(store: &Weak<Inner>, waiting: &mpsc::Receiver<Done>) {
     while let Ok(first) = waiting.recv() {
-        // All of these were written before this flush begins.
+        // All of these were appended before this flush begins.
         let batch: Vec<Done> = std::iter::once(first).chain(waiting.try_iter()).collect();
         let flushed = match store.upgrade() {
             Some(inner) => Store { inner }.sync(),

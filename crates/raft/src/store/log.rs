@@ -2,12 +2,13 @@
 
 use std::{fmt::Debug, io, ops::RangeBounds};
 
+use bytes::Bytes;
 use openraft::{
     LogState, OptionalSend, RaftLogReader,
     entry::RaftEntry as _,
     storage::{IOFlushed, RaftLogStorage},
 };
-use redb::{Durability, ReadableTable as _};
+use redb::{ReadableDatabase as _, ReadableTable as _};
 
 use super::{KEY_COMMITTED, KEY_PURGED, KEY_VOTE, LOG, META, Store, decode, encode};
 use crate::{
@@ -17,12 +18,17 @@ use crate::{
 
 /// Entries for one message stop here, in bytes; a single entry may be larger.
 const BATCH_LIMIT_BYTES: usize = 4 << 20;
+/// With so many entries waiting for the disk, appending waits too: a leader whose disk hangs is then replaced.
+pub(super) const PENDING_LIMIT: usize = 256;
 
 impl Store {
     /// The last entry's id: of the log, or of what was purged.
     pub(crate) fn last<M: Machine>(&self) -> io::Result<Option<LogId<M>>> {
-        let last = self.read(|transaction| {
-            let table = transaction.open_table(LOG)?;
+        let last = self.with(|database| {
+            if let Some((_, bytes)) = self.pending().entries.back() {
+                return Ok(Some(bytes.to_vec()));
+            }
+            let table = database.begin_read()?.open_table(LOG)?;
             Ok(table.last()?.map(|(_, bytes)| bytes.value().to_vec()))
         })?;
         match last {
@@ -36,11 +42,21 @@ impl Store {
         range: impl RangeBounds<u64>,
         limit_bytes: usize,
     ) -> io::Result<Vec<Entry<M>>> {
-        let raw = self.read(|transaction| {
+        let raw = self.with(|database| {
+            // Both of the same moment: an entry may be in both, and is never in neither.
+            let (transaction, tail) = {
+                let pending = self.pending();
+                (database.begin_read()?, pending.within(&range))
+            };
+            let first_pending = tail.first().map_or(u64::MAX, |(index, _)| *index);
             let table = transaction.open_table(LOG)?;
+            let stored = table
+                .range::<u64>(range)?
+                .take_while(|item| !matches!(item, Ok((index, _)) if first_pending <= index.value()))
+                .map(|item| item.map(|(_, entry)| Bytes::copy_from_slice(entry.value())));
             let (mut entries, mut bytes) = (Vec::new(), 0);
-            for item in table.range::<u64>(range)? {
-                let entry = item?.1.value().to_vec();
+            for entry in stored.chain(tail.into_iter().map(|(_, entry)| Ok(entry))) {
+                let entry = entry?;
                 if bytes > 0 && bytes + entry.len() > limit_bytes {
                     break;
                 }
@@ -84,19 +100,20 @@ impl<M: Machine> RaftLogStorage<Types<M>> for Store {
     }
 
     async fn save_vote(&mut self, vote: &Vote<M>) -> io::Result<()> {
-        self.put(Durability::Immediate, KEY_VOTE, vote)
+        self.put(KEY_VOTE, vote)
     }
 
     /// Not flushed: a commit mark that is behind only means that entries are applied again after a restart.
     async fn save_committed(&mut self, committed: Option<LogId<M>>) -> io::Result<()> {
-        match committed {
-            Some(committed) => self.put(Durability::None, KEY_COMMITTED, &committed),
-            None => Ok(()),
+        if let Some(committed) = committed {
+            self.pending().committed = Some(encode(&committed)?.into());
         }
+        Ok(())
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId<M>>> {
-        self.get(KEY_COMMITTED)
+        let pending = self.pending().committed.clone();
+        pending.map_or_else(|| self.get(KEY_COMMITTED), |mark| decode(&mark))
     }
 
     async fn append<I>(&mut self, entries: I, flushed: IOFlushed<Types<M>>) -> io::Result<()>
@@ -104,16 +121,16 @@ impl<M: Machine> RaftLogStorage<Types<M>> for Store {
         I: IntoIterator<Item = Entry<M>> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let encoded: Vec<(u64, Vec<u8>)> = entries
+        let encoded: Vec<(u64, Bytes)> = entries
             .into_iter()
-            .map(|entry| Ok((entry.index(), encode(&entry)?)))
+            .map(|entry| Ok((entry.index(), encode(&entry)?.into())))
             .collect::<io::Result<_>>()?;
+        if PENDING_LIMIT <= self.pending().entries.len() {
+            self.sync()?;
+        }
         // Readable at once, so that the peers get it while the disk works; durable when `flushed` is told.
-        self.write(Durability::None, |transaction| {
-            let mut table = transaction.open_table(LOG)?;
-            for (index, bytes) in &encoded {
-                table.insert(index, bytes.as_slice())?;
-            }
+        self.with(|_| {
+            self.pending().entries.extend(encoded);
             Ok(())
         })?;
         self.flush(Box::new(move |result| flushed.io_completed(result)));
@@ -122,7 +139,9 @@ impl<M: Machine> RaftLogStorage<Types<M>> for Store {
 
     async fn truncate_after(&mut self, last: Option<LogId<M>>) -> io::Result<()> {
         let first_gone = last.map_or(0, |last| last.index() + 1);
-        self.write(Durability::Immediate, |transaction| {
+        // First, so that no reader finds an entry pending that is gone from the file.
+        self.sync()?;
+        self.write(|transaction| {
             transaction.open_table(LOG)?.retain_in(first_gone.., |_, _| false)?;
             Ok(())
         })
@@ -130,7 +149,8 @@ impl<M: Machine> RaftLogStorage<Types<M>> for Store {
 
     async fn purge(&mut self, upto: LogId<M>) -> io::Result<()> {
         let mark = encode(&upto)?;
-        self.write(Durability::Immediate, |transaction| {
+        self.sync()?;
+        self.write(|transaction| {
             transaction.open_table(META)?.insert(KEY_PURGED, mark.as_slice())?;
             transaction.open_table(LOG)?.retain_in(..=upto.index(), |_, _| false)?;
             Ok(())

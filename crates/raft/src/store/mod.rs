@@ -11,6 +11,7 @@ mod disk;
 mod flush;
 mod log;
 mod open;
+mod pending;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -18,12 +19,13 @@ mod tests;
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::{Arc, RwLock, Weak},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak},
 };
 
 use redb::{Database, Durability, ReadTransaction, ReadableDatabase as _, TableDefinition, WriteTransaction};
 use serde::{Serialize, de::DeserializeOwned};
 
+use self::pending::Pending;
 use crate::blocking;
 #[cfg(test)]
 pub(crate) use disk::Disk;
@@ -61,6 +63,9 @@ struct Inner {
     path: PathBuf,
     /// `None` once closed, so that the file's lock is gone although openraft's tasks still hold handles.
     database: RwLock<Option<Database>>,
+    pending: Mutex<Pending>,
+    /// Held from copying what is pending until it is forgotten.
+    writer: Mutex<()>,
     /// Those who wait for a flush.
     flushes: flush::Flushes,
 }
@@ -82,7 +87,8 @@ impl Store {
                 started = Err(error);
                 Box::new(drop)
             });
-            Inner { path, database: RwLock::new(Some(database)), flushes }
+            let (pending, writer) = Default::default();
+            Inner { path, database: RwLock::new(Some(database)), pending, writer, flushes }
         });
         started.map(|()| Self { inner })
     }
@@ -93,7 +99,14 @@ impl Store {
 
     /// Releases the file and its lock. Whatever comes later fails.
     pub(crate) fn close(&self) {
+        let has_mark = self.pending().committed.is_some();
+        // Nothing that is pending was promised to anybody.
+        let _ = if has_mark { self.write(|_| Ok(())) } else { self.sync() };
         drop(self.inner.database.write().unwrap_or_else(|poisoned| poisoned.into_inner()).take());
+    }
+
+    fn pending(&self) -> MutexGuard<'_, Pending> {
+        self.inner.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn with<T>(&self, act: impl FnOnce(&Database) -> Result<T, redb::Error>) -> io::Result<T> {
@@ -109,9 +122,10 @@ impl Store {
         (self.inner.flushes)(done);
     }
 
-    /// Makes everything durable that was committed before: a durable commit is one of all that lies behind it.
+    /// Makes all entries durable that were appended before.
     fn sync(&self) -> io::Result<()> {
-        self.write(Durability::Immediate, |_| Ok(()))
+        let is_durable = self.with(|_| Ok(self.pending().entries.is_empty()))?;
+        if is_durable { Ok(()) } else { self.write(|_| Ok(())) }
     }
 
     /// redb says what happened, and not to which file.
@@ -127,19 +141,20 @@ impl Store {
         self.with(|database| act(&database.begin_read()?))
     }
 
-    fn write<T>(
-        &self,
-        durability: Durability,
-        act: impl FnOnce(&WriteTransaction) -> Result<T, redb::Error>,
-    ) -> io::Result<T> {
+    /// Writes what is pending, and then what `act` does. All of it is durable on return.
+    fn write<T>(&self, act: impl FnOnce(&WriteTransaction) -> Result<T, redb::Error>) -> io::Result<T> {
         let steps = |database: &Database| {
+            let _turn = self.inner.writer.lock().unwrap_or_else(PoisonError::into_inner);
             let mut transaction = database.begin_write()?;
-            transaction.set_durability(durability)?;
+            transaction.set_durability(Durability::Immediate)?;
             // Otherwise damage to the last commit passes for one that was torn, and after a crash the one before it is shown:
             // a vote that was promised would be forgotten.
             transaction.set_two_phase_commit(true);
+            let pending = self.pending().clone();
+            pending.write(&transaction)?;
             let answer = act(&transaction)?;
             transaction.commit()?;
+            self.pending().forget(&pending);
             Ok(answer)
         };
         blocking(|| self.with(steps))
@@ -153,9 +168,9 @@ impl Store {
         bytes.map(|bytes| decode(&bytes)).transpose()
     }
 
-    fn put<T: Serialize>(&self, durability: Durability, key: &str, value: &T) -> io::Result<()> {
+    fn put<T: Serialize>(&self, key: &str, value: &T) -> io::Result<()> {
         let bytes = encode(value)?;
-        self.write(durability, |transaction| {
+        self.write(|transaction| {
             transaction.open_table(META)?.insert(key, bytes.as_slice())?;
             Ok(())
         })

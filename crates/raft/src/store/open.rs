@@ -17,8 +17,8 @@ use super::{
 };
 use crate::{Machine, NodeId};
 
-/// Memory for pages of the file.
-const CACHE_LIMIT_BYTES: usize = 16 << 20;
+/// Memory for pages of the file. Only the end of the log is read often.
+const CACHE_LIMIT_BYTES: usize = 1 << 20;
 
 /// Why a node's file was not opened. Nothing in it was changed.
 #[derive(Debug, thiserror::Error)]

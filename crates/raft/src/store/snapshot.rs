@@ -3,7 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
-use redb::{Durability, ReadableTable as _};
+use redb::ReadableTable as _;
 
 use super::{
     KEY_COMMITTED, KEY_PURGED, KEY_SNAPSHOT_META, KEY_SNAPSHOT_STATE, KEY_VOTE, META, SNAPSHOT, Store,
@@ -39,7 +39,7 @@ impl Store {
         last: &LogId<M>,
     ) -> io::Result<()> {
         let (meta, vote, last) = (encode(&snapshot.meta)?, encode(vote)?, encode(last)?);
-        self.write(Durability::Immediate, |transaction| {
+        self.write(|transaction| {
             let mut table = transaction.open_table(SNAPSHOT)?;
             table.insert(KEY_SNAPSHOT_META, meta.as_slice())?;
             table.insert(KEY_SNAPSHOT_STATE, snapshot.state.as_ref())?;
@@ -55,7 +55,7 @@ impl Store {
     /// installed must not take back what the log was purged up to.
     pub(crate) fn save_snapshot<M: Machine>(&self, snapshot: &StoredSnapshot<M>) -> io::Result<()> {
         let meta = encode(&snapshot.meta)?;
-        self.write(Durability::Immediate, |transaction| {
+        self.write(|transaction| {
             let mut table = transaction.open_table(SNAPSHOT)?;
             let stored = table.get(KEY_SNAPSHOT_META)?.map(|value| value.value().to_vec());
             let stored: Option<SnapshotMeta<M>> =

@@ -8,7 +8,7 @@ use openraft::{
     storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt, Snapshot},
     testing::log::{StoreBuilder, Suite},
 };
-use redb::{Database, Durability, ReadableTable as _};
+use redb::{Database, ReadableTable as _};
 use tempfile::TempDir;
 use tokio::sync::watch;
 
@@ -219,7 +219,7 @@ async fn a_vote_is_not_forgotten_when_the_last_flush_is_damaged() {
     let (store, path) = (open(dir.path()).unwrap(), dir.path().join(FILE_NAME));
     let promise = |term| {
         let vote = Vote::<Tally>::new_committed(term, node());
-        store.put(Durability::Immediate, KEY_VOTE, &vote).unwrap();
+        store.put(KEY_VOTE, &vote).unwrap();
         (vote, fs::read(&path).unwrap())
     };
     let ((_, before), (vote, after)) = (promise(4), promise(5));

@@ -7,12 +7,12 @@ use openraft::{
     storage::{IOFlushed, RaftLogReader, RaftLogStorage},
     type_config::TypeConfigExt as _,
 };
-use redb::{Database, Durability};
+use redb::Database;
 use tokio::{sync::oneshot, time::timeout};
 
 use crate::{
     NodeId,
-    store::{Disk, KEY_VOTE, Store},
+    store::{Disk, KEY_COMMITTED, KEY_VOTE, Store, log::PENDING_LIMIT},
     testing::{Order, Tally},
     types::{Entry, LogId, Proposal, Types, Vote},
 };
@@ -70,6 +70,31 @@ async fn what_was_told_to_be_durable_survives_a_loss_of_power_and_what_was_not_m
     assert_eq!(indices(&mut store(&disk.after_power_loss())).await, [0, 1]);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn entries_are_appended_and_committed_during_a_flush_and_go_with_the_next() {
+    let disk = Disk::default();
+    let mut live = store(&disk);
+    disk.hold_flushes(true);
+    drop(append(&mut live, 0).await);
+    disk.until_held_back();
+    let (told, flushed) = Types::<Tally>::oneshot();
+    let meanwhile = beside(&live, |mut store| {
+        futures_util::FutureExt::now_or_never(async {
+            let signal = IOFlushed::<Types<Tally>>::signal(told);
+            RaftLogStorage::<Types<Tally>>::append(&mut store, [entry(1), entry(2)], signal).await.unwrap();
+            RaftLogStorage::<Types<Tally>>::save_committed(&mut store, Some(entry(1).log_id)).await.unwrap();
+            (indices(&mut store).await, store.last::<Tally>().unwrap())
+        })
+    });
+    let seen = timeout(Duration::from_secs(30), meanwhile).await;
+    disk.hold_flushes(false);
+    assert_eq!(seen.expect("it waits for the disk").unwrap(), Some((vec![0, 1, 2], Some(entry(2).log_id))));
+    soon(flushed).await.unwrap().unwrap();
+    let mut after = store(&disk.after_power_loss());
+    assert_eq!(indices(&mut after).await, [0, 1, 2]);
+    assert_eq!(after.get(KEY_COMMITTED).unwrap(), Some(entry(1).log_id));
+}
+
 #[tokio::test]
 async fn who_waits_when_the_store_is_closed_is_told() {
     let disk = Disk::default();
@@ -105,7 +130,7 @@ async fn a_vote_that_is_durable_is_so_with_all_that_was_appended_before_it() {
     let vote = Vote::<Tally>::new_committed(4, "i-1_a".parse().unwrap());
     let voted = {
         let vote = vote.clone();
-        beside(&live, move |store| store.put(Durability::Immediate, KEY_VOTE, &vote))
+        beside(&live, move |store| store.put(KEY_VOTE, &vote))
     };
     assert!(timeout(Duration::ZERO, &mut told).await.is_err());
     disk.hold_flushes(false);
@@ -160,7 +185,7 @@ async fn other_tasks_run_while_one_waits_for_the_disk() {
     let live = store(&disk);
     disk.hold_flushes(true);
     let vote = Vote::<Tally>::new_committed(4, "i-1_a".parse().unwrap());
-    let voted = tokio::spawn(async move { live.put(Durability::Immediate, KEY_VOTE, &vote) });
+    let voted = tokio::spawn(async move { live.put(KEY_VOTE, &vote) });
     disk.until_held_back();
     let (done, other) = std::sync::mpsc::channel();
     tokio::spawn(async move { done.send(()) });
@@ -169,4 +194,16 @@ async fn other_tasks_run_while_one_waits_for_the_disk() {
     disk.hold_flushes(false);
     other.expect("the only worker stands still");
     soon(voted).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn the_file_is_never_far_behind() {
+    let disk = Disk::default();
+    let database = Database::builder().create_with_backend(disk.clone()).unwrap();
+    let mut unflushed =
+        Store::flushed_by("a disk in memory".into(), database, |_| Ok(Box::new(drop))).unwrap();
+    for index in 0..=PENDING_LIMIT as u64 {
+        drop(append(&mut unflushed, index).await);
+    }
+    assert_eq!(indices(&mut store(&disk.after_power_loss())).await.len(), PENDING_LIMIT);
 }
