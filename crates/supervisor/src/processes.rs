@@ -2,10 +2,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs, io,
+    fs::{self, File},
+    io::{self, Read as _},
 };
 
-use rustix::process::{Pid, PidfdFlags, Signal};
+use rustix::process::{Pid, PidfdFlags, Signal, WaitId, WaitIdOptions};
 use serde::{Deserialize, Serialize};
 
 /// Most generations between a process and the service that it belongs to.
@@ -50,8 +51,10 @@ pub(crate) fn boot_id() -> io::Result<String> {
 
 /// The process with this pid; none when there is none, or when it is dead and only waits to be reaped.
 pub(crate) fn stat(pid: u32) -> io::Result<Option<Stat>> {
-    match fs::read(format!("/proc/{pid}/stat")) {
-        Ok(line) => match parse(pid, &String::from_utf8_lossy(&line)) {
+    // One read gives all the fields that are used. A stop waits until this is done for each process of the host.
+    let mut line = [0; 1024];
+    match File::open(format!("/proc/{pid}/stat")).and_then(|mut file| file.read(&mut line)) {
+        Ok(length) => match parse(pid, &String::from_utf8_lossy(&line[..length])) {
             Some((_, true)) => Ok(None),
             Some((stat, false)) => Ok(Some(stat)),
             None => Err(io::Error::new(
@@ -95,6 +98,12 @@ pub(crate) fn all() -> io::Result<Vec<Stat>> {
         found.extend(stat(pid)?);
     }
     Ok(found)
+}
+
+/// Whether this process has no child, living or unreaped.
+pub(crate) fn is_childless() -> bool {
+    let look = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    matches!(rustix::process::waitid(WaitId::All, look), Err(rustix::io::Errno::CHILD))
 }
 
 /// Whether exactly this process lives.

@@ -246,6 +246,13 @@ impl Keeper {
     /// All that lives of the program that was started last.
     pub(super) fn members(&self, writer: Writer) -> io::Result<Vec<Stat>> {
         let Some(head) = self.head(writer) else { return Ok(Vec::new()) };
+        // Orphans fall to the keeper that started the program, so without a child it has no descendant either.
+        if self.lane(writer).owned
+            && processes::is_childless()
+            && self.cgroup(writer).is_none_or(|group| group.pids().is_empty())
+        {
+            return Ok(Vec::new());
+        }
         let other = writer.other();
         let beside = if self.lane(other).is_busy() { self.head(other) } else { None };
         let everyone = processes::all()?;
