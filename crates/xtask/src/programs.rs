@@ -49,6 +49,10 @@ pub(crate) fn check(shell: &Shell, build: Command, surroundings: fn(&mut Command
         Ok(programs) => programs,
         Err(report) => return Ok(StepResult::Failed { report }),
     };
+    shell.testing(|| run_all(shell, &programs, surroundings))
+}
+
+fn run_all(shell: &Shell, programs: &[Program], surroundings: fn(&mut Command)) -> Result<StepResult> {
     let (mut notes, mut timed, mut failures) = (Vec::new(), Vec::new(), Vec::new());
     for (program, which) in
         programs.iter().flat_map(|program| program.turns().into_iter().map(move |which| (program, which)))

@@ -7,7 +7,10 @@ use std::{
     io::{self, BufRead, BufReader, Write},
     path::{Path, PathBuf},
     process::{Command, Stdio},
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -19,6 +22,8 @@ pub(crate) struct Shell {
     verbose: bool,
     /// How long compilers have run since that was asked last.
     compiled_ms: AtomicU64,
+    /// A build that a later step needs.
+    ahead: Mutex<Option<Command>>,
 }
 
 /// What a finished command left behind.
@@ -39,7 +44,7 @@ impl Shell {
         let root = Path::new(&manifest).join("../..");
         let root =
             root.canonicalize().with_context(|| format!("find the repository at {}", root.display()))?;
-        Ok(Self { root, verbose, compiled_ms: AtomicU64::default() })
+        Ok(Self { root, verbose, compiled_ms: AtomicU64::default(), ahead: Mutex::default() })
     }
 
     /// The root of the repository.
@@ -79,6 +84,30 @@ impl Shell {
         let done = work();
         let took = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.compiled_ms.fetch_add(took, Ordering::Relaxed);
+        done
+    }
+
+    /// Has `build` run beside the next tests, with the processor time that they leave. Its own step reports its errors.
+    pub(crate) fn build_ahead(&self, build: &Command) {
+        let mut nice = Command::new("nice");
+        nice.args(["-n", "19"]).arg(build.get_program()).args(build.get_args()).current_dir(&self.root);
+        for (name, value) in build.get_envs() {
+            match value {
+                Some(value) => nice.env(name, value),
+                None => nice.env_remove(name),
+            };
+        }
+        *self.ahead.lock().unwrap_or_else(PoisonError::into_inner) = Some(nice);
+    }
+
+    /// Runs tests, and beside them what is [built ahead](Self::build_ahead). Returns when both have ended.
+    pub(crate) fn testing<T>(&self, tests: impl FnOnce() -> T) -> T {
+        let ahead = self.ahead.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let build = ahead.map(|mut build| std::thread::spawn(move || build.output()));
+        let done = tests();
+        if let Some(build) = build {
+            let _ = self.compiling(|| build.join());
+        }
         done
     }
 
@@ -146,8 +175,19 @@ mod tests {
     }
 
     #[test]
+    fn a_build_ahead_runs_once_with_its_environment_and_the_lowest_priority() {
+        let shell = Shell::new(false).unwrap();
+        let file = std::env::temp_dir().join(format!("xtask-ahead-{}", std::process::id()));
+        shell.build_ahead(Command::new("sh").args(["-c", r#"nice >> "$FILE""#]).env("FILE", &file));
+        assert_eq!([shell.testing(|| 1), shell.testing(|| 2)], [1, 2]);
+        let said = std::fs::read_to_string(&file).unwrap();
+        std::fs::remove_file(file).unwrap();
+        assert_eq!(said, "19\n");
+    }
+
+    #[test]
     fn both_streams_are_collected_in_order_with_the_verdict() {
-        let shell = Shell { root: ".".into(), verbose: false, compiled_ms: AtomicU64::default() };
+        let shell = Shell::new(false).unwrap();
         let ran = shell.run(sh("echo one; echo two >&2; echo three; exit 4")).unwrap();
         assert!(!ran.succeeded);
         assert_eq!(ran.unseen, "one\ntwo\nthree\n");
@@ -156,7 +196,7 @@ mod tests {
 
     #[test]
     fn what_compiles_is_counted_until_it_is_asked_for_and_what_runs_is_not() {
-        let shell = Shell { root: ".".into(), verbose: false, compiled_ms: AtomicU64::default() };
+        let shell = Shell::new(false).unwrap();
         shell.run(sh("sleep 0.01")).unwrap();
         assert_eq!(shell.take_compiled(), Duration::ZERO);
         shell.compile(sh("sleep 0.01")).unwrap();
@@ -166,7 +206,7 @@ mod tests {
 
     #[test]
     fn a_program_that_is_not_there_is_named() {
-        let shell = Shell { root: ".".into(), verbose: false, compiled_ms: AtomicU64::default() };
+        let shell = Shell::new(false).unwrap();
         let error = shell.run(Command::new("no-such-program")).err().expect("it ran");
         assert!(error.to_string().contains("no-such-program"), "{error}");
     }

@@ -82,6 +82,10 @@ impl Step {
         match self.name {
             "nix" => setup::ensure(self.name),
             "conformance" => conformance::prepare(shell),
+            "aws" => {
+                aws::prepare(shell);
+                Ok(())
+            }
             "lab" => lab::prepare(),
             "terraform" => terraform::prepare(shell),
             "package" => package::prepare(),
