@@ -210,3 +210,18 @@ async fn hosts_overlap_once_the_last_old_agent_is_gone_and_none_comes_back_in_be
     assert_eq!((both.len(), &both), (2, &service_pids(&stage.fleet.agents[0])));
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_ports_cannot_be_swapped_during_a_drain() -> Result<()> {
+    let mut stage = serving(1, "", &Recipe::good("r1")).await?;
+    drain_for_ever(&stage);
+    stage.serve(&Recipe::good("r2")).await?;
+    stage.fleet.stop(0).await?;
+    let agent = OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config);
+    agent.replace(&format!("port = {SERVICE_PORT}"), &format!("port = {BESIDE_PORT}"))?;
+    agent.replace(&format!("beside = {BESIDE_PORT}"), &format!("beside = {SERVICE_PORT}"))?;
+    let ended = agent.ends().await?;
+    assert!(ended.code != 0 && ended.said.contains("set the old port again"), "{}", ended.said);
+    assert_eq!(ports_in_service(&stage), [BESIDE_PORT]);
+    Ok(())
+}

@@ -45,6 +45,16 @@ pub enum ServiceError {
     /// A ledger.
     #[error("start the services")]
     Ledger(#[from] FileError),
+    /// Both sides would have one target, and the side that leaves would deregister the one that serves.
+    #[error(
+        "service.{service}.port is now {port}, where one of its two releases runs: set the old port again, and change it when `deployinator status` shows one release on this host"
+    )]
+    SharedPort {
+        /// The service.
+        service: ServiceName,
+        /// The port of its side B.
+        port: u16,
+    },
 }
 
 /// What connects one service to the rest of the agent.
@@ -59,7 +69,7 @@ pub(crate) struct ServiceDeps {
 /// Reads what the service's host machine remembers; what comes back runs it, and is its way out of service.
 ///
 /// # Errors
-/// Its directory cannot be made, or its ledger cannot be read.
+/// See [`ServiceError`].
 pub(crate) fn run(
     parts: &Parts,
     service: &ServiceName,
@@ -72,6 +82,9 @@ pub(crate) fn run(
     let guard = Guard::open(&parts.settings, service, &dir, &remembered, wired.assignments.clone())?;
     let first = Home::open(Side::A, mine.clone(), dir.clone())?;
     let port = second_port(service, mine, &remembered);
+    if let Some(port) = port.filter(|port| *port == mine.address.port() && remembered.other().is_some()) {
+        return Err(ServiceError::SharedPort { service: service.clone(), port });
+    }
     let second = port.map(|port| Home::open(Side::B, at_port(mine, port), instances::beside_dir(&dir)));
     let worlds = worlds(parts, service, &first, second.transpose()?.as_ref(), guard, &wired);
     let world = worlds.first.clone();

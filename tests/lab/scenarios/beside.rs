@@ -26,7 +26,7 @@ const POLICY: &str = "soak = \"3s\"\n[deadlines]\nhealthy = \"10s\"\n";
 type State = (Option<Step>, Option<Retirement>);
 
 /// Where the machine loses its power. The drain comes first: a rollout that gets there ends the trial of the port.
-const POWER_LOST: [State; 7] = [
+const POWER_LOST: [State; 8] = [
     (None, Some(Retirement::Draining)),
     (Some(Step::Starting), Some(Retirement::Serving)),
     (Some(Step::Probing), Some(Retirement::Serving)),
@@ -34,6 +34,7 @@ const POWER_LOST: [State; 7] = [
     (Some(Step::Soaking), Some(Retirement::Serving)),
     (Some(Step::Soaking), Some(Retirement::Leaving)),
     (Some(Step::Soaking), Some(Retirement::Draining)),
+    (None, Some(Retirement::Stopping)),
 ];
 
 fn group() -> GroupOptions {
@@ -104,7 +105,8 @@ async fn one_host(kind: BalancerKind) -> Result<()> {
             begin_on(lab, WEB, &slow(&serving)?, POLICY).await?;
             reaches(lab, |(_, other)| other.is_some()).await?;
             // A short state may be missed on a busy machine: then the next one is hit.
-            let hit = reaches(lab, |now| now.0.is_none() || state.0.is_some() && state <= now).await?;
+            let progress = |(step, other): State| (step.is_none(), step, other.is_none(), other);
+            let hit = reaches(lab, |now| progress(state) <= progress(now)).await?;
             eprintln!("power lost in {hit:?}");
             lab.hosts[0].switch_off();
             lab.boot(0)?;
