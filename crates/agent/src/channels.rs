@@ -16,8 +16,9 @@ use tonic::transport::{Channel, Endpoint};
 
 /// How long a connection may take to be made.
 const CONNECT: Duration = Duration::from_secs(1);
-/// How long a connection may be silent before it is probed, and then before it is given up.
-const KEEPALIVE: Duration = Duration::from_secs(2);
+/// How long a connection may be silent before it is probed, and then before it is given up. A little more than the beat of
+/// an assignment's stream, which so needs no probe.
+const KEEPALIVE: Duration = Duration::from_millis(2200);
 /// A connection that nobody asked for in this time is given up. In a large fleet each agent talks to each other one while it forms, and to
 /// very few of them afterwards.
 const UNUSED: Duration = Duration::from_secs(20);

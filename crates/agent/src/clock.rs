@@ -1,9 +1,12 @@
 //! The boot-time clock: it counts while the machine sleeps, and nobody can set it.
 
-use std::time::Duration;
+use std::{sync::LazyLock, time::Duration};
 
 use model::{Timestamp, time::WallTime};
 use rustix::time::{ClockId, clock_gettime};
+use tokio::time::Instant;
+
+const SECOND: Duration = Duration::from_secs(1);
 
 /// The time now, of this machine's boot-time clock.
 #[must_use]
@@ -35,6 +38,20 @@ pub async fn sleep_until(moment: Option<Timestamp>) {
             return;
         }
         // Timers do not count a sleep of the machine, so that long waits look at the clock again.
-        tokio::time::sleep(left.min(Duration::from_secs(1))).await;
+        let look = next_tick(SECOND);
+        tokio::time::sleep_until(look.min(Instant::now() + left.min(SECOND))).await;
     }
+}
+
+/// Sleeps for at most `period`. Loops that use it wake together: at rest, waking costs more than what they do.
+pub async fn tick(period: Duration) {
+    tokio::time::sleep_until(next_tick(period)).await;
+}
+
+/// Counted from this process's start, so that the hosts of a fleet are not in step.
+fn next_tick(period: Duration) -> Instant {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    let (start, now) = (*START, Instant::now());
+    let into = now.duration_since(start).as_nanos() % period.as_nanos().max(1);
+    now + (period - Duration::from_nanos_u128(into))
 }

@@ -6,7 +6,10 @@ use api::v1::{FollowRequest, FollowResponse, agent_client::AgentClient};
 use model::fleet::Assignment;
 use tokio::{sync::watch, time::timeout};
 
-use crate::link::{Link, VERSION};
+use crate::{
+    clock,
+    link::{Link, VERSION},
+};
 
 /// Pause before the members are asked again, and its longest.
 const PAUSE: Duration = Duration::from_millis(300);
@@ -40,7 +43,7 @@ async fn from_replica(link: &Link, to: &watch::Sender<Arc<Assignment>>) {
         link.members().are(link.group().into_iter().collect());
         tokio::select! {
             changed = state.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(LOOK) => (),
+            () = clock::tick(LOOK) => (),
         }
     }
 }
@@ -50,7 +53,9 @@ async fn from_members(link: &Link, to: &watch::Sender<Arc<Assignment>>) {
     let mut pause = PAUSE;
     while !link.is_member() && !to.is_closed() {
         let mut has_followed = false;
-        for address in link.members().all().into_iter().filter(|address| *address != link.me()) {
+        for address in
+            link.members().to_follow(link.host()).into_iter().filter(|address| *address != link.me())
+        {
             // Another host is asked only after all members have failed in a row: it could say anything.
             if has_followed && !link.members().members().contains(&address) {
                 break;

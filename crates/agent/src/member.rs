@@ -22,6 +22,7 @@ use tokio::{
 use tracing::{error, info};
 
 use crate::{
+    clock,
     core::{Cell, Core, Parts},
     declarations, feed, host_of, keys, leader, leaving,
     link::{Link, LinkDeps},
@@ -284,7 +285,7 @@ async fn send_sightings(link: Link, seen: Sights, roles: &str, moved: Arc<Notify
             Err(error) => error!(%error, "write down a sighting"),
         }
         tokio::select! {
-            () = tokio::time::sleep(interval) => (),
+            () = clock::tick(interval) => (),
             () = moved.notified() => (),
         }
     }

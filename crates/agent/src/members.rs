@@ -7,6 +7,8 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
+use model::HostId;
+
 use crate::durable;
 
 /// The addresses of other agents. Clones share them.
@@ -20,6 +22,8 @@ pub struct Members {
 struct Known {
     listed: BTreeSet<SocketAddr>,
     members: BTreeSet<SocketAddr>,
+    /// Whom another agent named last. A newcomer tries them first.
+    named: BTreeSet<SocketAddr>,
     /// All that the inventory has ever listed, and whether it still does.
     present: BTreeMap<SocketAddr, bool>,
 }
@@ -44,7 +48,11 @@ impl Members {
 
     /// Another agent has named these.
     pub fn named(&self, addresses: impl IntoIterator<Item = SocketAddr>) {
-        self.lock().listed.extend(addresses);
+        let (mut known, named) = (self.lock(), BTreeSet::from_iter(addresses));
+        if !named.is_empty() {
+            known.listed.extend(&named);
+            known.named = named;
+        }
     }
 
     /// The group has these members now.
@@ -72,6 +80,17 @@ impl Members {
         known.members.iter().chain(known.listed.difference(&known.members)).copied().collect()
     }
 
+    /// The same, beginning with a member that depends on `host`, so that the members share the hosts that follow.
+    #[must_use]
+    pub fn to_follow(&self, host: &HostId) -> Vec<SocketAddr> {
+        let known = self.lock();
+        let first = if known.members.is_empty() { &known.named } else { &known.members };
+        let mut all: Vec<_> = first.iter().chain(known.listed.difference(first)).copied().collect();
+        let sum: usize = host.as_str().bytes().map(usize::from).sum();
+        all[..first.len()].rotate_left(sum % first.len().max(1));
+        all
+    }
+
     /// Whether an agent that is known is at this address. That of a former host may be anybody's by now.
     #[must_use]
     pub fn has(&self, address: IpAddr) -> bool {
@@ -88,6 +107,21 @@ impl Members {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn members_share_the_followers_and_come_before_other_hosts() {
+        let dir = tempfile::tempdir().unwrap();
+        let members = Members::open(dir.path().join("peers.json"));
+        let [other, voters @ ..] = [1, 2, 3, 4].map(|number| SocketAddr::from(([127, 0, 0, number], 7100)));
+        members.listed([other]);
+        members.named(voters);
+        let orders = ["h5", "h6", "h7"].map(|host| members.to_follow(&host.parse().unwrap()));
+        assert_eq!(orders.iter().map(|order| order[0]).collect::<BTreeSet<_>>(), voters.into());
+        assert!(orders.iter().all(|order| order[3] == other));
+        members.are(voters.into());
+        members.named([other]);
+        assert_eq!(members.to_follow(&"h5".parse().unwrap()), orders[0]);
+    }
 
     #[test]
     fn a_former_hosts_address_is_still_asked_and_no_longer_trusted() {

@@ -20,7 +20,7 @@ use crate::{
 
 /// Hosts of the fleet: three voters, and one host that follows.
 const HOSTS: usize = 4;
-/// One entry frees a slot and grants it. Only the end of a wave takes a second one.
+/// One entry frees a slot and grants it.
 const COMMITS: usize = 1;
 /// Handoff by bare commits, at the most.
 const TARGET: f64 = 1.3;

@@ -11,8 +11,8 @@ use crate::{
     stage::{Stage, policy},
 };
 
-/// Hosts that form the cluster. The others know only these.
-const FIRST: usize = 3;
+/// Hosts that form the cluster, and vote. The others know only these.
+const FIRST: usize = 5;
 /// Hosts that are started at a time.
 const BATCH: usize = 50;
 /// Most memory of the leader, in MB.
@@ -25,6 +25,8 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         Stage::formed(&run.dir, Shape { hosts: FIRST, unprobed: true, agent, ..Shape::default() }).await?;
     for count in FIRST + 1..=hosts {
         let number = stage.fleet.add_knowing(&Vec::from_iter(0..FIRST))?;
+        // Voters have machines of their own. With a thousandth of this one each, they would lose their quorum.
+        stage.fleet.agents[number].under = ["nice", "-n", "19"].map(String::from).into();
         stage.fleet.start(number)?;
         if count % BATCH == 0 || count == hosts {
             stage.fleet.formed().await?;

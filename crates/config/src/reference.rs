@@ -144,7 +144,7 @@ fn timers() -> Vec<Key> {
             "timers.heartbeat",
             "10ms to 10m",
             time(timers.heartbeat),
-            "Between two signs of life of the leader to the voters.",
+            "Between two signs of life of the leader to the voters. With a shorter `timers.election_min` the default is half of that, and at least 250ms.",
         ),
         key(
             "timers.election_min",

@@ -328,7 +328,7 @@ pub const DEFAULTS: Defaults = Defaults {
     keep_releases: 5,
     store_dir: "/nix/store",
     timers: Timers {
-        heartbeat: Duration::from_millis(250),
+        heartbeat: Duration::from_millis(500),
         election_min: Duration::from_millis(1000),
         election_max: Duration::from_millis(2000),
         sighting: Duration::from_secs(1),

@@ -172,8 +172,9 @@ fn timers(fragment: TimersFragment, sink: &Sink) -> Option<Timers> {
     let range_place = place_of([&fragment.election_max, &fragment.election_min]);
     let silence_place = place_of([&fragment.silent_after, &fragment.sighting]);
     let defaults = DEFAULTS.timers;
-    let heartbeat = fragment.heartbeat.or(defaults.heartbeat);
     let election_min = fragment.election_min.or(defaults.election_min);
+    let fitting = election_min.map(|min| (min / 2).clamp(defaults.heartbeat / 2, defaults.heartbeat));
+    let heartbeat = fragment.heartbeat.or(fitting.unwrap_or(defaults.heartbeat));
     let election_max = fragment.election_max.or(defaults.election_max);
     let sighting = fragment.sighting.or(defaults.sighting);
     let silent_after = fragment.silent_after.or(defaults.silent_after);

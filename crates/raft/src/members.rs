@@ -194,7 +194,8 @@ impl<M: Machine> Node<M> {
         if now.role != Role::Leader {
             return Err(TransferError::NotLeader);
         }
-        let to = successor(&now, self.inner.timers.election_min).ok_or(TransferError::NoSuccessor)?;
+        let lately = self.inner.timers.election_min + self.inner.timers.heartbeat;
+        let to = successor(&now, lately).ok_or(TransferError::NoSuccessor)?;
         let asked = self.inner.raft.trigger().transfer_leader(to.clone()).await;
         asked.map_err(|fatal| TransferError::Stopped { reason: reason(&fatal) })?;
         let me = &self.inner.node;

@@ -115,6 +115,7 @@ impl<M: Machine> Node<M> {
         })?;
         let status = status::publish(&raft, peers);
         tokio::spawn(beat(raft.clone(), status.clone(), timers.heartbeat));
+        tokio::spawn(tick(raft.clone(), status.clone()));
         let (contact, stopping) = (Contact::new(), AtomicBool::new(false));
         let parts = Parts::new(timers.snapshot);
         let inner =
@@ -254,6 +255,19 @@ async fn beat<M: Machine>(raft: Raft<M>, mut status: watch::Receiver<RaftStatus>
         // An error is a node that has stopped, which its standing tells next.
         let _ = raft.trigger().heartbeat().await;
         tokio::time::sleep(every).await;
+    }
+}
+
+/// Runs openraft's timer only while this node could start an election. It fires several times a second, and most hosts never vote.
+async fn tick<M: Machine>(raft: Raft<M>, mut status: watch::Receiver<RaftStatus>) {
+    let may_elect = |now: &RaftStatus| {
+        now.role != Role::Leader
+            && (now.voters.contains_key(&now.node) || now.leaving.contains_key(&now.node))
+    };
+    let mut ticks = true;
+    while status.wait_for(|now| may_elect(now) != ticks).await.is_ok() {
+        ticks = !ticks;
+        raft.runtime_config().tick(ticks);
     }
 }
 

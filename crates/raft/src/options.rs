@@ -76,7 +76,7 @@ pub struct Timers {
 impl Default for Timers {
     fn default() -> Self {
         Self {
-            heartbeat: Duration::from_millis(250),
+            heartbeat: Duration::from_millis(500),
             election_min: Duration::from_millis(1000),
             election_max: Duration::from_millis(2000),
             connect: Duration::from_secs(1),

@@ -113,7 +113,7 @@ pub(crate) fn publish<M: Machine>(raft: &Raft<M>, peers: Arc<Peers>) -> watch::R
                 now.role = Role::Stopped;
             }
             peers.follow(&now);
-            sender.send_if_modified(|before| std::mem::replace(before, now.clone()) != now);
+            sender.send_if_modified(|before| std::mem::replace(before, now) != *before);
             if ended {
                 return;
             }

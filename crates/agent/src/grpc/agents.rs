@@ -1,6 +1,10 @@
 //! What other agents ask of this one.
 
-use std::{pin::Pin, sync::Arc, time::Duration};
+use std::{
+    pin::Pin,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use api::v1::{
     FollowRequest, FollowResponse, FormRequest, FormResponse, HoldsRequest, HoldsResponse, HostLogsRequest,
@@ -14,15 +18,14 @@ use model::{
     forming::Ask,
 };
 use ports::Inventory as _;
-use tokio::sync::{mpsc, oneshot};
-use tokio_stream::{Stream, wrappers::ReceiverStream};
+use tokio::sync::oneshot;
+use tokio_stream::Stream;
 use tonic::{Request, Response, Status, metadata::MetadataValue};
 
-use super::{Backend, warrants, who::Who};
+use super::{Backend, followers::Followers, warrants, who::Who};
 use crate::{
     clock,
     core::Core,
-    feed::QUIET,
     forming::request::FormingRequest,
     leader::{Seen, Setup},
     link::{LEADER_KEY, Redirect, VERSION},
@@ -39,13 +42,14 @@ const COMMIT: Duration = Duration::from_secs(3);
 /// What other agents ask of this one.
 pub struct Agents {
     backend: Backend,
+    followers: OnceLock<Followers>,
 }
 
 impl Agents {
     /// Of this agent.
     #[must_use]
     pub fn new(backend: Backend) -> Self {
-        Self { backend }
+        Self { backend, followers: OnceLock::new() }
     }
 
     /// The core, for a sender of the same cluster and version.
@@ -148,7 +152,11 @@ impl Agent for Agents {
             allowed = warrants::apply(parts, &fleet, door, &mut command.act, warrant.as_ref());
         }
         let (revision, reply) = match allowed {
-            Ok(()) => core.link.offer_here(&command, COMMIT).await.map_err(not_here)?,
+            Ok(()) => {
+                // Otherwise each call that waits keeps a copy of the fleet.
+                drop(fleet);
+                core.link.offer_here(&command, COMMIT).await.map_err(not_here)?
+            }
             Err(refused) => (fleet.revision, Reply::Refused(refused)),
         };
         let reply = serde_json::to_vec(&reply).map_err(|error| Status::internal(error.to_string()))?;
@@ -167,9 +175,8 @@ impl Agent for Agents {
         let host: HostId = host
             .parse()
             .map_err(|error: model::ids::InvalidId| Status::invalid_argument(error.to_string()))?;
-        let (sender, receiver) = mpsc::channel(4);
-        tokio::spawn(lead_along(core, host, sender));
-        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
+        let followers = self.followers.get_or_init(|| Followers::of(core.link.node().state()));
+        Ok(Response::new(Box::pin(followers.stream(core.link.clone(), host))))
     }
 
     async fn sight(&self, request: Request<SightRequest>) -> Result<Response<SightResponse>, Status> {
@@ -303,43 +310,4 @@ fn no_member(core: &Core) -> Status {
         status.metadata_mut().insert(MEMBERS_KEY, members);
     }
     status
-}
-
-/// Sends a follower its assignment after each change, and often enough that silence means a broken stream.
-async fn lead_along(core: Arc<Core>, host: HostId, to: mpsc::Sender<Result<FollowResponse, Status>>) {
-    let mut state = core.link.node().state();
-    let mut last = None;
-    let mut beat = tokio::time::interval(QUIET / 3);
-    while core.link.is_member() {
-        let assignment = state.borrow_and_update().assignment(&host);
-        // A change elsewhere in the fleet is none for this host; its revision goes with the next beat.
-        let unchanged = last.as_ref().is_some_and(|last: &model::fleet::Assignment| {
-            (&last.services, last.enrolled, &last.introduced_by)
-                == (&assignment.services, assignment.enrolled, &assignment.introduced_by)
-        });
-        if !unchanged && send(&core, &assignment, &to).await.is_err() {
-            return;
-        }
-        last = Some(assignment);
-        tokio::select! {
-            () = to.closed() => return,
-            changed = state.changed() => if changed.is_err() { return },
-            _ = beat.tick() => {
-                if let Some(last) = &last && send(&core, last, &to).await.is_err() {
-                    return;
-                }
-            }
-        }
-    }
-}
-
-async fn send(
-    core: &Core,
-    assignment: &model::fleet::Assignment,
-    to: &mpsc::Sender<Result<FollowResponse, Status>>,
-) -> Result<(), ()> {
-    let assignment = serde_json::to_vec(assignment).map_err(|_| ())?;
-    let members = core.link.group().iter().map(ToString::to_string).collect();
-    let member_hosts = core.link.member_hosts().into_iter().map(String::from).collect();
-    to.send(Ok(FollowResponse { assignment, members, member_hosts })).await.map_err(|_| ())
 }

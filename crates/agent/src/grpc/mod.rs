@@ -7,6 +7,7 @@ mod backend;
 mod caller;
 mod connection;
 pub mod door;
+mod followers;
 mod forwarded;
 pub mod gate;
 mod incoming;

@@ -22,6 +22,8 @@ const EVERY: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(100);
 /// For so many watchers these times hold; for twice as many they are twice as long, and so on.
 const WATCHERS: usize = 100;
+/// The same for hosts: a picture has a line for each.
+const HOSTS: usize = 200;
 /// Longest wait for a picture that is not older than something that was seen.
 const LATEST: Duration = Duration::from_secs(3);
 
@@ -78,7 +80,8 @@ where
     A: Future<Output = Result<v1::StatusResponse, Status>>,
 {
     while 0 < drawn.receiver_count() {
-        let pace = u32::try_from(1 + drawn.receiver_count() / WATCHERS).unwrap_or(u32::MAX);
+        let hosts = state.borrow().present().count();
+        let pace = u32::try_from(1 + drawn.receiver_count() / WATCHERS + hosts / HOSTS).unwrap_or(u32::MAX);
         let began = Instant::now();
         state.mark_unchanged();
         if let Ok(now) = ask().await {

@@ -53,7 +53,7 @@ async fn follow(trust: &Trust, link: &Link) {
             }
         }
         drop(fleet);
-        sleep(LOOK).await;
+        crate::clock::tick(LOOK).await;
     }
 }
 

@@ -8,7 +8,7 @@ mod sweep;
 mod voters;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -40,8 +40,8 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// Pause before a plan that was not committed is made again, when nothing has changed.
 const LOST_PAUSE: Duration = Duration::from_millis(200);
 
-/// The services of a host as it sees them.
-pub type Seen = BTreeMap<ServiceName, Sighting>;
+/// The services of a host as it sees them. Behind pointers, as a map of one has room for eleven.
+pub type Seen = BTreeMap<ServiceName, Arc<Sighting>>;
 
 /// What this agent knows while it leads. Clones share it.
 #[derive(Clone, Default)]
@@ -100,6 +100,12 @@ impl Leadership {
     #[must_use]
     pub fn setups(&self, fleet: &Fleet) -> Setups {
         self.lock().as_ref().map(|now| now.setups.present(fleet)).unwrap_or_default()
+    }
+
+    fn heard_within(&self, limit: Duration) -> BTreeSet<HostId> {
+        let (now, inner) = (clock::now(), self.lock());
+        let seen = inner.iter().flat_map(|leadership| &leadership.seen);
+        seen.filter(|(_, (at, _))| now.since(*at) < limit).map(|(host, _)| host.clone()).collect()
     }
 
     /// Whether this agent leads.

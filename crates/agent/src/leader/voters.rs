@@ -16,7 +16,7 @@ use raft::{ChangeError, NodeId, RaftStatus};
 use tracing::{info, warn};
 
 use super::Leadership;
-use crate::{link::Link, node_id};
+use crate::{clock, link::Link, node_id};
 
 /// Time between two looks.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -42,7 +42,8 @@ pub(super) async fn keep<I: Inventory>(link: &Link, inventory: &I, leadership: &
             }
             warn!(error = %Chain(&error), "the voters are not as they should be");
         }
-        tokio::time::sleep(INTERVAL).await;
+        drop(fleet);
+        clock::tick(INTERVAL).await;
     }
 }
 
@@ -106,11 +107,11 @@ async fn adjust(
         return Ok(());
     }
     readdress(link, &nodes, group).await?;
-    let responsive = leadership.view().map(|view| view.hosts).unwrap_or_default();
+    let responsive = leadership.heard_within(RESPONSIVE);
     let candidates: Vec<Candidate> = fleet
         .present()
         .filter(|(host, _)| {
-            let answers = responsive.get(*host).is_some_and(|(quiet, _)| *quiet < RESPONSIVE);
+            let answers = responsive.contains(*host);
             let is_behind = by_host.get(host).is_some_and(|node| behind.contains_key(*node));
             current.contains(*host) || answers && !is_behind
         })
@@ -123,9 +124,7 @@ async fn adjust(
     let leaving: BTreeSet<HostId> =
         fleet.present().filter(|(_, record)| is_drained(record)).map(|(host, _)| host.clone()).collect();
     let chosen = relieve_voters(&candidates, &current, &leaving);
-    let chosen = without_a_risk(chosen, &leaving, |host| {
-        host == link.host() || responsive.get(host).is_some_and(|(quiet, _)| *quiet < RESPONSIVE)
-    });
+    let chosen = without_a_risk(chosen, &leaving, |host| host == link.host() || responsive.contains(host));
     let mut wanted: BTreeSet<NodeId> =
         chosen.iter().filter_map(|host| by_host.get(host).map(|node| (*node).clone())).collect();
     wanted.extend(strangers);

@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use tracing::info;
 
 use crate::{
+    clock,
     core::Parts,
     link::{Link, VERSION},
 };
@@ -25,7 +26,7 @@ const AT_A_TIME: usize = 32;
 /// Tells whoever has not been heard of since this agent leads, for as long as it does.
 pub async fn run(parts: Arc<Parts>, link: Link) {
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        clock::tick(INTERVAL).await;
         let fleet = link.node().state().borrow().clone();
         if fleet.predecessors.is_empty() {
             continue;

@@ -116,6 +116,7 @@ fn a_cluster_that_could_not_form_is_a_problem() {
 #[test]
 fn timers_are_checked_against_each_other() {
     check("timers.heartbeat = \"500ms\"", "");
+    check("timers.election_min = \"500ms\"", "");
     check(
         "timers.heartbeat = \"501ms\"",
         "20.toml: timers.heartbeat: election_min (1s) must be at least twice heartbeat (501ms)",

@@ -1,6 +1,9 @@
 //! What one host is to do: its own view of the fleet, and nothing else.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -150,8 +153,41 @@ impl Fleet {
         }
     }
 
+    /// The hosts whose [assignment](Self::assignment) may differ in more than its revision, found without making any. `before` is an earlier copy.
+    #[must_use]
+    pub fn reassigned_since<'a>(&'a self, before: &'a Self) -> BTreeSet<&'a HostId> {
+        let services = || self.services.values().zip(before.services.values());
+        let same_for_all = self.level == before.level
+            && self.services.keys().eq(before.services.keys())
+            && services().all(|(now, then)| {
+                (&now.policy, &now.completed, &now.signatures)
+                    == (&then.policy, &then.completed, &then.signatures)
+                    && now.quarantine.keys().eq(then.quarantine.keys())
+                    && now.wanted() == then.wanted()
+            });
+        let mut hosts = BTreeSet::new();
+        let mut earlier = before.hosts.iter().peekable();
+        for (host, record) in &self.hosts {
+            while let Some((forgotten, _)) = earlier.next_if(|(other, _)| *other < host) {
+                hosts.insert(forgotten);
+            }
+            let was = earlier.next_if(|(other, _)| *other == host);
+            if !same_for_all || !was.is_some_and(|(_, was)| Arc::ptr_eq(was, record) || was == record) {
+                hosts.insert(host);
+            }
+        }
+        hosts.extend(earlier.map(|(forgotten, _)| forgotten));
+        let locks = services()
+            .filter(|(now, then)| {
+                (&now.migration_lock, &now.migrations) != (&then.migration_lock, &then.migrations)
+            })
+            .flat_map(|(now, then)| [&now.migration_lock, &then.migration_lock]);
+        hosts.extend(locks.flatten().map(|lock| &lock.host));
+        hosts
+    }
+
     /// What a host with these services must not collect: what each of them runs, is to run, or may go back to.
-    fn kept(&self, services: &BTreeMap<ServiceName, HostService>) -> BTreeSet<ReleaseId> {
+    fn kept(&self, services: &BTreeMap<ServiceName, Box<HostService>>) -> BTreeSet<ReleaseId> {
         let mut kept = BTreeSet::new();
         for (name, here) in services {
             let Some(service) = self.services.get(name) else { continue };
@@ -226,6 +262,18 @@ mod tests {
     }
 
     #[test]
+    fn a_step_of_one_host_concerns_no_other() {
+        let mut lab = Lab::serving(3);
+        lab.staged("b");
+        lab.wave(&[1, 2, 3]);
+        let before = lab.fleet.clone();
+        lab.grant(2).unwrap();
+        lab.begins(2);
+        lab.enrol(4);
+        assert_eq!(lab.fleet.reassigned_since(&before), [&h(2), &h(4)].into());
+    }
+
+    #[test]
     fn the_last_two_that_completed_are_kept_whatever_failed_since() {
         let mut lab = Lab::serving(1);
         lab.completes("b");
@@ -253,7 +301,7 @@ mod tests {
         let mut fleet = lab.fleet.clone();
         let service = fleet.services[&web()].clone();
         fleet.services.insert(api.clone(), service);
-        let host = std::sync::Arc::make_mut(fleet.hosts.get_mut(&h(1)).unwrap());
+        let host = Arc::make_mut(fleet.hosts.get_mut(&h(1)).unwrap());
         host.services.insert(api.clone(), host.services[&web()].clone());
         lab.fleet = fleet;
         for name in ["b", "c", "d"] {

@@ -65,20 +65,21 @@ impl ServiceContext<'_> {
     pub(super) fn host(&self, host: &HostId) -> Result<&HostService, Refusal> {
         let record = self.hosts.get(host).filter(|record| record.departed.is_none());
         record
-            .and_then(|record| record.services.get(self.name))
+            .and_then(|record| record.services.get(self.name).map(Box::as_ref))
             .ok_or_else(|| Refusal::UnknownHost { host: host.clone() })
     }
 
     pub(super) fn host_mut(&mut self, host: &HostId) -> Result<&mut HostService, Refusal> {
         let record = self.hosts.get_mut(host).filter(|record| record.departed.is_none());
-        let found = record.and_then(|record| Arc::make_mut(record).services.get_mut(self.name));
+        let found =
+            record.and_then(|record| Arc::make_mut(record).services.get_mut(self.name).map(Box::as_mut));
         found.ok_or_else(|| Refusal::UnknownHost { host: host.clone() })
     }
 
     /// Every present host that declares the service.
     pub(super) fn members(&self) -> impl Iterator<Item = (&HostId, &HostService)> {
         let present = self.hosts.iter().filter(|(_, host)| host.departed.is_none());
-        present.filter_map(|(id, host)| Some((id, host.services.get(self.name)?)))
+        present.filter_map(|(id, host)| Some((id, host.services.get(self.name)?.as_ref())))
     }
 
     pub(super) fn rollout(&self, id: RolloutId) -> Result<&Rollout, Refusal> {

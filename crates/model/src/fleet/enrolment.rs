@@ -74,8 +74,10 @@ impl Fleet {
         let gone: Vec<ServiceName> = gone.map(|(name, _)| name.clone()).collect();
         record.services.retain(|name, _| !gone.contains(name));
         for (name, declaration) in declares {
-            let here =
-                record.services.entry(name.clone()).or_insert_with(|| HostService::new(declaration.clone()));
+            let here = record
+                .services
+                .entry(name.clone())
+                .or_insert_with(|| Box::new(HostService::new(declaration.clone())));
             here.declaration = declaration.clone();
             self.services.entry(name.clone()).or_default();
         }

@@ -46,8 +46,8 @@ pub struct Host {
     pub level: u32,
     /// Why it is no more; kept, so that it stays a fact.
     pub departed: Option<Evidence>,
-    /// The services it declares.
-    pub services: BTreeMap<ServiceName, HostService>,
+    /// The services it declares. Boxed, as a map of one has room for eleven.
+    pub services: BTreeMap<ServiceName, Box<HostService>>,
 }
 
 /// One service on one host.

@@ -198,6 +198,6 @@ impl Fleet {
         &'a self,
         service: &'a ServiceName,
     ) -> impl Iterator<Item = (&'a HostId, &'a HostService)> {
-        self.present().filter_map(move |(id, host)| Some((id, host.services.get(service)?)))
+        self.present().filter_map(move |(id, host)| Some((id, host.services.get(service)?.as_ref())))
     }
 }

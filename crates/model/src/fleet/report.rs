@@ -62,6 +62,9 @@ pub enum Report {
         rollout: RolloutId,
         /// They, in order.
         next: Vec<HostId>,
+        /// The next wave, if this ends one that need not soak.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        wave: Vec<HostId>,
     },
     /// The host is back on what it had before. Frees the slot.
     Reverted {

@@ -27,8 +27,9 @@ impl ServiceContext<'_> {
             }
             Report::Failed { fence, failure } => self.failed(host, *fence, failure)?,
             Report::Changed { fence } => self.changed(host, *fence)?,
-            Report::HandedOff { fence, rollout, next } => {
+            Report::HandedOff { fence, rollout, next, wave } => {
                 self.changed(host, *fence)?;
+                self.roll_on(*rollout, wave);
                 self.hand_off(*rollout, next);
             }
             Report::Reverted { fence } => self.reverted(host, *fence)?,

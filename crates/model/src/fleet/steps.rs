@@ -182,6 +182,21 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
+    /// Goes from one wave to the next within a handoff. It was planned earlier, so whatever has changed since leaves it to the planner.
+    pub(super) fn roll_on(&mut self, id: RolloutId, wave: &[HostId]) {
+        let policy = &self.service.policy;
+        let may = !wave.is_empty()
+            && wave
+                .iter()
+                .all(|host| self.host(host).is_ok_and(|here| here.availability != Availability::Unknown))
+            && policy.wave_soak.is_zero()
+            && policy.wave.is_none_or(|size| wave.len() <= size.get() as usize)
+            && self.rollout(id).is_ok_and(|rollout| rollout.paused.is_none() && rollout.is_proven());
+        if may {
+            let _ = self.end_wave(id).and_then(|()| self.start_wave(id, wave));
+        }
+    }
+
     /// P7: a host that joined late takes part once the canary wave has soaked.
     fn adopt(&mut self, id: RolloutId, host: &HostId) -> Result<(), Refusal> {
         let here = self.host(host)?;

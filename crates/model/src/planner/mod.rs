@@ -66,7 +66,8 @@ pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
         planner.decide();
         plan.wake = earliest(plan.wake, planner.wake);
         plan.holds.append(&mut planner.holds);
-        if let Some(active) = service.active.filter(|_| HANDS_OFF <= fleet.level && !planner.next.is_empty())
+        if let Some(active) =
+            service.active.filter(|_| HANDS_OFF <= fleet.level && !planner.next.hosts.is_empty())
         {
             plan.successors.0.insert(name.clone(), (active, planner.next));
         }
@@ -95,7 +96,7 @@ struct ServicePlanner<'a> {
     now: Timestamp,
     budget: CapacityBudget,
     steps: Vec<Step>,
-    next: Vec<HostId>,
+    next: handoff::Next,
     holds: Vec<(Hold, Option<Duration>)>,
     /// The same, to be found at once: a large fleet has many.
     told: BTreeSet<Hold>,
@@ -121,7 +122,7 @@ impl<'a> ServicePlanner<'a> {
             now,
             budget,
             steps: Vec::new(),
-            next: Vec::new(),
+            next: handoff::Next::default(),
             holds: Vec::new(),
             told: BTreeSet::new(),
             wake: None,
@@ -252,7 +253,7 @@ impl<'a> ServicePlanner<'a> {
 
     fn here(&self, host: &HostId) -> Option<&'a HostService> {
         let record = self.fleet.hosts.get(host).filter(|record| record.departed.is_none())?;
-        record.services.get(self.name)
+        record.services.get(self.name).map(Box::as_ref)
     }
 
     fn is_silent(&self, host: &HostId) -> bool {

@@ -29,6 +29,9 @@ impl ServicePlanner<'_> {
             let turn = self.in_order(rollout, pending(true).collect());
             let blocked = self.grant_each(rollout, &turn);
             self.give_up_if_spent(rollout, blocked);
+            if turn.is_empty() {
+                self.name_next_wave(rollout, later);
+            }
         } else if later.is_empty() {
             // Nothing comes after the last wave, so it need not soak as a wave: each of its hosts has.
             self.finish(rollout);
@@ -67,7 +70,7 @@ impl ServicePlanner<'_> {
         hosts
     }
 
-    fn next_wave(&mut self, rollout: &Rollout, later: Vec<&HostId>) {
+    pub(super) fn next_wave(&mut self, rollout: &Rollout, later: Vec<&HostId>) {
         if later.is_empty() {
             self.finish(rollout);
             return;
@@ -114,8 +117,8 @@ impl ServicePlanner<'_> {
             } else if self.take_room(Some(rollout), host, slots) {
                 self.steps.push(Step::Grant { rollout: rollout.id, host: (*host).clone() });
                 blocked = false;
-            } else if self.next.len() < NAMED {
-                self.next.push((*host).clone());
+            } else if self.next.hosts.len() < NAMED {
+                self.next.hosts.push((*host).clone());
             }
         }
         blocked

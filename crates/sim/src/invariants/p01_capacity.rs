@@ -68,7 +68,9 @@ impl Capacity {
     ) -> Verdict {
         let counts = |host: HostNo| {
             let record = world.fleet.hosts.get(&world.hosts[host].name);
-            record.and_then(|record| record.services.get(&world.services[service])).is_some_and(sums)
+            record
+                .and_then(|record| record.services.get(&world.services[service]))
+                .is_some_and(|here| sums(here))
         };
         let change =
             |host: HostNo| world.hosts[host].disks[service].ledger.change.as_ref().map(|change| change.fence);

@@ -136,7 +136,7 @@ fn of_host(
 ) -> v1::HostStatus {
     let record = fleet.hosts.get(host);
     let heard = view.and_then(|view| view.hosts.get(host));
-    let seen = heard.and_then(|(_, seen)| seen.get(name));
+    let seen = heard.and_then(|(_, seen)| seen.get(name)).map(|seen| &**seen);
     let quiet = heard.map_or(Duration::ZERO, |(quiet, _)| *quiet);
     // The host's own word is worth something only while it speaks of the same phase.
     let phase = here.change.as_ref().map_or(PhaseKind::Steady, |change| change.phase);

@@ -169,7 +169,7 @@ fn every_report(fence: Fence) -> Vec<Report> {
         Report::Parked { fence },
         Report::MigrationStarted { fence },
         Report::Overlap(Overlap { port: Some(180), retiring: Some(id("a")), warm: true }),
-        Report::HandedOff { fence, rollout: RolloutId(30), next: vec![h(2)] },
+        Report::HandedOff { fence, rollout: RolloutId(30), next: vec![h(2)], wave: vec![h(2), h(3)] },
     ];
     for to in PhaseKind::ALL {
         reports.push(Report::Moved { fence, from: PhaseKind::Granted, to, reason: None });

@@ -6,11 +6,11 @@ use super::*;
 use crate::{Timestamp, planner};
 
 /// h1 changes and three wait. Returns its last report, as a leader would write it now.
-fn changing(level: u32) -> (Lab, Act) {
+fn changing(level: u32, wave: &[u32]) -> (Lab, Act) {
     let mut lab = Lab::serving(4);
     lab.apply(Act::RaiseLevel { level });
     lab.staged("b");
-    lab.wave(&[1, 2, 3, 4]);
+    lab.wave(wave);
     lab.grant(1).unwrap();
     lab.begins(1);
     let mut sightings = planner::Sightings::new(Duration::from_secs(5), Timestamp(0));
@@ -28,7 +28,7 @@ fn holders_after(mut lab: Lab, act: Act) -> Vec<u32> {
 #[test]
 fn the_next_host_has_it_once_all_agents_know_of_that() {
     for (level, holders) in [(1, vec![]), (2, vec![2])] {
-        let (lab, act) = changing(level);
+        let (lab, act) = changing(level, &[1, 2, 3, 4]);
         assert_eq!(holders_after(lab, act), holders);
     }
 }
@@ -41,7 +41,7 @@ fn what_has_happened_since_the_plan_counts() {
         (Act::Silent { host: h(2) }, vec![]),
         (ask(Request::Exclude { host: h(2) }), vec![3]),
     ] {
-        let (mut lab, act) = changing(2);
+        let (mut lab, act) = changing(2, &[1, 2, 3, 4]);
         lab.apply(meanwhile.clone());
         assert_eq!(holders_after(lab, act), holders, "{meanwhile:?}");
     }
@@ -49,7 +49,29 @@ fn what_has_happened_since_the_plan_counts() {
 
 #[test]
 fn a_host_does_not_choose_its_successor() {
-    let (lab, act) = changing(2);
+    let (lab, act) = changing(2, &[1, 2, 3, 4]);
     let command = Command { proposer: "h1/x".into(), sequence: 1, at: WallTime(0), act };
     assert_no(&lab.fleet.check_proposer(&command), "not now");
+}
+
+#[test]
+fn the_canary_begins_the_next_wave_unless_the_plan_is_outdated() {
+    let ask = |request| Some(Act::Ask { service: web(), by: by("because"), request });
+    let set = |policy| ask(Request::SetPolicy { policy });
+    for (meanwhile, waves) in [
+        (None, 2),
+        (ask(Request::Pause), 1),
+        (Some(Act::Silent { host: h(4) }), 1),
+        (set(Policy { wave_soak: Duration::from_secs(1), ..policy(1) }), 1),
+        (set(Policy { wave: 2.try_into().ok(), ..policy(1) }), 1),
+        (ask(Request::Exclude { host: h(3) }), 1),
+    ] {
+        let (mut lab, act) = changing(2, &[1]);
+        if let Some(other) = meanwhile.clone() {
+            lab.apply(other);
+        }
+        assert_eq!(lab.apply(act), Reply::Done);
+        assert_eq!(lab.service().active().unwrap().waves, waves, "{meanwhile:?}");
+        assert_eq!(lab.here(2).change.is_some(), waves == 2, "{meanwhile:?}");
+    }
 }

@@ -116,7 +116,13 @@ impl Lab {
     /// Applies a command as the next log entry.
     pub(super) fn send(&mut self, command: &Command) -> Reply {
         let revision = Revision(self.fleet.revision.0 + 1);
+        let before = self.fleet.clone();
         let reply = self.fleet.apply(revision, command);
+        let told = self.fleet.reassigned_since(&before);
+        for host in before.hosts.keys().chain(self.fleet.hosts.keys()).filter(|host| !told.contains(host)) {
+            let known = Assignment { revision, ..before.assignment(host) };
+            assert_eq!(self.fleet.assignment(host), known, "{host} is not told of {command:?}");
+        }
         history::record(command, &reply);
         self.check();
         reply

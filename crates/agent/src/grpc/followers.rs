@@ -1,0 +1,78 @@
+//! Streams of assignments to the hosts that have no replica.
+//!
+//! One task finds out whom a change concerns. If each stream looked for itself, a rollout's work would grow with the square of the fleet.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use api::v1::FollowResponse;
+use futures_util::{Stream, stream};
+use model::{HostId, fleet::Fleet};
+use tokio::sync::watch;
+use tonic::Status;
+
+use crate::{clock, feed::QUIET, link::Link};
+
+/// The hosts that follow this agent. Clones share them.
+#[derive(Clone, Default)]
+pub(super) struct Followers(Arc<Mutex<BTreeMap<HostId, watch::Sender<()>>>>);
+
+impl Followers {
+    pub(super) fn of(mut state: watch::Receiver<Arc<Fleet>>) -> Self {
+        let followers = Self::default();
+        let waiting = followers.clone();
+        tokio::spawn(async move {
+            let mut before: Option<Arc<Fleet>> = None;
+            while state.changed().await.is_ok() {
+                let now = state.borrow_and_update().clone();
+                let all = waiting.lock();
+                let hosts = before
+                    .as_ref()
+                    .map_or_else(|| all.keys().collect(), |before| now.reassigned_since(before));
+                hosts
+                    .into_iter()
+                    .filter_map(|host| all.get(host))
+                    .for_each(|follower| follower.send_replace(()));
+                // A state that is kept is copied at the next entry.
+                before = all.values().any(|follower| !follower.is_closed()).then_some(now);
+            }
+            waiting.lock().clear();
+        });
+        followers
+    }
+
+    /// A host's assignment: now, after each change, and often enough that silence means a broken stream.
+    pub(super) fn stream(
+        &self,
+        link: Link,
+        host: HostId,
+    ) -> impl Stream<Item = Result<FollowResponse, Status>> + use<> {
+        let mut all = self.lock();
+        all.retain(|_, follower| !follower.is_closed());
+        let mut news = all.entry(host.clone()).or_default().subscribe();
+        news.mark_changed();
+        stream::unfold((link, host, news), |(link, host, mut news)| async move {
+            tokio::select! {
+                changed = news.changed() => changed.ok()?,
+                () = clock::tick(QUIET / 3) => (),
+            }
+            let response = link.is_member().then(|| response(&link, &host))?;
+            Some((response, (link, host, news)))
+        })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<HostId, watch::Sender<()>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn response(link: &Link, host: &HostId) -> Result<FollowResponse, Status> {
+    let assignment = link.node().state().borrow().assignment(host);
+    Ok(FollowResponse {
+        assignment: serde_json::to_vec(&assignment).map_err(|error| Status::internal(error.to_string()))?,
+        members: link.group().iter().map(ToString::to_string).collect(),
+        member_hosts: link.member_hosts().into_iter().map(String::from).collect(),
+    })
+}
