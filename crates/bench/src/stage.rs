@@ -16,7 +16,9 @@ use demo::{
     trust,
 };
 use localbalancer::{Change, GroupOptions, Options, Server};
-use tokio::time::timeout;
+use rustix::process::Signal;
+use tokio::time::{sleep, timeout};
+use tonic::{Code, Status};
 
 /// Longest wait for a rollout to end.
 const PATIENCE: Duration = Duration::from_secs(1200);
@@ -186,20 +188,38 @@ impl Stage {
         client: &mut DeployinatorClient<api::Signing>,
         push: &v1::PushResponse,
     ) -> Result<u32> {
-        let request =
-            v1::WatchRequest { service: SERVICE.into(), rollout: Some(push.rollout), after: push.after };
         let watch = async {
-            let mut stream = client.watch(request).await?.into_inner();
-            while let Some(answer) = stream.message().await? {
-                if let Some(Item::Ended(ended)) = answer.item {
-                    return Ok(ended.exit_code);
+            let mut after = push.after;
+            loop {
+                let request = v1::WatchRequest {
+                    service: SERVICE.into(),
+                    rollout: Some(push.rollout),
+                    after: after.take(),
+                };
+                match exit_code(client, request).await {
+                    // As the command line does.
+                    Err(status) if status.code() == Code::Unavailable => eprintln!("  {}", status.message()),
+                    code => return Ok(code?),
                 }
+                sleep(Duration::from_secs(1)).await;
             }
-            anyhow::bail!("the watch of rollout {} broke off", push.rollout)
         };
         let ended = timeout(PATIENCE, watch).await;
         ended.with_context(|| format!("waited {PATIENCE:?} until rollout {} ended", push.rollout))?
     }
+}
+
+async fn exit_code(
+    client: &mut DeployinatorClient<api::Signing>,
+    request: v1::WatchRequest,
+) -> Result<u32, Status> {
+    let mut stream = client.watch(request).await?.into_inner();
+    while let Some(answer) = stream.message().await? {
+        if let Some(Item::Ended(ended)) = answer.item {
+            return Ok(ended.exit_code);
+        }
+    }
+    Err(Status::aborted("the watch of a rollout broke off"))
 }
 
 /// Waits as short as possible; `slots` hosts at once, the first wave as large.
@@ -214,7 +234,10 @@ pub(crate) fn policy(slots: u32, soak: Duration) -> v1::Policy {
 
 impl Drop for Stage {
     fn drop(&mut self) {
-        // Agents first: they would start their keepers again.
+        // Agents first: they would start their keepers again. All at once, or the others take the machine in their search for a leader.
+        for number in 0..self.fleet.agents.len() {
+            let _ = self.fleet.signal(number, Signal::KILL);
+        }
         for number in 0..self.fleet.agents.len() {
             if self.fleet.agents[number].runs() {
                 // One that has ended by itself is as wanted.
