@@ -26,7 +26,9 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     for count in FIRST + 1..=hosts {
         let number = stage.fleet.add_knowing(&Vec::from_iter(0..FIRST))?;
         // Voters have machines of their own. With a thousandth of this one each, they would lose their quorum.
-        stage.fleet.agents[number].under = ["chrt", "--idle", "0"].map(String::from).into();
+        if !run.quick {
+            stage.fleet.agents[number].under = ["chrt", "--idle", "0"].map(String::from).into();
+        }
         stage.fleet.start(number)?;
         if count % BATCH == 0 || count == hosts {
             stage.fleet.formed().await?;

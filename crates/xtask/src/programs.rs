@@ -49,27 +49,24 @@ pub(crate) fn check(shell: &Shell, build: Command, surroundings: fn(&mut Command
         Ok(programs) => programs,
         Err(report) => return Ok(StepResult::Failed { report }),
     };
-    shell.testing(|| run_all(shell, &programs, surroundings))
-}
-
-fn run_all(shell: &Shell, programs: &[Program], surroundings: fn(&mut Command)) -> Result<StepResult> {
+    let run = |program: &Program, arguments: &[&str]| {
+        let mut command = program.command();
+        surroundings(&mut command);
+        command.args(arguments);
+        shell.run(command)
+    };
+    let turns =
+        programs.iter().flat_map(|program| program.turns().into_iter().map(move |which| (program, which)));
+    let first_tries: Result<Vec<_>> =
+        shell.testing(|| turns.map(|(program, which)| Ok((program, run(program, &which)?))).collect());
     let (mut notes, mut timed, mut failures) = (Vec::new(), Vec::new(), Vec::new());
-    for (program, which) in
-        programs.iter().flat_map(|program| program.turns().into_iter().map(move |which| (program, which)))
-    {
-        let run = |arguments: &[&str]| {
-            let mut command = program.command();
-            surroundings(&mut command);
-            command.args(arguments);
-            shell.run(command)
-        };
-        let ran = run(&which)?;
+    for (program, ran) in first_tries? {
         timed.extend(ran.output.lines().filter_map(ended).map(|(took, test)| (took, program.of(&test))));
         if ran.succeeded {
             notes.extend(closing_line(&ran.output));
             continue;
         }
-        match alone(&failed(&ran.output), run)? {
+        match alone(&failed(&ran.output), |arguments| run(program, arguments))? {
             None => failures.push(format!("{}:\n{}", program.name, ran.unseen.trim_end())),
             Some(Err(report)) => failures.push(format!("{}:\n{}", program.name, report.trim_end())),
             Some(Ok(passed)) => {
