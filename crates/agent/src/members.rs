@@ -22,7 +22,7 @@ pub struct Members {
 struct Known {
     listed: BTreeSet<SocketAddr>,
     members: BTreeSet<SocketAddr>,
-    /// Whom another agent named last. A newcomer tries them first.
+    /// Those that were named first: a newcomer has joined through them.
     named: BTreeSet<SocketAddr>,
     /// All that the inventory has ever listed, and whether it still does.
     present: BTreeMap<SocketAddr, bool>,
@@ -49,8 +49,8 @@ impl Members {
     /// Another agent has named these.
     pub fn named(&self, addresses: impl IntoIterator<Item = SocketAddr>) {
         let (mut known, named) = (self.lock(), BTreeSet::from_iter(addresses));
-        if !named.is_empty() {
-            known.listed.extend(&named);
+        known.listed.extend(&named);
+        if known.named.is_empty() {
             known.named = named;
         }
     }
@@ -115,11 +115,11 @@ mod tests {
         let [other, voters @ ..] = [1, 2, 3, 4].map(|number| SocketAddr::from(([127, 0, 0, number], 7100)));
         members.listed([other]);
         members.named(voters);
+        members.named([other]);
         let orders = ["h5", "h6", "h7"].map(|host| members.to_follow(&host.parse().unwrap()));
         assert_eq!(orders.iter().map(|order| order[0]).collect::<BTreeSet<_>>(), voters.into());
         assert!(orders.iter().all(|order| order[3] == other));
         members.are(voters.into());
-        members.named([other]);
         assert_eq!(members.to_follow(&"h5".parse().unwrap()), orders[0]);
     }
 

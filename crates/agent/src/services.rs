@@ -47,7 +47,7 @@ pub enum ServiceError {
     Ledger(#[from] FileError),
     /// Both sides would have one target, and the side that leaves would deregister the one that serves.
     #[error(
-        "service.{service}.port is now {port}, where one of its two releases runs: set the old port again, and change it when `deployinator status` shows one release on this host"
+        "service.{service} is still using its second port, {port}, which its new `port` and `instances` overlap: set the old values again, and change them when this host runs one release, at its first port. `deployinator restart --service {service}` takes it there"
     )]
     SharedPort {
         /// The service.
@@ -82,7 +82,10 @@ pub(crate) fn run(
     let guard = Guard::open(&parts.settings, service, &dir, &remembered, wired.assignments.clone())?;
     let first = Home::open(Side::A, mine.clone(), dir.clone())?;
     let port = second_port(service, mine, &remembered);
-    if let Some(port) = port.filter(|port| *port == mine.address.port() && remembered.other().is_some()) {
+    if let Some(port) = port
+        && port.abs_diff(mine.address.port()) < mine.instances
+        && (remembered.other().is_some() || mine.beside.is_some())
+    {
         return Err(ServiceError::SharedPort { service: service.clone(), port });
     }
     let second = port.map(|port| Home::open(Side::B, at_port(mine, port), instances::beside_dir(&dir)));

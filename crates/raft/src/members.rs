@@ -224,5 +224,5 @@ fn successor(now: &RaftStatus, fresh: Duration) -> Option<NodeId> {
     let able = now.peers.iter().filter(|(node, peer)| {
         now.voters.contains_key(*node) && peer.last_contact.is_some_and(|at| at.elapsed() <= fresh)
     });
-    able.max_by_key(|(_, peer)| peer.matched).map(|(node, _)| node.clone())
+    able.max_by_key(|(_, peer)| (peer.matched, peer.last_contact)).map(|(node, _)| node.clone())
 }
