@@ -108,9 +108,9 @@ async fn a_release_that_dies_in_its_soak_gives_way_to_the_old_process() -> Resul
     let mut watch = stage.watch(&push);
     watch.until_phase(HostPhase::Soaking).await?;
     says(&stage, "status", "(idle)").await?;
-    let status = stage.fleet.status().await?;
+    let serves = |h1: &v1::HostStatus| h1.availability() == v1::Availability::In && h1.pid.is_some();
+    let status = stage.wait_at(0, "h1 counts as in", |status| host(status, "h1").is_some_and(serves)).await?;
     let h1 = host(&status, "h1").context("h1")?;
-    assert_eq!(h1.availability(), v1::Availability::In);
     let new = rustix::process::Pid::from_raw(h1.pid().try_into()?).context("a pid")?;
     tests::signal(new, rustix::process::Signal::KILL)?;
     watch.until("it is quarantined", |event| event.kind == "quarantined").await?;

@@ -12,7 +12,7 @@ use model::host::{Ledger, Retirement, Step, Stored};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
-use super::{begin_on, completed, play_in, powerless_hosts::slow, scale_in, service};
+use super::{begin_on, completed, play_in, powerless_hosts::slow, scale_in, service, told};
 use crate::{
     fleet::{Lab, PATIENCE, WEB, instance},
     layout::{Declared, Layout, SERVICE, instances},
@@ -48,11 +48,16 @@ fn layout(kind: BalancerKind) -> Layout {
     Layout { hosts: 1, services: vec![web], kind, lag, long_ms: 500..=2_500, ..Layout::default() }
 }
 
+fn ledger(lab: &Lab) -> Result<Ledger> {
+    let file = lab.hosts[0].socket().with_file_name("services/web/ledger.json");
+    Ok(serde_json::from_slice::<Stored>(&fs::read(file)?)?.into())
+}
+
 /// Waits for a state. The ledger has each before it begins, and can be read while the agent is dead.
 async fn reaches(lab: &Lab, wanted: impl Fn(State) -> bool) -> Result<State> {
-    let (file, began) = (lab.hosts[0].socket().with_file_name("services/web/ledger.json"), Instant::now());
+    let began = Instant::now();
     loop {
-        let ledger = Ledger::from(serde_json::from_slice::<Stored>(&fs::read(&file)?)?);
+        let ledger = ledger(lab)?;
         let state =
             (ledger.change.as_ref().and_then(|change| change.phase.step()), ledger.other().map(|it| it.step));
         if wanted(state) {
@@ -63,14 +68,21 @@ async fn reaches(lab: &Lab, wanted: impl Fn(State) -> bool) -> Result<State> {
     }
 }
 
-/// One release runs, behind one target.
+/// Waits until one release runs, behind one target.
 async fn is_tidy(lab: &Lab, release: &str) -> Result<()> {
     completed(lab, release).await?;
     reaches(lab, |state| state == (None, None)).await?;
-    let targets = lab.cloud.targets(WEB).await?;
-    let registered = targets.iter().filter(|target| !["draining", "unused"].contains(&&*target.state));
-    ensure!(registered.count() == 1 && lab.hosts[0].pids_of("--start-ms")?.len() == 1, "{targets:?}");
-    Ok(())
+    // Right after a boot, the fleet and the ledger still say what they said before the power went.
+    lab.wait("one process behind one healthy target", async |lab: &Lab| {
+        let (targets, processes) = (lab.cloud.targets(WEB).await?, lab.hosts[0].pids_of("--start-ms")?);
+        let states = targets.iter().map(|target| &*target.state);
+        let registered = states.filter(|state| !["draining", "unused"].contains(state));
+        ensure!(registered.eq(["healthy"]) && processes.len() == 1, "{processes:?} behind {targets:?}");
+        ensure!(!ledger(lab)?.returning, "the agent has not seen it back yet");
+        Ok(true)
+    })
+    .await?;
+    completed(lab, release).await
 }
 
 /// Kills agent and keepers in each state that the host is seen in, until its other side is empty again.
@@ -97,6 +109,16 @@ async fn kill_all_along(lab: &mut Lab) -> Result<BTreeSet<State>> {
     }
 }
 
+/// Aborts a release that soaks while the old one drains, so that the old target has to join again.
+async fn turn_back(lab: &Lab, release: &str) -> Result<()> {
+    begin_on(lab, WEB, &Recipe::good(release), "soak = \"1h\"\n").await?;
+    reaches(lab, |(_, other)| Some(Retirement::Draining) <= other).await?;
+    told(lab, &["abort", "--service", WEB]).await?;
+    reaches(lab, |(step, other)| step != Some(Step::Soaking) || other < Some(Retirement::Draining))
+        .await
+        .map(drop)
+}
+
 async fn one_host(kind: BalancerKind) -> Result<()> {
     play_in(layout(kind), async |lab: &mut Lab| {
         let mut serving = String::new();
@@ -112,7 +134,17 @@ async fn one_host(kind: BalancerKind) -> Result<()> {
             lab.boot(0)?;
             is_tidy(lab, &serving).await?;
         }
+        turn_back(lab, "back-without-power").await?;
+        lab.hosts[0].switch_off();
+        lab.boot(0)?;
+        is_tidy(lab, &serving).await?;
+
         let (traffic, began) = (Traffic::start(lab).await?, Instant::now());
+        let old = lab.hosts[0].pids_of("--start-ms")?;
+        turn_back(lab, "back").await?;
+        kill_all_along(lab).await?;
+        is_tidy(lab, &serving).await?;
+        ensure!(lab.hosts[0].pids_of("--start-ms")? == old, "the old release was started anew");
         begin_on(lab, WEB, &Recipe { bad: Some(Bad::Health), ..Recipe::good("bad") }, POLICY).await?;
         kill_all_along(lab).await?;
         is_tidy(lab, &serving).await?;
