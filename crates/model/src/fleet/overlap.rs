@@ -95,9 +95,10 @@ impl ServiceContext<'_> {
         if !gains || !self.service.policy.beside || purpose == Purpose::Park {
             return Order::Replace;
         }
-        // A trial ends in a halt, and only a rollout that somebody asked for can halt. No other takes the risk.
-        let halts =
+        // A trial that fails goes back and halts. That takes a rollout that somebody asked for, and a release to go back to.
+        let asked =
             purpose.rollout().and_then(|id| self.rollout(id).ok()).is_some_and(|it| !it.is_rollback());
+        let halts = asked && !self.service.quarantine.contains_key(&from.id);
         let proven = self.service.overlapped.contains(&port);
         let doubtful = from == to || !proven;
         match (halts && doubtful, halts || proven) {

@@ -44,6 +44,60 @@ fn it_depends_on_the_host_the_policy_and_whether_the_port_has_worked() {
     }
 }
 
+/// A fleet whose hosts all have a second port.
+fn with_ports(hosts: u32, policy: Policy) -> Lab {
+    let mut lab = Lab::serving_with(hosts, policy);
+    lab.apply(Act::RaiseLevel { level: 2 });
+    for host in 1..=hosts {
+        lab.report(host, port(180));
+    }
+    lab
+}
+
+fn order_of_first_host(lab: &mut Lab) -> Order {
+    lab.wave(&[1]);
+    lab.grant(1).unwrap();
+    lab.here(1).change.as_ref().unwrap().order
+}
+
+#[test]
+fn after_a_restart_has_failed_beside_itself_the_next_release_is_a_trial_again() {
+    for (phase, order) in [(PhaseKind::Probing, Order::Trial), (PhaseKind::Soaking, Order::Beside)] {
+        let mut lab = with_ports(1, policy(1));
+        lab.report(1, Report::Overlap(Overlap { port: Some(180), retiring: Some(id("z")), warm: true }));
+        lab.report(1, port(180));
+        lab.ask(Request::Restart);
+        lab.stages("a");
+        lab.step(Step::EndStaging { rollout: lab.active(), dropped: Vec::new() }).unwrap();
+        assert_eq!(order_of_first_host(&mut lab), Order::Trial);
+        lab.moves(1, &[PhaseKind::Starting]);
+        let failure = Failure { phase, ..failure(Cause::Surroundings) };
+        lab.report(1, Report::Failed { fence: lab.fence(1), failure });
+        lab.reverts(1);
+        lab.ask(Request::Abort { leave: true });
+        lab.staged("b");
+        assert_eq!(order_of_first_host(&mut lab), order, "after a failure while {phase}");
+    }
+}
+
+#[test]
+fn no_trial_begins_without_a_release_to_go_back_to() {
+    let mut lab = with_ports(2, Policy { on_failure: OnFailure::Pause, ..policy(1) });
+    lab.staged("b");
+    assert_eq!(order_of_first_host(&mut lab), Order::Trial);
+    lab.changes(1);
+    lab.end_wave();
+    lab.wave(&[2]);
+    lab.grant(2).unwrap();
+    lab.begins(2);
+    lab.fails(2);
+    lab.reverts(2);
+    lab.ask(Request::Abort { leave: true });
+    lab.staged("c");
+    assert_eq!(lab.here(1).availability, Availability::In);
+    assert_eq!(order_of_first_host(&mut lab), Order::Replace);
+}
+
 #[test]
 fn nothing_of_it_is_taken_while_an_older_agent_may_vote() {
     let mut lab = Lab::serving(1);
