@@ -1,6 +1,6 @@
 //! What the configuration asks of this host and does not get. None of it stops the agent: each stops a start, or is left out.
 
-use std::{net::SocketAddr, path::Path};
+use std::{net::SocketAddr, ops::RangeInclusive, path::Path};
 
 use config::{Inventory, Programs, Service, Settings, Store};
 use model::ServiceName;
@@ -23,6 +23,7 @@ pub fn warnings(settings: &Settings) -> Vec<String> {
     let of_service = |(name, service)| {
         let found =
             about_service(settings, name, service).all().chain(crate::signatures::warnings(settings, name));
+        let found = found.chain(about_beside(service, look::outgoing_ports()));
         let found = found.map(|text| format!("service {name}: {text}"));
         found.chain(about_limits(name, &service.programs, cgroups.as_ref())).collect::<Vec<_>>()
     };
@@ -113,6 +114,27 @@ fn about_service(settings: &Settings, name: &ServiceName, service: &Service) -> 
     }
 }
 
+/// What goes wrong with a second port only later. `outgoing` are the ports that the kernel gives to connections.
+fn about_beside(service: &Service, outgoing: Option<RangeInclusive<u16>>) -> Vec<String> {
+    let Some(beside) = service.beside else { return Vec::new() };
+    let port = service.address.port();
+    let names_port =
+        |word: &String| word.split(|c: char| !c.is_ascii_digit()).any(|it| it == port.to_string());
+    let fixed =
+        matches!(&service.probe, Some(ProbeSpec::Command { argv, .. }) if argv.iter().any(names_port));
+    let fixed = fixed.then(|| {
+        format!("the probe's command names port {port}, where the old release answers for the new one: have it ask $PORT")
+    });
+    let ports = || (beside..=u16::MAX).take(service.instances.into());
+    let contested = outgoing.filter(|range| ports().any(|port| range.contains(&port))).map(|range| {
+        let (first, last) = range.into_inner();
+        format!(
+            "an outgoing connection can take the port of beside = {beside}, which holds the next rollout: choose one outside {first} to {last} (net.ipv4.ip_local_port_range)"
+        )
+    });
+    fixed.into_iter().chain(contested).collect()
+}
+
 fn about_limits(
     name: &ServiceName,
     programs: &Programs,
@@ -152,6 +174,22 @@ mod tests {
     fn nothing_is_wanting_where_nothing_is_asked_for() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(warnings(&settings(dir.path(), "")), [""; 0]);
+    }
+
+    #[test]
+    fn a_second_port_is_warned_of_where_connections_take_it_or_the_probe_misses_it() {
+        let found = |beside: u16, url: &str| {
+            let service = format!(
+                "beside = {beside}\ninstances = 2\nprobe = {{ kind = 'command', command = ['/bin/check', '{url}'] }}\n\
+                 balancer = {{ kind = 'local', url = 'http://127.0.0.1:7500' }}"
+            );
+            let settings = settings(Path::new("/state"), &service);
+            about_beside(&settings.services[&"web".parse::<ServiceName>().unwrap()], Some(500..=600)).concat()
+        };
+        assert_eq!(found(498, "http://localhost:$PORT/v19"), "");
+        assert!(found(499, "/health").contains("outside 500 to 600"));
+        assert!(found(498, "http://localhost:9/health").contains("have it ask $PORT"));
+        assert!(look::outgoing_ports().is_some_and(|ports| !ports.is_empty()));
     }
 
     #[test]

@@ -27,7 +27,7 @@ use supervisor::{
 pub(crate) use self::{
     disk::full,
     listeners::{Listener, of_ports, owned},
-    room::for_room,
+    room::{for_room, outgoing_ports},
 };
 
 /// What was found.

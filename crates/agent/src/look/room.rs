@@ -1,6 +1,6 @@
 //! Whether a second copy of a service fits beside the one that runs: its ports, and as much memory again.
 
-use std::{collections::BTreeSet, fs, net::SocketAddr, path::Path};
+use std::{collections::BTreeSet, fs, net::SocketAddr, ops::RangeInclusive, path::Path};
 
 use super::listeners::{is_taken, of_ports, owned};
 
@@ -11,6 +11,13 @@ pub(crate) fn for_room(addresses: &[SocketAddr], pids: BTreeSet<u32>) -> Option<
     };
     let by = of_ports(&[*taken]).pop().map_or_else(|| "a connection".to_owned(), |by| owned(by).to_string());
     Some(format!("port {} is taken by {by}: free it", taken.port()))
+}
+
+/// The ports that the kernel picks from for outgoing connections.
+pub(crate) fn outgoing_ports() -> Option<RangeInclusive<u16>> {
+    let text = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok()?;
+    let mut ends = text.split_whitespace().map(|end| end.parse().ok());
+    Some(ends.next()??..=ends.next()??)
 }
 
 /// Files that are mapped are left out: the kernel can drop them, and counts them as available.
