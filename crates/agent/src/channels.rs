@@ -26,6 +26,10 @@ const UNUSED: Duration = Duration::from_secs(20);
 /// How much of a stream that has a connection of its own may be on its way to a reader that does not read, in bytes.
 const WINDOW_BYTES: u32 = 64 << 10;
 
+/// How many bytes of headers the other end may remember for their compression. Each answer has a new date, which would fill the usual
+/// 4 kB, and a leader keeps about twice that for each host.
+const HEADER_TABLE_BYTES: u32 = 256;
+
 /// Connections to other agents. Clones share them.
 #[derive(Debug, Clone)]
 pub struct Channels {
@@ -98,6 +102,7 @@ fn waits(endpoint: Endpoint) -> Endpoint {
     endpoint
         .connect_timeout(CONNECT)
         .tcp_nodelay(true)
+        .http2_header_table_size(HEADER_TABLE_BYTES)
         .http2_keep_alive_interval(KEEPALIVE)
         .keep_alive_timeout(KEEPALIVE)
         .keep_alive_while_idle(true)
@@ -105,7 +110,24 @@ fn waits(endpoint: Endpoint) -> Endpoint {
 
 #[cfg(test)]
 mod tests {
+    use api::v1::{SightRequest, agent_client::AgentClient};
+    use tokio::{io::AsyncReadExt as _, net::TcpListener};
+
     use super::*;
+
+    #[tokio::test]
+    async fn the_other_end_is_told_to_remember_few_headers() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = AgentClient::new(Channels::default().to(listener.local_addr().unwrap()));
+        tokio::spawn(async move { client.sight(SightRequest::default()).await });
+        let (mut stream, _) = listener.accept().await.unwrap();
+        // RFC 9113: a preface of 24 bytes, a frame's head of 9, and settings of 6 each. The table's size is setting 1.
+        let mut head = [0; 24 + 9];
+        stream.read_exact(&mut head).await.unwrap();
+        let mut settings = vec![0; head[26].into()];
+        stream.read_exact(&mut settings).await.unwrap();
+        assert!(settings.chunks(6).any(|setting| setting == [0, 1, 0, 0, 1, 0]), "{settings:?}");
+    }
 
     #[test]
     fn calls_leave_from_the_address_that_is_listened_on_where_it_can_reach_the_other() {
