@@ -123,7 +123,7 @@ fn about_beside(service: &Service, outgoing: Option<RangeInclusive<u16>>) -> Vec
     let fixed =
         matches!(&service.probe, Some(ProbeSpec::Command { argv, .. }) if argv.iter().any(names_port));
     let fixed = fixed.then(|| {
-        format!("the probe's command names port {port}, where the old release answers for the new one: have it ask $PORT")
+        format!("the probe's command names port {port}, where the old release answers for the new one: use $PORT in a script, or under sh -c")
     });
     let ports = || (beside..=u16::MAX).take(service.instances.into());
     let contested = outgoing.filter(|range| ports().any(|port| range.contains(&port))).map(|range| {
@@ -160,7 +160,7 @@ fn whose_processes_count(programs: &Programs) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use std::{fs, os::unix::fs::PermissionsExt as _};
+    use std::{fs, os::unix::fs::PermissionsExt as _, time::Duration};
 
     use super::*;
 
@@ -178,17 +178,16 @@ mod tests {
 
     #[test]
     fn a_second_port_is_warned_of_where_connections_take_it_or_the_probe_misses_it() {
-        let found = |beside: u16, url: &str| {
-            let service = format!(
-                "beside = {beside}\ninstances = 2\nprobe = {{ kind = 'command', command = ['/bin/check', '{url}'] }}\n\
-                 balancer = {{ kind = 'local', url = 'http://127.0.0.1:7500' }}"
-            );
-            let settings = settings(Path::new("/state"), &service);
-            about_beside(&settings.services[&"web".parse::<ServiceName>().unwrap()], Some(500..=600)).concat()
+        let found = |beside: u16, script: &str| {
+            let settings = settings(Path::new("/state"), &format!("beside = {beside}\ninstances = 2"));
+            let argv = ["/bin/sh", "-c", script].map(String::from).into();
+            let probe = Some(ProbeSpec::Command { argv, timeout: Duration::from_secs(1) });
+            let web = settings.services[&"web".parse::<ServiceName>().unwrap()].clone();
+            about_beside(&Service { probe, ..web }, Some(500..=600)).concat()
         };
-        assert_eq!(found(498, "http://localhost:$PORT/v19"), "");
-        assert!(found(499, "/health").contains("outside 500 to 600"));
-        assert!(found(498, "http://localhost:9/health").contains("have it ask $PORT"));
+        assert_eq!(found(498, "curl localhost:$PORT/v19"), "");
+        assert!(found(499, "true").contains("outside 500 to 600"));
+        assert!(found(498, "curl localhost:9/health").contains("names port 9"));
         assert!(look::outgoing_ports().is_some_and(|ports| !ports.is_empty()));
     }
 

@@ -114,9 +114,9 @@ async fn turn_back(lab: &Lab, release: &str) -> Result<()> {
     begin_on(lab, WEB, &Recipe::good(release), "soak = \"1h\"\n").await?;
     reaches(lab, |(_, other)| Some(Retirement::Draining) <= other).await?;
     told(lab, &["abort", "--service", WEB]).await?;
-    reaches(lab, |(step, other)| step != Some(Step::Soaking) || other < Some(Retirement::Draining))
-        .await
-        .map(drop)
+    reaches(lab, |(step, other)| step != Some(Step::Soaking) || other < Some(Retirement::Draining)).await?;
+    // The old release soaks as well.
+    told(lab, &["policy", "set", &lab.policy(POLICY)?.display().to_string(), "--service", WEB]).await
 }
 
 async fn one_host(kind: BalancerKind) -> Result<()> {
