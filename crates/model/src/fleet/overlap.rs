@@ -108,6 +108,16 @@ impl ServiceContext<'_> {
         }
     }
 
+    /// A change has failed in `phase`. If it was a trial, it no longer counts that earlier releases could run twice.
+    pub(super) fn doubt_port(&mut self, host: &HostId, phase: PhaseKind) -> Result<(), Refusal> {
+        let here = self.host_mut(host)?;
+        let tried = here.change.as_ref().is_some_and(|change| change.order == Order::Trial);
+        if let Some(port) = here.overlap.port.filter(|_| tried && phase < PhaseKind::Soaking) {
+            self.service.overlapped.remove(&port);
+        }
+        Ok(())
+    }
+
     pub(super) fn overlap(&mut self, host: &HostId, now: &Overlap) -> Result<(), Refusal> {
         let here = self.host_mut(host)?;
         let before = std::mem::replace(&mut here.overlap, now.clone());

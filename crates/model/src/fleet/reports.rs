@@ -150,13 +150,7 @@ impl ServiceContext<'_> {
         }
         change.phase = PhaseKind::Reverting;
         let (to, purpose) = (change.to.clone(), change.purpose);
-        if change.order == Order::Trial
-            && failure.phase < PhaseKind::Soaking
-            && let Some(port) = self.host_mut(host)?.overlap.port
-        {
-            // That earlier releases could run twice says nothing any more.
-            self.service.overlapped.remove(&port);
-        }
+        self.doubt_port(host, failure.phase)?;
         let here = self.host_mut(host)?;
         here.availability = Availability::Out;
         here.out_reason = Some(failure.reason.clone());
