@@ -108,7 +108,7 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// A change has failed in `phase`. If it was a trial, it no longer counts that earlier releases could run twice.
+    /// A trial that fails before its soak makes the host's second port unproven: the service may be unable to run twice.
     pub(super) fn doubt_port(&mut self, host: &HostId, phase: PhaseKind) -> Result<(), Refusal> {
         let here = self.host_mut(host)?;
         let tried = here.change.as_ref().is_some_and(|change| change.order == Order::Trial);
