@@ -16,6 +16,9 @@ use tonic::transport::{Channel, Endpoint};
 
 /// How long a connection may take to be made.
 const CONNECT: Duration = Duration::from_secs(1);
+/// How many times there and back a connection with TLS may need: TCP and TLS for certificates, both again for keys, and an introduction.
+/// Each gets the time that TCP alone has in plaintext.
+const ROUND_TRIPS: u32 = 5;
 /// How long a connection may be silent before it is probed, and then before it is given up. A little more than the beat of
 /// an assignment's stream, which so needs no probe.
 const KEEPALIVE: Duration = Duration::from_millis(2200);
@@ -85,10 +88,11 @@ impl Channels {
         let endpoint =
             Endpoint::from_shared(format!("http://{address}")).expect("a socket address makes a valid URI");
         let from = source(self.listen, address.ip());
-        match &self.tls {
-            Some(tls) => waits(endpoint).connect_with_connector_lazy(tls.clone().from(from).to_host(host)),
-            None => waits(endpoint).local_address(from).connect_lazy(),
-        }
+        let endpoint = waits(endpoint);
+        let Some(tls) = &self.tls else { return endpoint.local_address(from).connect_lazy() };
+        let each = endpoint.get_connect_timeout().unwrap_or(CONNECT);
+        let connector = tls.clone().from(from).to_host(host).within(each);
+        endpoint.connect_timeout(each * ROUND_TRIPS).connect_with_connector_lazy(connector)
     }
 }
 

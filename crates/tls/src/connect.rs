@@ -86,7 +86,7 @@ impl Connector {
         Self { or_plaintext, ..self }
     }
 
-    /// Gives up on an agent that has not shaken hands in this time. One that has may take longer to have a proof verified.
+    /// Gives up on an agent that takes this long to accept, or then to shake hands. It may take longer to have a proof verified.
     #[must_use]
     pub fn within(self, within: Duration) -> Self {
         Self { within, ..self }
@@ -95,7 +95,7 @@ impl Connector {
     async fn connect(self, uri: Uri) -> Result<TokioIo<Wire>, ConnectError> {
         let wire = match self.meet(&uri).await {
             Err(ConnectError::Plaintext) if self.or_plaintext && !self.credentials.is_tls_only() => {
-                Wire::Plain(self.reach(&uri).await?)
+                Wire::Plain(self.in_time(self.reach(&uri)).await?)
             }
             met => Wire::Tls(Box::new(met?)),
         };
@@ -197,12 +197,14 @@ impl Connector {
     }
 
     async fn shake(&self, uri: &Uri, key: &Key, protocol: &[u8]) -> Result<Stream, ConnectError> {
-        let shaken = async { shake(self.reach(uri).await?, Some(key), protocol).await.map_err(told) };
-        timeout(self.within, shaken).await.map_err(|_| {
-            io::Error::new(
-                io::ErrorKind::TimedOut,
-                format!("no connection within {:.1} s", self.within.as_secs_f32()),
-            )
+        let stream = self.in_time(self.reach(uri)).await?;
+        self.in_time(shake(stream, Some(key), protocol)).await.map_err(told)
+    }
+
+    async fn in_time<T>(&self, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        timeout(self.within, step).await.map_err(|_| {
+            let text = format!("no connection within {:.1} s", self.within.as_secs_f32());
+            io::Error::new(io::ErrorKind::TimedOut, text)
         })?
     }
 }

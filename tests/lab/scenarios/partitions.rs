@@ -190,6 +190,8 @@ async fn s04_slow_cables_cost_time_and_no_request() -> Result<()> {
     play(async |lab: &mut Lab| {
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
+        let all: Vec<usize> = (0..lab.hosts.len()).collect();
+        let follower = all_but(lab, leader_among(lab, &all).await?)[0];
         // From host to host it is two cables.
         let delay = Duration::from_millis(100);
         let numbers = lab.hosts.iter().map(|host| host.number);
@@ -199,6 +201,13 @@ async fn s04_slow_cables_cost_time_and_no_request() -> Result<()> {
             TcpStream::connect((lab.hosts[0].address, AGENT)).await.context("connect")?;
             ensure!(2 * delay <= asked.elapsed(), "nothing is slow");
             Ok(true)
+        })
+        .await?;
+        // Its connections are made anew, each with a handshake and an introduction.
+        lab.hosts[follower].kill_agent()?;
+        lab.start_agent(follower)?;
+        lab.wait("a restarted agent reaches its leader", async |lab: &Lab| {
+            Ok(seen_by(lab, &[follower]).await?["stale"].is_null())
         })
         .await?;
         let slowly = lab.release(&Recipe::good("slowly"))?;

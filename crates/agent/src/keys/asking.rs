@@ -18,6 +18,8 @@ use crate::link::{LEADER_KEY, Link, VERSION};
 
 /// Longest search for a member that reads its replica.
 const READ: Duration = Duration::from_millis(1500);
+/// Longest wait for one of them, so that another one is still asked.
+const READ_ONE: Duration = Duration::from_secs(1);
 /// Longest wait for the leader, which asks STS or an issuer.
 const VERIFY: Duration = Duration::from_secs(8);
 
@@ -59,6 +61,7 @@ impl Keys {
         let mut turns: VecDeque<SocketAddr> = left.iter().copied().collect();
         turns.make_contiguous().shuffle(&mut rand::rng());
         let mut leader = link.leader();
+        let each = if matches!(question, Question::Whose(_)) { READ_ONE } else { VERIFY };
         let question = serde_json::to_vec(question).ok()?;
         let request = KeysRequest { version: VERSION, cluster: link.cluster().to_string(), question };
         while let Some(address) = leader.take().or_else(|| turns.pop_front()) {
@@ -66,7 +69,9 @@ impl Keys {
             if !left.remove(&address) {
                 continue;
             }
-            match AgentClient::new(link.channels().to(address)).keys(request.clone()).await {
+            let mut member = AgentClient::new(link.channels().to(address));
+            let Ok(answer) = timeout(each, member.keys(request.clone())).await else { continue };
+            match answer {
                 Ok(told) => return serde_json::from_slice(&told.get_ref().answer).ok(),
                 Err(refusal) => {
                     leader = refusal
