@@ -4,8 +4,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use api::v1::{self, HostPhase};
-use demo::releases::{Bad, Recipe};
-use tests::{Disturbed, Stage, Wires, host, policy, web, within};
+use demo::{
+    fleet::SERVICE,
+    releases::{Bad, Recipe},
+};
+use tests::{Disturbed, Stage, Wires, client, host, policy, web, within};
+use tonic::Code;
 
 /// A release whose probing lasts long enough to be met.
 fn slow() -> Recipe {
@@ -78,6 +82,22 @@ async fn a_holder_that_is_cut_off_finishes_under_its_own_grant() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_holder_that_is_cut_off_with_a_bad_release_reverts_under_its_own_grant() -> Result<()> {
     the_holder_is_cut_off(Recipe { bad: Some(Bad::Health), ..Recipe::good("release-2") }).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_agent_that_has_not_seen_a_push_does_not_deny_its_rollout() -> Result<()> {
+    let (mut stage, wires) = Stage::wired(3).await?;
+    let leader = stage.leader().await?;
+    let behind = stage.other_than(&[leader])?;
+    wires.cut(behind);
+    let release = stage.release(&Recipe::good("release-2"))?;
+    let push = stage.push_at(leader, &release, Some(policy())).await??;
+    let request = v1::WatchRequest { service: SERVICE.into(), rollout: Some(push.rollout), after: None };
+    let refused = client(stage.fleet.agents[behind].address).await?.watch(request).await.err();
+    let refused = refused.context("it told of a rollout that it cannot know")?;
+    assert_eq!((refused.code(), tests::exit_of(&refused)), (Code::OutOfRange, Some(69)), "{refused}");
+    assert!(refused.message().contains(&stage.fleet.agents[leader].host), "who is missing: {refused}");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -44,7 +44,7 @@ pub struct Script {
     pub status: Option<Result<v1::StatusResponse, Status>>,
     /// To the next questions for the status, one each; after them, `status`.
     pub statuses: VecDeque<v1::StatusResponse>,
-    /// After `statuses`, questions for the status are taken and never answered.
+    /// After `statuses`, questions for the status are taken and never answered; so are watches after `watches`.
     pub silent: bool,
     /// To a question for the history.
     pub history: v1::HistoryResponse,
@@ -58,7 +58,9 @@ pub struct Script {
     pub refusal: Option<Status>,
     /// One for each watch, in order; unavailable when they are used up.
     pub watches: VecDeque<Vec<Play<watch_response::Item>>>,
-    /// The same for streams of events.
+    /// To watches once those are used up, where it is another refusal.
+    pub no_watch: Option<Status>,
+    /// The same as `watches` for streams of events.
     pub events: VecDeque<Vec<Play<events_response::Item>>>,
     /// The same for streams of output.
     pub logs: VecDeque<Vec<Play<logs_response::Item>>>,
@@ -222,12 +224,16 @@ impl v1::deployinator_server::Deployinator for Playing {
     }
 
     async fn watch(&self, request: Request<v1::WatchRequest>) -> Answer<Self::WatchStream> {
-        let plays = {
+        let (plays, silent, refusal) = {
             let mut script = self.script();
             script.watched.push(request.into_inner());
-            script.watches.pop_front()
+            (script.watches.pop_front(), script.silent, script.no_watch.clone())
         };
-        play(plays, |item| v1::WatchResponse { item })
+        match (plays, refusal) {
+            (None, _) if silent => std::future::pending().await,
+            (None, Some(refusal)) => Err(refusal),
+            (plays, _) => play(plays, |item| v1::WatchResponse { item }),
+        }
     }
 
     async fn status(&self, _: Request<v1::StatusRequest>) -> Answer<v1::StatusResponse> {

@@ -59,6 +59,12 @@ pub fn no_quorum(stale: &Stale) -> Status {
     status(Code::Unavailable, Exit::Unavailable, text, Some(&without_majority(&stale.missing)))
 }
 
+/// The answer of an agent that has yet to see the rollout that is to be watched: `OUT_OF_RANGE`, exit code 69.
+#[must_use]
+pub fn behind(text: impl Into<String>) -> Status {
+    status(Code::OutOfRange, Exit::Unavailable, text, Some("ask another agent, or this one again"))
+}
+
 /// The answer when a leader may have taken what was asked for, and its answer was lost: `UNAVAILABLE`, exit code 69.
 #[must_use]
 pub fn answer_lost(text: impl Into<String>) -> Status {

@@ -2,7 +2,7 @@
 
 use api::{Stale, exit::Exit, refusal};
 use model::{
-    RolloutId, ServiceName,
+    Revision, RolloutId, ServiceName,
     forming::{self, FormingHold},
 };
 use ports::{fault::Chain, store::NotARelease};
@@ -32,6 +32,12 @@ pub(super) fn no_such_rollout(service: &ServiceName, rollout: RolloutId) -> Stat
     let text = format!("{service} has no rollout {rollout}, or has it no longer");
     let next = format!("`deployinator history --service {service}` shows those that are kept");
     refusal::status(Code::NotFound, Exit::Rejected, text, Some(&next))
+}
+
+/// The replica here has yet to see what is asked about; with `stale`, because no leader answers.
+pub(super) fn behind(has: Revision, needs: Revision, stale: Option<&Stale>) -> Status {
+    let why = stale.map(|stale| format!(": {}", stale.reason)).unwrap_or_default();
+    refusal::behind(format!("this agent has seen revision {}, and not yet {}{why}", has.0, needs.0))
 }
 
 /// A proposal found no leader in time.

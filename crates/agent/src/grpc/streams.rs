@@ -25,6 +25,7 @@ use super::{
     door::{Asked, Door},
     refusals,
     route::{Client, Streamed},
+    stale::stale,
 };
 use crate::{core::Core, stream_limits::Place};
 
@@ -32,8 +33,8 @@ use crate::{core::Core, stream_limits::Place};
 const LOOK: Duration = Duration::from_millis(500);
 /// How long a stream lasts that was read from an old replica from its beginning.
 const OLD_FOR: Duration = Duration::from_secs(10);
-/// Longest wait for this replica to see a rollout that another one has accepted.
-const CATCH_UP: Duration = Duration::from_secs(5);
+/// Longest wait for this replica to see a rollout that another one has accepted. The caller is left time to ask elsewhere.
+const CATCH_UP: Duration = Duration::from_secs(2);
 
 /// A stream takes a place here until it ends, also one that is passed on. `here` keeps its place itself: a reader that is let go gives it back, though
 /// its connection lasts.
@@ -219,16 +220,22 @@ async fn find(
 ) -> Result<RolloutId, Status> {
     let mut state = core.link.node().state();
     let newest = door.own_status(service.to_string()).await;
+    let is_led = newest.as_ref().is_ok_and(|newest| !newest.stale);
     let seen_by = match (asked, newest) {
         // The leader knows of every rollout that was accepted before it was asked.
-        (_, Ok(newest)) if !newest.stale => newest.revision,
+        (_, Ok(newest)) if is_led => newest.revision,
         // A rollout is named by the entry that made it; what was done about it since counts too.
         (Some(asked), newest) => newest.map_or(asked.0, |newest| newest.revision.max(asked.0)),
         (None, newest) => newest?.revision,
     };
-    // Without a leader this replica's word is all there is.
     let _ = tokio::time::timeout(CATCH_UP, state.wait_for(|fleet| seen_by <= fleet.revision.0)).await;
     let fleet = state.borrow().clone();
+    // It would deny a rollout that it has yet to see, or tell how an earlier one ended. Without a leader its last one is the best there is.
+    let misleads = asked.map_or(is_led, |asked| is_led || fleet.revision.0 < asked.0);
+    if fleet.revision.0 < seen_by && misleads {
+        let stale = if is_led { None } else { Some(stale(core).await) };
+        return Err(refusals::behind(fleet.revision, Revision(seen_by), stale.as_ref()));
+    }
     let known = known(&fleet, service)?;
     let found = match asked {
         Some(asked) => known.rollouts.get(&asked).map(|rollout| rollout.id),

@@ -4,7 +4,7 @@ use std::{
     error::Error,
     sync::{
         Mutex,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -28,6 +28,7 @@ const PROVING: Duration = Duration::from_secs(15);
 pub(super) struct Agents {
     agents: Vec<(Address, Mutex<Option<Channel>>)>,
     first: AtomicUsize,
+    answered: AtomicBool,
     tls: Option<Credentials>,
     pub(super) patience: Patience,
 }
@@ -35,7 +36,7 @@ pub(super) struct Agents {
 impl Agents {
     pub(super) fn new(addresses: Vec<Address>, patience: Patience, tls: Option<Credentials>) -> Self {
         let agents = addresses.into_iter().map(|address| (address, Mutex::new(None))).collect();
-        Self { agents, first: AtomicUsize::new(0), tls, patience }
+        Self { agents, first: AtomicUsize::new(0), answered: AtomicBool::new(false), tls, patience }
     }
 
     /// How much longer a first connection may take, while the two ends prove to each other who they are.
@@ -62,9 +63,15 @@ impl Agents {
         &self.agents[agent].0
     }
 
-    /// This one is asked first from now on.
+    /// This one has answered, and is asked first from now on.
     pub(super) fn prefer(&self, agent: usize) {
         self.first.store(agent, Ordering::Relaxed);
+        self.answered.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether any of them ever has.
+    pub(super) fn has_answered(&self) -> bool {
+        self.answered.load(Ordering::Relaxed)
     }
 
     /// This one did not do: its connection is dropped, and another one is asked first.

@@ -28,12 +28,12 @@ pub use self::{
 /// How long a client waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Patience {
-    /// For a connection to one agent.
+    /// For one agent to accept a connection, and then for its handshake.
     pub connect: Duration,
     /// For any agent that answers a call. Within it, a caller knows that there is no quorum; one that is there may take as long as [`Call`](crate::Call)
     /// allows.
     pub call: Duration,
-    /// For any agent that takes a stream up at first, and for one that sends it without a quorum before another one is asked.
+    /// For any agent that takes a stream up while none has ever answered, and for one that sends it without a quorum before another one is asked.
     pub stream: Duration,
     /// For an agent with a quorum that takes a stream up again.
     pub quorum: Duration,

@@ -109,8 +109,9 @@ pub(super) struct Resuming<S: Source> {
     open: Option<(usize, Streaming<S::Message>)>,
     /// When that was opened.
     opened: Instant,
-    /// Whether an agent has ever taken the stream up. Until then a wrong address is more likely than a fleet that is away.
-    taken_up: bool,
+    /// Whether an agent has shown that it is there, to this stream or to an earlier call. Until then a wrong address is more likely than a
+    /// fleet that is away.
+    found: bool,
     /// Whether patience has an end.
     gives_up: bool,
     /// Since when nobody can say how it goes, and why.
@@ -150,11 +151,11 @@ impl Quiet {
 impl<S: Source> Resuming<S> {
     pub(super) fn new(client: Client, source: S) -> Self {
         Self {
+            found: client.agents.has_answered(),
             client,
             source,
             open: None,
             opened: Instant::now(),
-            taken_up: false,
             gives_up: true,
             quiet: None,
             turn_ends: None,
@@ -240,7 +241,7 @@ impl<S: Source> Resuming<S> {
         }
         // An agent that starts again is soon back.
         let is_short = quiet.no_quorum.is_none() && (quiet.attempts.is_empty() || lasted < FIRST);
-        if !self.taken_up || is_short {
+        if !self.found || is_short {
             return Ok(None);
         }
         let reason = quiet.reason();
@@ -254,7 +255,7 @@ impl<S: Source> Resuming<S> {
 
     fn patience(&self) -> Option<Duration> {
         let patience = &self.client.agents.patience;
-        match (self.taken_up, self.gives_up) {
+        match (self.found, self.gives_up) {
             (false, _) => Some(patience.stream),
             (true, true) => Some(patience.quorum),
             (true, false) => None,
@@ -308,6 +309,8 @@ impl<S: Source> Resuming<S> {
                     let exit = Exit::Rejected;
                     self.unknown.push(ClientError::Refused { attempted, address, reason, exit, next });
                 }
+                // It is one of the fleet's, and behind.
+                self.found |= status.code() == Code::OutOfRange;
                 if no_quorum {
                     let from = (self.address(agent), reason.clone());
                     self.quiet().no_quorum = Some(from);
@@ -334,7 +337,7 @@ impl<S: Source> Resuming<S> {
                 Ok(stream) => {
                     self.client.agents.prefer(agent);
                     (self.open, self.opened) = (Some((agent, stream)), Instant::now());
-                    (self.taken_up, self.pause) = (true, PAUSE);
+                    (self.found, self.pause) = (true, PAUSE);
                     self.quiet().attempts.clear();
                     return Ok(());
                 }
@@ -379,7 +382,11 @@ impl<S: Source> Resuming<S> {
         let status = match opened {
             Ok(Ok(stream)) => return Ok(Ok(stream)),
             Ok(Err(status)) => status,
-            Err(_) => Status::deadline_exceeded("no answer to the call"),
+            Err(_) => {
+                // Its connection has outlasted a keepalive, so it is there, and slow. The next round begins with another one.
+                self.found |= self.client.agents.patience.stream / 2 < left;
+                Status::deadline_exceeded("no answer to the call")
+            }
         };
         self.failed(agent, &status).map(Err)
     }

@@ -214,6 +214,41 @@ async fn a_watch_goes_on_with_another_agent_and_misses_and_repeats_nothing() {
     assert_eq!((asked.rollout, asked.after), (Some(7), Some(Cursor { revision: 9, index: 0 })));
 }
 
+/// Follows a rollout through these agents until it has ended.
+async fn follow_to_the_end(client: &Client) {
+    let mut watch = client.watch(&"web".parse().unwrap(), Some(RolloutId(7)), None).patient();
+    while !matches!(watch.next().await.unwrap().unwrap(), Step::Item(WatchItem::Ended(_))) {}
+}
+
+#[tokio::test]
+async fn an_agent_that_is_slow_to_take_a_watch_up_keeps_nobody_from_the_next_one() {
+    let slow = FakeAgent::start(Script { silent: true, ..Script::default() }).await;
+    let next = FakeAgent::start(Script { watches: [vec![ended()]].into(), ..Script::default() }).await;
+    follow_to_the_end(&client(&[slow.address(), next.address()])).await;
+}
+
+#[tokio::test]
+async fn a_fleet_that_has_accepted_a_push_is_waited_for_and_not_taken_for_a_wrong_address() {
+    let agent = FakeAgent::start(Script { push: Some(Ok(pushed())), ..Script::default() }).await;
+    let client = client(&[agent.address()]);
+    client.push(push()).await.unwrap();
+    tokio::join!(follow_to_the_end(&client), takes_it_up_late(&agent));
+}
+
+#[tokio::test]
+async fn an_agent_that_has_yet_to_see_a_rollout_is_waited_for() {
+    let agent =
+        FakeAgent::start(Script { no_watch: Some(refusal::behind("not yet")), ..Script::default() }).await;
+    let client = client(&[agent.address()]);
+    tokio::join!(follow_to_the_end(&client), takes_it_up_late(&agent));
+}
+
+/// Long after a wrong address would have been given up.
+async fn takes_it_up_late(agent: &FakeAgent) {
+    tokio::time::sleep(PATIENCE.stream * 4).await;
+    agent.script().watches.push_back(vec![ended()]);
+}
+
 #[tokio::test]
 async fn a_gap_is_handed_on() {
     let gap = v1::Gap { resumes_at: Some(Cursor { revision: 20, index: 0 }) };
