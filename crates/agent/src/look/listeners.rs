@@ -56,12 +56,11 @@ impl Listener {
 /// Who keeps a service from listening at one of these addresses: there, or at all addresses of the host. Owners are not looked for.
 pub(crate) fn of_ports(addresses: &[SocketAddr]) -> Vec<Listener> {
     if addresses.is_empty() {
-        // The system goes through its whole table of connections for this: 30 ms on a host with 24 GiB.
+        // The system may go through its whole table of connections for this: 30 ms on a host with 24 GiB.
         return Vec::new();
     }
-    let text = |name: &str| fs::read_to_string(format!("/proc/self/net/{name}")).unwrap_or_default();
-    let (four, six) = (text("tcp"), text("tcp6"));
-    let all = four.lines().chain(six.lines()).filter_map(parse);
+    let tables = ["tcp", "tcp6"].map(|name| fs::File::open(format!("/proc/self/net/{name}")));
+    let all = tables.into_iter().flatten().flat_map(|table| listeners(io::BufReader::new(table)));
     let in_the_way = |found: &Listener| {
         addresses.iter().filter(|address| found.address.port() == address.port()).any(|address| {
             let (here, there) = (found.address.ip(), address.ip().to_canonical());
@@ -84,7 +83,12 @@ pub(super) fn is_taken(address: SocketAddr) -> bool {
     bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
 }
 
-/// One line of `/proc/net/tcp` or `tcp6`, if that socket listens.
+/// The listeners of `/proc/net/tcp` or `tcp6`. They come before the connections, of which a busy host has megabytes.
+pub(super) fn listeners(table: impl io::BufRead) -> impl Iterator<Item = Listener> {
+    table.lines().skip(1).map_while(|line| parse(&line.ok()?))
+}
+
+/// One line of such a table, if that socket listens.
 fn parse(line: &str) -> Option<Listener> {
     let fields: Vec<&str> = line.split_ascii_whitespace().collect();
     let (address, port) = fields.get(1)?.split_once(':')?;

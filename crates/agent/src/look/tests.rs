@@ -221,6 +221,15 @@ fn who_listens_is_found_with_its_pid_where_it_is_in_the_way() {
 }
 
 #[test]
+fn a_table_of_sockets_is_read_no_further_than_its_first_connection() {
+    let line = |state| format!("0: 00000000:1F90 00000000:0000 {state} 0:0 00:0 0 0 0 4711 1\n");
+    let text = ["sl local_address\n".to_owned(), line("0A"), line("0A"), line("01"), line("06")].concat();
+    let mut table = text.as_bytes();
+    assert_eq!(listeners::listeners(&mut table).count(), 2);
+    assert_eq!(table, line("06").as_bytes());
+}
+
+#[test]
 fn who_listens_at_all_addresses_of_ipv6_is_in_the_way_where_the_system_says_so() {
     for only_ipv6 in [true, false] {
         let everywhere = Socket::new(Domain::IPV6, Type::STREAM, None).unwrap();
