@@ -15,6 +15,7 @@ async fn leader_amid(stage: &mut Stage) -> Result<usize> {
         stage.fleet.stop(leader).await?;
         stage.another_leads(leader).await?;
         stage.fleet.start(leader)?;
+        stage.wait_at(leader, "it is back", |status| !status.stale).await?;
     }
     anyhow::bail!("the first or the last host leads, whatever is stopped")
 }
