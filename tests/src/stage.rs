@@ -33,6 +33,9 @@ use crate::{
 pub const PATIENCE: Duration = Duration::from_secs(45);
 /// Time between two looks.
 const LOOK: Duration = Duration::from_millis(20);
+/// What each of a load's eight short callers waits after a request: one comes every 3 ms, and the processors are left to the agents.
+pub const THINK: Duration = Duration::from_millis(25);
+
 /// Fast enough for tests, slow enough for a busy machine.
 const TIMERS: &str = "\n[timers]\nheartbeat = \"200ms\"\nelection_min = \"800ms\"\nelection_max = \"1500ms\"\n\
                       sighting = \"250ms\"\nsilent_after = \"2s\"\n";
@@ -322,7 +325,8 @@ impl Stage {
     /// There is no balancer.
     pub fn load(&self) -> Result<Load> {
         let balancer = self.balancer.as_ref().context("a balancer")?;
-        let options = LoadOptions { long_ms: 100..=600, ..LoadOptions::new(balancer.data_address()) };
+        let options = LoadOptions::new(balancer.data_address());
+        let options = LoadOptions { long_ms: 100..=600, think: THINK, ..options };
         Ok(Load::start(options))
     }
 

@@ -42,7 +42,7 @@ async fn serving_behind(group: &GroupOptions) -> Result<(Cloud, Stage, v1::PushR
 }
 
 fn load(cloud: &Cloud) -> Load {
-    Load::start(LoadOptions { long_ms: 100..=600, ..LoadOptions::new(cloud.front) })
+    Load::start(LoadOptions { long_ms: 100..=600, think: tests::THINK, ..LoadOptions::new(cloud.front) })
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// So many more tests than processors at the same time: those of clusters wait now and then, for timers and for each other.
-const TESTS_BESIDE: usize = 1;
+const TESTS_BESIDE: usize = 2;
 /// The lab has a runner of its own.
 const LAB: &str = "lab";
 /// So many tests of a program may fail beside others and pass alone. More are no matter of a busy machine.

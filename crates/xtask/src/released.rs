@@ -146,16 +146,17 @@ fn lay_out(root: &Path, source: &Path, release: &str) -> Result<()> {
 /// The release's manifest with its members in `folder`. Dependencies get the profile and the features that they have today: more than a program asks for
 /// changes nothing in it, and fewer would have them compiled twice.
 fn deeper(mut old: Table, today: &Table, folder: &str) -> Result<Table> {
-    if let Some(mut profiles) = today.get("profile").cloned() {
-        // Only dependencies are shared. The release's own `model` runs too little to be worth optimising.
+    let dependencies = |manifest: &Table| manifest.get("workspace")?.get("dependencies")?.as_table().cloned();
+    let (profiles, today) = (today.get("profile").cloned(), dependencies(today));
+    let today = today.context("today's Cargo.toml has no [workspace.dependencies]")?;
+    if let Some(mut profiles) = profiles {
+        // Only dependencies are shared. The release's own crates run too little to be worth optimising.
         let packages = profiles.get_mut("dev").and_then(|dev| dev.get_mut("package")?.as_table_mut());
         if let Some(packages) = packages {
-            packages.remove("model");
+            packages.retain(|name, _| today.get(name).is_none_or(|it| it.get("path").is_none()));
         }
         old.insert("profile".to_owned(), profiles);
     }
-    let dependencies = |manifest: &Table| manifest.get("workspace")?.get("dependencies")?.as_table().cloned();
-    let today = dependencies(today).context("today's Cargo.toml has no [workspace.dependencies]")?;
     let mut theirs =
         dependencies(&old).context("the release's Cargo.toml has no [workspace.dependencies]")?;
     for (name, dependency) in &mut theirs {
@@ -204,7 +205,8 @@ mod tests {
     fn a_release_keeps_its_versions_and_gets_the_features_of_today() {
         let old = "[workspace]\nmembers = [\"crates/*\"]\n[workspace.dependencies]\nmodel = { path = \"crates/model\" }\n\
                    bytes = \"1.1\"\ntokio = { version = \"1.5\", features = [\"fs\", \"net\"] }\n[profile.dev]\ndebug = 1\n";
-        let today = "[workspace.dependencies]\nbytes = \"1.2\"\ntokio = { version = \"2\", features = [\"net\", \"time\"] }\n\
+        let today = "[workspace.dependencies]\nmodel.path = \"crates/model\"\nbytes = \"1.2\"\n\
+                     tokio = { version = \"2\", features = [\"net\", \"time\"] }\n\
                      [profile.dev.package]\nmodel.opt-level = 1\nsha2.opt-level = 3\n";
         let made = deeper(toml::from_str(old).unwrap(), &toml::from_str(today).unwrap(), "1a2b").unwrap();
         let wanted = "[workspace]\nmembers = [\"1a2b/crates/*\", \"1a2b/tests\", \"crates/base2histogram\", \"features\"]\n\
