@@ -38,6 +38,8 @@ const POLICY: &str = "max_unavailable = 1\ncanary = 1\nsoak = \"1s\"\n[deadlines
 const SOAK: Duration = Duration::from_secs(1);
 /// Short waits, two slots.
 const TWO_SLOTS: &str = "max_unavailable = 2\ncanary = 1\nsoak = \"1s\"\n[deadlines]\nhealthy = \"10s\"\n";
+/// For a release that only sets the scene; `userdata` and `first_boot` show how a first one comes. It soaks until requests have followed.
+const ALL_AT_ONCE: &str = "max_unavailable = 9\ncanary = 9\nsoak = \"2s\"\n[deadlines]\nhealthy = \"30s\"\n";
 
 /// Sets up a fleet of five that serves release 1, and plays a scenario with it. What the agents logged is shown where it fails.
 async fn play(scenario: impl AsyncFnOnce(&mut Lab) -> Result<()>) -> Result<()> {
@@ -49,7 +51,8 @@ async fn play_in(layout: Layout, scenario: impl AsyncFnOnce(&mut Lab) -> Result<
     play_from_nothing(layout, async |lab: &mut Lab| {
         lab.form().await?;
         let first = lab.release(&Recipe::good("release-1"))?;
-        expect(lab, &first, POLICY, 0).await?;
+        expect(lab, &first, ALL_AT_ONCE, 0).await?;
+        told(lab, &["policy", "set", &lab.policy(POLICY)?.display().to_string(), "--service", WEB]).await?;
         scenario(lab).await
     })
     .await
