@@ -214,17 +214,26 @@ async fn a_watch_goes_on_with_another_agent_and_misses_and_repeats_nothing() {
     assert_eq!((asked.rollout, asked.after), (Some(7), Some(Cursor { revision: 9, index: 0 })));
 }
 
-/// Follows a rollout through these agents until it has ended.
-async fn follow_to_the_end(client: &Client) {
+/// Follows a rollout to its end, which `late` tells only once the watch has said that it waits. One that finds no agent gives up unsaid.
+async fn follow_to_the_end(client: &Client, late: Option<&FakeAgent>) {
     let mut watch = client.watch(&"web".parse().unwrap(), Some(RolloutId(7)), None).patient();
-    while !matches!(watch.next().await.unwrap().unwrap(), Step::Item(WatchItem::Ended(_))) {}
+    loop {
+        match (watch.next().await.unwrap().unwrap(), late) {
+            (Step::Item(WatchItem::Ended(_)), _) => return,
+            (Step::Waits(waits), Some(late)) => {
+                assert_eq!(waits.left, None);
+                late.script().watches.push_back(vec![ended()]);
+            }
+            _ => (),
+        }
+    }
 }
 
 #[tokio::test]
 async fn an_agent_that_is_slow_to_take_a_watch_up_keeps_nobody_from_the_next_one() {
     let slow = FakeAgent::start(Script { silent: true, ..Script::default() }).await;
     let next = FakeAgent::start(Script { watches: [vec![ended()]].into(), ..Script::default() }).await;
-    follow_to_the_end(&client(&[slow.address(), next.address()])).await;
+    follow_to_the_end(&client(&[slow.address(), next.address()]), None).await;
 }
 
 #[tokio::test]
@@ -232,21 +241,14 @@ async fn a_fleet_that_has_accepted_a_push_is_waited_for_and_not_taken_for_a_wron
     let agent = FakeAgent::start(Script { push: Some(Ok(pushed())), ..Script::default() }).await;
     let client = client(&[agent.address()]);
     client.push(push()).await.unwrap();
-    tokio::join!(follow_to_the_end(&client), takes_it_up_late(&agent));
+    follow_to_the_end(&client, Some(&agent)).await;
 }
 
 #[tokio::test]
 async fn an_agent_that_has_yet_to_see_a_rollout_is_waited_for() {
     let agent =
         FakeAgent::start(Script { no_watch: Some(refusal::behind("not yet")), ..Script::default() }).await;
-    let client = client(&[agent.address()]);
-    tokio::join!(follow_to_the_end(&client), takes_it_up_late(&agent));
-}
-
-/// Long after a wrong address would have been given up.
-async fn takes_it_up_late(agent: &FakeAgent) {
-    tokio::time::sleep(PATIENCE.stream * 4).await;
-    agent.script().watches.push_back(vec![ended()]);
+    follow_to_the_end(&client(&[agent.address()]), Some(&agent)).await;
 }
 
 #[tokio::test]
