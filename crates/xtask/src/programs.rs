@@ -25,6 +25,8 @@ const TESTS_BESIDE: usize = 2;
 const LAB: &str = "lab";
 /// So many tests of a program may fail beside others and pass alone. More are no matter of a busy machine.
 const SECOND_TRIES: usize = 12;
+/// So much is told of why such a test failed.
+const WHY_WORDS: usize = 80;
 /// Tests of clusters that take all processors. Beside others they fail, and slow those down.
 const ALONE: [&str; 2] = ["a_thousand_watchers", "two_hundred_pushes"];
 /// So many of the slowest tests are named.
@@ -70,7 +72,10 @@ pub(crate) fn check(shell: &Shell, build: Command, surroundings: fn(&mut Command
             None => failures.push(format!("{}:\n{}", program.name, ran.unseen.trim_end())),
             Some(Err(report)) => failures.push(format!("{}:\n{}", program.name, report.trim_end())),
             Some(Ok(passed)) => {
-                notes.extend(passed.iter().map(|test| format!("passed only alone: {}", program.of(test))));
+                for test in passed {
+                    let why = why(&ran.output, test);
+                    notes.push(format!("passed only alone: {}; at first: {why}", program.of(test)));
+                }
             }
         }
     }
@@ -183,6 +188,16 @@ fn failed(output: &str) -> Vec<String> {
     lines.map(|(test, _)| test.to_owned()).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
+/// What a test that has failed said of it, in one line. Logs of its agents may come before that.
+fn why(output: &str, test: &str) -> String {
+    let head = format!("---- {test} stdout ----");
+    let own = output.lines().skip_while(|line| *line != head).skip(1);
+    let own = own.take_while(|line| !line.starts_with("---- ") && *line != "failures:");
+    let said = own.skip_while(|line| !line.starts_with("Error: ") && !line.contains(" panicked at "));
+    let words: Vec<&str> = said.flat_map(str::split_whitespace).take(WHY_WORDS).collect();
+    if words.is_empty() { "no reason given".to_owned() } else { words.join(" ") }
+}
+
 /// The line in which a program sums up, word for word; none where it ran no test.
 fn closing_line(output: &str) -> Option<String> {
     let line = output.lines().rfind(|line| line.starts_with("test result: "))?;
@@ -231,6 +246,15 @@ mod tests {
         let output = "test b::two ... FAILED\ntest result: FAILED. 0 passed\ntest b::two ... FAILED <9.1s>\ntest a ... ok <1.0s>\n\
                       test a::one ... FAILED <0.2s>\n";
         assert_eq!(failed(output), ["a::one", "b::two"]);
+    }
+
+    #[test]
+    fn a_failure_is_told_by_its_own_error_or_panic() {
+        let output = "---- a stdout ----\n--- h1 ---\na log\nError: waited\n\nCaused by:\n    no leader\n\n---- b stdout ----\n\
+                      thread 'b' panicked at b.rs:1:1:\n1 is not 2\n---- c stdout ----\n\nfailures:\nError: of none\n";
+        assert_eq!(why(output, "a"), "Error: waited Caused by: no leader");
+        assert_eq!(why(output, "b"), "thread 'b' panicked at b.rs:1:1: 1 is not 2");
+        assert_eq!(why(output, "c"), "no reason given");
     }
 
     #[test]
