@@ -31,6 +31,8 @@ const NEWS: Duration = Duration::from_secs(5);
 /// What to do when there is no quorum.
 const QUORUM_NEXT: &str =
     "the rollout goes on once a majority of the voters is back; `deployinator status` names who is missing";
+/// What to do when an agent has yet to see the rollout. It may be alone in that.
+const BEHIND_NEXT: &str = "this says nothing about the rollout: watch it at another agent, with --agent";
 
 /// What comes next from a stream.
 #[derive(Debug, Clone, PartialEq)]
@@ -127,8 +129,8 @@ pub(super) struct Resuming<S: Source> {
 /// Nobody can say how it goes.
 struct Quiet {
     since: Instant,
-    /// Who is missing, in words, and who says so; none while no agent answers.
-    no_quorum: Option<(Address, String)>,
+    /// Who is missing, in words, who says so, and what to do; none while no agent answers.
+    no_quorum: Option<(Address, String, &'static str)>,
     /// What came of the last round of asking.
     attempts: Vec<Attempt>,
     /// What was said last, and when.
@@ -138,7 +140,7 @@ struct Quiet {
 impl Quiet {
     fn reason(&self) -> String {
         match &self.no_quorum {
-            Some((_, reason)) => reason.clone(),
+            Some((_, reason, _)) => reason.clone(),
             None => {
                 let tries =
                     self.attempts.iter().map(|attempt| format!("{}: {}", attempt.address, attempt.reason));
@@ -203,7 +205,7 @@ impl<S: Source> Resuming<S> {
         match S::quorum(&item) {
             Quorum::There => (self.quiet, self.turn_ends) = (None, None),
             Quorum::Missing(stale) => {
-                let from = (self.address(agent), format!("no quorum: {}", stale.reason));
+                let from = (self.address(agent), format!("no quorum: {}", stale.reason), QUORUM_NEXT);
                 self.quiet().no_quorum = Some(from);
                 // Another agent may see a quorum.
                 self.turn_ends.get_or_insert(Instant::now() + self.client.agents.patience.stream);
@@ -266,11 +268,11 @@ impl<S: Source> Resuming<S> {
         let attempted = self.source.attempted();
         let quiet = self.quiet();
         match &quiet.no_quorum {
-            Some((address, reason)) => ClientError::NoQuorum {
+            Some((address, reason, next)) => ClientError::NoQuorum {
                 attempted,
                 address: address.clone(),
                 reason: format!("{reason}; waited {} s for it", lasted.as_secs()),
-                next: Some(QUORUM_NEXT.into()),
+                next: Some((*next).into()),
             },
             None => ClientError::Unreachable { attempted, attempts: quiet.attempts.clone() },
         }
@@ -310,9 +312,11 @@ impl<S: Source> Resuming<S> {
                     self.unknown.push(ClientError::Refused { attempted, address, reason, exit, next });
                 }
                 // It is one of the fleet's, and behind.
-                self.found |= status.code() == Code::OutOfRange;
+                let is_behind = status.code() == Code::OutOfRange;
+                self.found |= is_behind;
                 if no_quorum {
-                    let from = (self.address(agent), reason.clone());
+                    let next = if is_behind { BEHIND_NEXT } else { QUORUM_NEXT };
+                    let from = (self.address(agent), reason.clone(), next);
                     self.quiet().no_quorum = Some(from);
                 }
                 Ok(self.client.agents.attempt(agent, reason))

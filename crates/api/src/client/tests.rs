@@ -252,6 +252,21 @@ async fn an_agent_that_has_yet_to_see_a_rollout_is_waited_for() {
 }
 
 #[tokio::test]
+async fn an_agent_that_stays_behind_is_not_taken_for_a_lost_majority() {
+    let agent =
+        FakeAgent::start(Script { no_watch: Some(refusal::behind("not yet")), ..Script::default() }).await;
+    let mut watch = client(&[agent.address()]).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None);
+    let error = loop {
+        match watch.next().await {
+            Ok(step) => assert!(matches!(step, Some(Step::Waits(_))), "{step:?}"),
+            Err(error) => break error,
+        }
+    };
+    assert_eq!(error.exit(), Exit::Unavailable);
+    assert!(error.next().is_some_and(|next| next.contains("another agent")), "{:?}", error.next());
+}
+
+#[tokio::test]
 async fn a_gap_is_handed_on() {
     let gap = v1::Gap { resumes_at: Some(Cursor { revision: 20, index: 0 }) };
     let plays = vec![Play::Say(WatchItem::Gap(gap)), say(20), ended()];
