@@ -52,6 +52,9 @@ struct Arguments {
     /// How many agents `scale` starts; each takes about 5 MB.
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u16).range(10..=1200))]
     agents: u16,
+    /// Their `timers.sighting`; five of them make a host silent. For a machine that so many agents would fill at rest.
+    #[arg(long, value_name = "SECONDS", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=60))]
+    sighting: u16,
     /// Write the result as JSON to this file as well.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
@@ -138,6 +141,7 @@ struct Run {
     part: Part,
     quick: bool,
     agents: usize,
+    sighting_s: u16,
     dir: PathBuf,
 }
 
@@ -198,8 +202,13 @@ async fn bench(arguments: Arguments) -> Result<()> {
     for part in Part::ALL.into_iter().filter(asked) {
         let title = part.title();
         eprintln!("{title}:");
-        let run =
-            Run { part, quick: arguments.quick, agents: arguments.agents.into(), dir: arguments.dir.clone() };
+        let run = Run {
+            part,
+            quick: arguments.quick,
+            agents: arguments.agents.into(),
+            sighting_s: arguments.sighting,
+            dir: arguments.dir.clone(),
+        };
         match run.measure().await {
             Ok(section) => {
                 for figure in &section.figures {

@@ -1,6 +1,6 @@
 //! As many agents as a large fleet has, on this machine: how long a rollout takes, and what the leader uses at rest.
 
-use std::time::Duration;
+use std::{process::Command, time::Duration};
 
 use anyhow::{Context, Result};
 use demo::{fleet::Shape, releases::Recipe};
@@ -15,17 +15,25 @@ use crate::{
 const FIRST: usize = 5;
 /// Hosts that are started at a time.
 const BATCH: usize = 50;
+/// What a program is run under to get the processor before all others.
+const GO_FIRST: [&str; 3] = ["chrt", "--rr", "1"];
 /// Most memory of the leader, in MB.
 const LEADER_MB: f64 = 64.0;
 
 pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let hosts = run.size(FIRST + 1, run.agents);
     let agent = "log = \"warn\"\n".to_owned();
-    let mut stage =
-        Stage::formed(&run.dir, Shape { hosts: FIRST, unprobed: true, agent, ..Shape::default() }).await?;
+    let extra =
+        format!("[timers]\nsighting = \"{}s\"\nsilent_after = \"{}s\"\n", run.sighting_s, 5 * run.sighting_s);
+    let shape = Shape { hosts: FIRST, unprobed: true, agent, extra, ..Shape::default() };
+    let mut stage = Stage::unstarted(&run.dir, shape).await?;
+    // Voters have machines of their own. With a thousandth of this one each, they would lose their quorum.
+    if !run.quick && may_go_first() {
+        stage.fleet.agents.iter_mut().for_each(|voter| voter.under = GO_FIRST.map(String::from).into());
+    }
+    stage.form().await?;
     for count in FIRST + 1..=hosts {
         let number = stage.fleet.add_knowing(&Vec::from_iter(0..FIRST))?;
-        // Voters have machines of their own. With a thousandth of this one each, they would lose their quorum.
         if !run.quick {
             stage.fleet.agents[number].under = ["chrt", "--idle", "0"].map(String::from).into();
         }
@@ -59,4 +67,10 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         if 1000 <= hosts { memory.target(format!("< {LEADER_MB} MB"), rss_mb < LEADER_MB) } else { memory },
     ];
     Ok(section)
+}
+
+/// As a rule only root may.
+fn may_go_first() -> bool {
+    let [program, arguments @ ..] = GO_FIRST;
+    Command::new(program).args(arguments).arg("true").output().is_ok_and(|ran| ran.status.success())
 }
