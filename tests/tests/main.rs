@@ -30,6 +30,7 @@ mod pushes;
 mod quorum;
 mod recover;
 mod refusals;
+mod relay;
 mod released;
 mod restore;
 mod rollout;

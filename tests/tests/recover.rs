@@ -77,8 +77,12 @@ async fn two_of_five_voters_go_on_in_the_middle_of_a_rollout_and_a_lost_one_that
     }
     // Who still speaks for the old cluster is refused, and told of the new one.
     let (who, address) = (stage.fleet.credentials_of(left[1])?, stage.fleet.agents[left[0]].address);
-    let command =
-        v1::ProposeRequest { warrant: None, version: 1, cluster: old.clone(), command: b"{}".to_vec() };
+    let command = v1::ProposeRequest {
+        version: 1,
+        cluster: old.clone(),
+        command: b"{}".to_vec(),
+        ..Default::default()
+    };
     // It may have passed `cluster show` on, and be going over only now.
     let refusal = within("it is of another cluster", async || {
         let mut agent = AgentClient::new(trust::connect_as(who.clone(), address).await.ok()?);

@@ -16,6 +16,7 @@ async fn closed(stage: &Stage, cluster: &str, to: &str) -> Result<()> {
     let command = format!(r#"{{"proposer":"{host}/test","sequence":1,"at":0,"act":{act}}}"#);
     let request = v1::ProposeRequest {
         warrant: None,
+        may_relay: false,
         version: 1,
         cluster: cluster.to_owned(),
         command: command.into_bytes(),

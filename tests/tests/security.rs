@@ -92,6 +92,7 @@ async fn a_host_speaks_for_itself_only() -> Result<()> {
             let command = format!(r#"{{"proposer":"{proposer}/test","sequence":1,"at":0,"act":{act}}}"#);
             let request = v1::ProposeRequest {
                 warrant: None,
+                may_relay: false,
                 version: 1,
                 cluster: cluster.clone(),
                 command: command.into_bytes(),
@@ -182,7 +183,7 @@ async fn a_fleet_of_the_last_release_goes_over_to_tls_in_the_middle_of_a_rollout
     let act = r#"{"require_tls":{"required":true,"by":{"name":"","reason":""}}}"#;
     let command = format!(r#"{{"proposer":"h2/test","sequence":1,"at":0,"act":{act}}}"#).into();
     let proposal =
-        v1::ProposeRequest { version: 1, cluster: question.cluster.clone(), command, warrant: None };
+        v1::ProposeRequest { version: 1, cluster: question.cluster.clone(), command, ..Default::default() };
     let refused = AgentClient::new(plain.clone()).propose(proposal).await;
     assert_eq!(refused.err().map(|status| status.code()), Some(Code::PermissionDenied));
     within("TLS is required", async || {

@@ -67,6 +67,11 @@ impl Channels {
         channel.clone()
     }
 
+    /// Gives up the connections to all others, as if they had not been used for long.
+    pub fn keep_only(&self, address: SocketAddr) {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner).retain(|other, _| *other == address);
+    }
+
     /// A connection to an agent for one stream alone. One whose reader is slow would keep the others on its connection waiting.
     #[must_use]
     pub fn alone(&self, address: SocketAddr) -> Channel {

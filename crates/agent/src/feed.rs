@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 use api::v1::{FollowRequest, FollowResponse, agent_client::AgentClient};
 use model::fleet::Assignment;
 use tokio::{sync::watch, time::timeout};
+use tonic::Streaming;
 
 use crate::{
     clock,
@@ -16,6 +17,8 @@ const PAUSE: Duration = Duration::from_millis(300);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 /// Time between two looks at whether the group still has this node.
 const LOOK: Duration = Duration::from_secs(1);
+/// Time between two tries to return to this host's own member.
+const RETURN: Duration = Duration::from_secs(5);
 /// Longest time without a word of a stream. Members send at least one in a third of it.
 pub const QUIET: Duration = Duration::from_secs(6);
 
@@ -53,15 +56,16 @@ async fn from_members(link: &Link, to: &watch::Sender<Arc<Assignment>>) {
     let mut pause = PAUSE;
     while !link.is_member() && !to.is_closed() {
         let mut has_followed = false;
-        for address in
-            link.members().to_follow(link.host()).into_iter().filter(|address| *address != link.me())
-        {
+        let round = link.round(link.members().to_follow(link.host()));
+        for address in round.into_iter().filter(|address| *address != link.me()) {
             // Another host is asked only after all members have failed in a row: it could say anything.
             if has_followed && !link.members().members().contains(&address) {
                 break;
             }
             if follow(link, address, to).await {
                 (pause, has_followed) = (PAUSE, true);
+            } else {
+                link.back_off().await;
             }
             if link.is_member() {
                 return;
@@ -72,8 +76,23 @@ async fn from_members(link: &Link, to: &watch::Sender<Arc<Assignment>>) {
     }
 }
 
-/// Follows one member until it falls silent, or this node is a member itself. Returns whether it answered.
+/// Follows a member until it falls silent, or this node is a member itself. Returns whether it answered.
 async fn follow(link: &Link, address: SocketAddr, to: &watch::Sender<Arc<Assignment>>) -> bool {
+    let Some(stream) = open(link, address).await else { return false };
+    let mut followed = (address, stream);
+    loop {
+        let (address, stream) = followed;
+        tracing::info!(%address, "this host has no part in the group, and follows a member");
+        tokio::select! {
+            () = read(link, address, stream, to) => break,
+            own = own_member(link, address, to) => followed = own,
+        }
+    }
+    link.set_relay(None);
+    true
+}
+
+async fn open(link: &Link, address: SocketAddr) -> Option<Streaming<FollowResponse>> {
     let request = FollowRequest {
         version: VERSION,
         cluster: link.cluster().to_string(),
@@ -81,34 +100,64 @@ async fn follow(link: &Link, address: SocketAddr, to: &watch::Sender<Arc<Assignm
     };
     let mut client =
         AgentClient::new(link.channels().to(address)).max_decoding_message_size(api::MESSAGE_LIMIT_BYTES);
-    let mut stream = match timeout(QUIET, client.follow(request)).await {
-        Ok(Ok(answer)) => answer.into_inner(),
-        Ok(Err(refusal)) => {
-            link.learn(&refusal);
-            return false;
+    let answer = timeout(QUIET, client.follow(request)).await.ok()?;
+    answer.inspect_err(|refusal| link.learn(refusal)).ok().map(tonic::Response::into_inner)
+}
+
+/// In a large fleet, the stream of the member whose share this host is, once that relays. Otherwise hosts would gather at
+/// the members that they joined through, or that were restarted first.
+async fn own_member(
+    link: &Link,
+    followed: SocketAddr,
+    to: &watch::Sender<Arc<Assignment>>,
+) -> (SocketAddr, Streaming<FollowResponse>) {
+    loop {
+        clock::tick(RETURN).await;
+        if link.relay().is_some()
+            && let Some(own) = link.members().to_follow(link.host()).first().copied()
+            && own != followed
+            && let Some(mut stream) = open(link, own).await
+            && let Some(first) = next(&mut stream).await.filter(|first| first.relays)
+        {
+            take(link, own, first, to);
+            return (own, stream);
         }
-        Err(_) => return false,
-    };
-    tracing::info!(%address, "this host has no part in the group, and follows a member");
-    while let Ok(Ok(Some(FollowResponse { assignment, members, member_hosts }))) =
-        timeout(QUIET, stream.message()).await
-    {
-        let members: BTreeSet<SocketAddr> = members.iter().filter_map(|member| member.parse().ok()).collect();
-        link.members().are(members);
-        link.hear_of_members(member_hosts);
-        match serde_json::from_slice::<Assignment>(&assignment) {
-            Ok(assignment) => offer(link, to, assignment),
-            Err(error) => tracing::warn!(
-                %address,
-                %error,
-                "this agent cannot read what the host is to do, and goes on with what it knew: install the release of deployinatord that the members of the group run"
-            ),
-        }
+    }
+}
+
+async fn read(
+    link: &Link,
+    address: SocketAddr,
+    mut stream: Streaming<FollowResponse>,
+    to: &watch::Sender<Arc<Assignment>>,
+) {
+    while let Some(response) = next(&mut stream).await {
+        take(link, address, response, to);
         if link.is_member() {
             break;
         }
     }
-    true
+}
+
+async fn next(stream: &mut Streaming<FollowResponse>) -> Option<FollowResponse> {
+    timeout(QUIET, stream.message()).await.ok()?.ok()?
+}
+
+fn take(link: &Link, address: SocketAddr, response: FollowResponse, to: &watch::Sender<Arc<Assignment>>) {
+    let FollowResponse { assignment, members, member_hosts, relays, is_large } = response;
+    let members: BTreeSet<SocketAddr> = members.iter().filter_map(|member| member.parse().ok()).collect();
+    link.members().are(members);
+    link.hear_of_members(member_hosts);
+    link.set_relay(relays.then_some(address));
+    link.set_large(is_large);
+    match serde_json::from_slice::<Assignment>(&assignment) {
+        Ok(assignment) => offer(link, to, assignment),
+        Err(error) => tracing::warn!(
+            %address,
+            %error,
+            "this agent cannot read what the host is to do, and goes on with what it knew: install the release of deployinatord that the members of the group run"
+        ),
+    }
 }
 
 /// An older view than the newest seen is refused: members are not all equally far.

@@ -53,6 +53,7 @@ mod leaving;
 mod look;
 mod order;
 mod outside;
+mod pace;
 #[cfg(test)]
 mod pair;
 mod people;

@@ -3,13 +3,17 @@
 //! A command is numbered once and may be offered many times: a duplicate gets the first reply. So whoever is unsure simply asks again.
 
 use std::{
+    error::Error as _,
     net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError, atomic::AtomicU64},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, AtomicU64},
+    },
     time::{Duration, Instant},
 };
 
 use model::{ClusterId, HostId, fleet::Fleet};
-use raft::Node;
+use raft::{Node, Role};
 use tokio::sync::mpsc;
 use tonic::{Code, Status};
 
@@ -81,8 +85,12 @@ struct Inner {
     cluster: ClusterId,
     node: Node<Fleet>,
     deps: LinkDeps,
-    /// Who took the last sighting.
+    /// Who took the last sighting, or whom it was taken for.
     leader: Mutex<Option<SocketAddr>>,
+    /// The member that is followed, while it relays.
+    relay: Mutex<Option<SocketAddr>>,
+    /// The fleet is large, as that member said last.
+    is_large: AtomicBool,
     /// The hosts of the members, as the one that is followed said last, and when.
     told: Mutex<Option<(Instant, Vec<String>)>>,
     /// Who is next, while this agent leads.
@@ -115,6 +123,8 @@ impl Link {
                 node,
                 deps,
                 leader: Mutex::default(),
+                relay: Mutex::default(),
+                is_large: AtomicBool::new(false),
                 told: Mutex::default(),
                 successors: Mutex::default(),
             }),
@@ -218,8 +228,12 @@ impl Link {
         group.address(&group.node).is_some()
     }
 
-    fn redirect(&self, address: SocketAddr, status: &Status) -> Redirect {
+    /// What follows from a call of `address` that has failed.
+    pub(crate) fn redirect(&self, address: SocketAddr, status: &Status) -> Redirect {
         self.learn(status);
+        if status.source().is_some() {
+            self.lose_relay(address);
+        }
         let named = status.metadata().get(LEADER_KEY).and_then(|value| value.to_str().ok()?.parse().ok());
         let leader = named.filter(|_| status.code() == Code::FailedPrecondition);
         Redirect { leader, why: format!("{address}: {}", status.message()), taken: may_be_taken(status) }
@@ -238,7 +252,13 @@ impl Link {
         self.inner.deps.members.named(addresses.filter_map(|address| address.parse().ok()));
     }
 
-    /// Where the leader listens, as far as this agent knows: from its replica, or because it took the last sighting.
+    /// Whether this node believes that it leads.
+    #[must_use]
+    pub fn leads(&self) -> bool {
+        self.inner.node.status().borrow().role == Role::Leader
+    }
+
+    /// Where the leader listens, as far as this agent knows: from its replica, or from the answer to the last sighting.
     #[must_use]
     pub fn leader(&self) -> Option<SocketAddr> {
         if self.is_member() {
@@ -270,6 +290,7 @@ impl Redirect {
 }
 
 mod ask;
+mod large;
 mod proposing;
 mod sighting;
 #[cfg(test)]

@@ -9,9 +9,9 @@ use std::{
 
 use config::Settings;
 use model::{
-    ClusterId, HostId, ServiceName,
+    ClusterId, HostId,
     fleet::{Act, Assignment, Enrolment, Fleet, Outgrown, Refusal, Reply, supported_level},
-    host::{Ledger, Sighting},
+    host::Ledger,
 };
 use ports::fault::Chain;
 use raft::{Dial, Node, OpenError, Options, Role, Timers};
@@ -24,7 +24,9 @@ use tracing::{error, info};
 use crate::{
     clock,
     core::{Cell, Core, Parts},
-    declarations, feed, host_of, keys, leader, leaving,
+    declarations, feed, host_of, keys,
+    leader::{self, Leadership, Seen, Setup},
+    leaving,
     link::{Link, LinkDeps},
     node_id,
     order::{Order, Sights},
@@ -133,7 +135,7 @@ async fn begin(parts: Arc<Parts>, cluster: ClusterId) -> Result<Core, MemberErro
     tasks.spawn(once(taken, async move { feed::assignments(with, assign).await }));
     let (taken, with, interval) = (enrolled.clone(), link.clone(), settings.timers.sighting);
     let roles = parts.trust.as_ref().map(|_| people::digest(&settings.people)).unwrap_or_default();
-    tasks.spawn(once(taken, async move { send_sightings(with, sights, &roles, moved, interval).await }));
+    tasks.spawn(once(taken, send_sightings(with, leadership.clone(), sights, roles, moved, interval)));
     tasks.spawn(enrol(link.clone(), enrolment(settings, state)?, assigned, knows, parts.failed.clone()));
     tasks.spawn(watch_node(node.clone(), parts.failed.clone()));
     let inventory = parts.inventory.clone();
@@ -272,17 +274,28 @@ async fn once(mut taken: watch::Receiver<bool>, then: impl Future<Output = ()>) 
     }
 }
 
-async fn send_sightings(link: Link, seen: Sights, roles: &str, moved: Arc<Notify>, interval: Duration) {
+async fn send_sightings(
+    link: Link,
+    leadership: Leadership,
+    seen: Sights,
+    roles: String,
+    moved: Arc<Notify>,
+    interval: Duration,
+) {
     loop {
-        let now: BTreeMap<&ServiceName, Sighting> =
-            seen.iter().filter_map(|(service, seen)| Some((service, seen.borrow().clone()?))).collect();
-        match serde_json::to_vec(&now) {
-            Ok(sightings) => {
-                if let Err(redirect) = link.sight(&sightings, roles).await {
-                    tracing::trace!(why = redirect.why, "sighting not delivered");
+        let now =
+            seen.iter().filter_map(|(service, seen)| Some((service.clone(), seen.borrow().clone()?.into())));
+        let now: Seen = now.collect();
+        // A leader needs no connection to itself.
+        if !leadership.hear(link.host(), now.clone(), Setup { roles: roles.clone(), ahead_ms: Some(0) }) {
+            match serde_json::to_vec(&now) {
+                Ok(sightings) => {
+                    if let Err(redirect) = link.sight(&sightings, &roles).await {
+                        tracing::trace!(why = redirect.why, "sighting not delivered");
+                    }
                 }
+                Err(error) => error!(%error, "write down a sighting"),
             }
-            Err(error) => error!(%error, "write down a sighting"),
         }
         tokio::select! {
             () = clock::tick(interval) => (),

@@ -62,6 +62,7 @@ pub(crate) struct TransportFragment {
 pub(crate) struct ClusterFragment {
     pub(crate) name: Field<ClusterId>,
     pub(crate) bootstrap_expect: Field<usize>,
+    pub(crate) relay_above: Field<usize>,
 }
 
 /// Where releases come from.
@@ -131,6 +132,7 @@ fn cluster(mut section: Section<'_>) -> ClusterFragment {
     let fragment = ClusterFragment {
         name: section.read("name", name),
         bootstrap_expect: section.read("bootstrap_expect", number(1..=HOSTS_LIMIT)),
+        relay_above: section.read("relay_above", number(1..=HOSTS_LIMIT)),
     };
     section.finish(|_| None);
     fragment

@@ -71,6 +71,8 @@ pub struct Cluster {
     pub name: ClusterId,
     /// Fewest hosts that a new cluster forms from. At least 1.
     pub bootstrap_expect: usize,
+    /// With more hosts than this, those that follow reach the leader through a member.
+    pub relay_above: usize,
 }
 
 /// How agents, and the CLI, talk to each other.
@@ -286,6 +288,8 @@ pub struct Defaults {
     pub log_format: LogFormat,
     /// `cluster.bootstrap_expect`.
     pub bootstrap_expect: usize,
+    /// `cluster.relay_above`.
+    pub relay_above: usize,
     /// `transport.insecure`.
     pub insecure: bool,
     /// `store.keep_releases`.
@@ -324,6 +328,7 @@ pub const DEFAULTS: Defaults = Defaults {
     log: "info",
     log_format: LogFormat::Text,
     bootstrap_expect: 1,
+    relay_above: 100,
     insecure: false,
     keep_releases: 5,
     store_dir: "/nix/store",

@@ -163,7 +163,8 @@ fn cluster(fragment: ClusterFragment, inventory: Option<&Inventory>, sink: &Sink
     }
     let name = fragment.name.required(sink);
     let bootstrap_expect = fragment.bootstrap_expect.or(DEFAULTS.bootstrap_expect);
-    Some(Cluster { name: name?, bootstrap_expect: bootstrap_expect? })
+    let relay_above = fragment.relay_above.or(DEFAULTS.relay_above);
+    Some(Cluster { name: name?, bootstrap_expect: bootstrap_expect?, relay_above: relay_above? })
 }
 
 fn timers(fragment: TimersFragment, sink: &Sink) -> Option<Timers> {

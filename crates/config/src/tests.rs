@@ -71,7 +71,7 @@ fn the_example_means_what_it_says() {
             log: "info".into(),
             log_format: LogFormat::Text,
         },
-        cluster: Cluster { name: "demo".parse().unwrap(), bootstrap_expect: 2 },
+        cluster: Cluster { name: "demo".parse().unwrap(), bootstrap_expect: 2, relay_above: 100 },
         transport: Transport { tls: None, insecure: false },
         inventory: Inventory::Static {
             hosts: vec![listed("h1", "127.0.0.1:7400", "a", 0), listed("h2", "127.0.0.2:7400", "b", 1)],

@@ -9,25 +9,39 @@ use tokio::time::Instant;
 
 use crate::{Machine, Node, Role};
 
-/// When a leader's message was last taken. A node that was just opened counts as told, until it has had time to hear.
-pub(crate) struct Contact(Mutex<Instant>);
+/// When a leader's message was last taken.
+pub(crate) struct Contact {
+    opened: Instant,
+    heard: Mutex<Option<Instant>>,
+}
 
 impl Contact {
     pub(crate) fn new() -> Self {
-        Self(Mutex::new(Instant::now()))
+        Self { opened: Instant::now(), heard: Mutex::default() }
     }
 
     /// A leader's message was taken.
     pub(crate) fn heard(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *self.heard.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 
+    fn last(&self) -> Option<Instant> {
+        *self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A node that was just opened counts as told, until it has had time to hear.
     fn quiet_for(&self) -> Duration {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).elapsed()
+        self.last().unwrap_or(self.opened).elapsed()
     }
 }
 
 impl<M: Machine> Node<M> {
+    /// When this node last took a message of a leader, if it has since it was opened.
+    #[must_use]
+    pub fn leader_heard(&self) -> Option<Instant> {
+        self.inner.contact.last()
+    }
+
     /// Whether this node has a part in the group: it is in the membership that it knows, and its leader, or its quorum if it leads,
     /// was heard of lately. An election does not end it; a group that took this node out, which is seldom told, does.
     #[must_use]

@@ -81,6 +81,7 @@ async fn a_follower_can_neither_ask_in_a_persons_name_nor_lead_nor_announce_a_re
             cluster: cluster.clone(),
             command: command.to_string().into(),
             warrant,
+            may_relay: false,
         };
         let reply =
             String::from_utf8(AgentClient::new(channel.clone()).propose(proposal).await?.into_inner().reply)?;

@@ -9,8 +9,8 @@ use std::{
 use api::v1::{
     FollowRequest, FollowResponse, FormRequest, FormResponse, HoldsRequest, HoldsResponse, HostLogsRequest,
     KeysRequest, KeysResponse, ListedRequest, ListedResponse, LogsResponse, ProposeRequest, ProposeResponse,
-    SightRequest, SightResponse, StandingRequest, StandingResponse, SucceedRequest, SucceedResponse,
-    agent_server::Agent,
+    RelaySightingsRequest, RelaySightingsResponse, SightRequest, SightResponse, StandingRequest,
+    StandingResponse, SucceedRequest, SucceedResponse, agent_server::Agent,
 };
 use model::{
     HostId,
@@ -22,7 +22,13 @@ use tokio::sync::oneshot;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, metadata::MetadataValue};
 
-use super::{Backend, followers::Followers, warrants, who::Who};
+use super::{
+    Backend,
+    followers::Followers,
+    relay::{Relay, SIGHTING_BYTES},
+    warrants,
+    who::Who,
+};
 use crate::{
     clock,
     core::Core,
@@ -43,13 +49,14 @@ const COMMIT: Duration = Duration::from_secs(3);
 pub struct Agents {
     backend: Backend,
     followers: OnceLock<Followers>,
+    relay: OnceLock<Relay>,
 }
 
 impl Agents {
     /// Of this agent.
     #[must_use]
     pub fn new(backend: Backend) -> Self {
-        Self { backend, followers: OnceLock::new() }
+        Self { backend, followers: OnceLock::new(), relay: OnceLock::new() }
     }
 
     /// The core, for a sender of the same cluster and version.
@@ -63,10 +70,32 @@ impl Agents {
         Ok(core)
     }
 
-    /// The core, if this agent leads.
-    fn leader(&self, version: u32, cluster: &str) -> Result<Arc<Core>, Status> {
-        let core = self.core(version, cluster)?;
-        if self.backend.cell.parts().leadership.is_now() { Ok(core) } else { Err(no_leader(&core)) }
+    fn check_leads(&self, core: &Core) -> Result<(), Status> {
+        if self.backend.cell.parts().leadership.is_now() { Ok(()) } else { Err(no_leader(core)) }
+    }
+
+    fn relay(&self, core: &Core) -> &Relay {
+        let above = self.backend.cell.parts().settings.cluster.relay_above;
+        self.relay.get_or_init(|| Relay::new(core.link.clone(), above))
+    }
+
+    /// The way to the leader, if a call is to be passed on.
+    fn relaying(&self, core: &Core, may_relay: bool) -> Option<&Relay> {
+        Some(self.relay(core)).filter(|relay| may_relay && !core.link.leads() && relay.is_on())
+    }
+
+    /// Takes note of a sighting. Returns whether this agent leads, so that it matters.
+    fn hear(&self, sighting: &SightRequest) -> Result<bool, Status> {
+        let host: HostId = sighting
+            .host
+            .parse()
+            .map_err(|error: model::ids::InvalidId| Status::invalid_argument(error.to_string()))?;
+        let seen: Seen = serde_json::from_slice(&sighting.sightings)
+            .map_err(|error| malformed("the sightings", &error))?;
+        let clock_ms = sighting.clock_ms;
+        let ahead_ms = clock_ms.checked_signed_diff(clock::wall().0).filter(|_| clock_ms != 0);
+        let setup = Setup { roles: sighting.roles.clone(), ahead_ms };
+        Ok(self.backend.cell.parts().leadership.hear(&host, seen, setup))
     }
 
     fn check_name(&self, name: &str) -> Result<(), Status> {
@@ -132,11 +161,18 @@ fn malformed(what: &str, error: &serde_json::Error) -> Status {
 impl Agent for Agents {
     async fn propose(&self, request: Request<ProposeRequest>) -> Result<Response<ProposeResponse>, Status> {
         let who = Who::of(&request);
-        let ProposeRequest { version, cluster, command, warrant } = request.into_inner();
-        let core = self.core(version, &cluster)?;
+        let request = request.into_inner();
+        let core = self.core(request.version, &request.cluster)?;
         let mut command: Command =
-            serde_json::from_slice(&command).map_err(|error| malformed("the command", &error))?;
-        check_speaker(&who, &command, &core)?;
+            serde_json::from_slice(&request.command).map_err(|error| malformed("the command", &error))?;
+        let reporter = if let Act::Report { host, .. } = &command.act { Some(host) } else { None };
+        // A member that passes a report on has checked whose it is.
+        let relayed = reporter.filter(|_| !request.may_relay && self.relay(&core).is_one(&who));
+        check_speaker(&relayed.cloned().map_or_else(|| who.clone(), Who::Host), &command, &core)?;
+        if let Some(relay) = self.relaying(&core, request.may_relay && reporter.is_some()) {
+            let request = ProposeRequest { may_relay: false, ..request };
+            return relay.report(request).await.map_err(not_here);
+        }
         if !core.link.is_member() {
             return Err(no_member(&core));
         }
@@ -148,8 +184,8 @@ impl Agent for Agents {
             && !is_members_own(&command.act, door, &core)
         {
             // Roles are the leader's to check, and a new one has the whole keyring once a quorum has confirmed it.
-            self.leader(version, &cluster)?;
-            allowed = warrants::apply(parts, &fleet, door, &mut command.act, warrant.as_ref());
+            self.check_leads(&core)?;
+            allowed = warrants::apply(parts, &fleet, door, &mut command.act, request.warrant.as_ref());
         }
         let (revision, reply) = match allowed {
             Ok(()) => {
@@ -176,40 +212,69 @@ impl Agent for Agents {
             .parse()
             .map_err(|error: model::ids::InvalidId| Status::invalid_argument(error.to_string()))?;
         let followers = self.followers.get_or_init(|| Followers::of(core.link.node().state()));
-        Ok(Response::new(Box::pin(followers.stream(core.link.clone(), host))))
+        Ok(Response::new(Box::pin(followers.stream(core.link.clone(), self.relay(&core).clone(), host))))
     }
 
     async fn sight(&self, request: Request<SightRequest>) -> Result<Response<SightResponse>, Status> {
-        let who = Who::of(&request);
-        who.check_is(&request.get_ref().host)?;
-        let SightRequest { version, cluster, host, sightings, roles, clock_ms } = request.into_inner();
-        let core = self.core(version, &cluster)?;
-        let host: HostId = host
-            .parse()
-            .map_err(|error: model::ids::InvalidId| Status::invalid_argument(error.to_string()))?;
-        let seen: Seen =
-            serde_json::from_slice(&sightings).map_err(|error| malformed("the sightings", &error))?;
-        let parts = self.backend.cell.parts();
-        let ahead_ms = clock_ms.checked_signed_diff(clock::wall().0).filter(|_| clock_ms != 0);
-        if parts.leadership.hear(&host, seen, Setup { roles, ahead_ms }) {
-            return Ok(Response::new(SightResponse {}));
+        Who::of(&request).check_is(&request.get_ref().host)?;
+        let sighting = request.into_inner();
+        let core = self.core(sighting.version, &sighting.cluster)?;
+        let fits = sighting.sightings.len() + sighting.roles.len() + sighting.host.len() <= SIGHTING_BYTES;
+        if let Some(relay) = self.relaying(&core, sighting.may_relay && fits) {
+            relay.sighting(sighting);
+            let leader = core.link.leader().map(|leader| leader.to_string()).unwrap_or_default();
+            return Ok(Response::new(SightResponse { leader: Some(leader) }));
         }
-        Err(no_leader(&core))
+        if self.hear(&sighting)? {
+            Ok(Response::new(SightResponse::default()))
+        } else {
+            Err(no_leader(&core))
+        }
+    }
+
+    async fn relay_sightings(
+        &self,
+        request: Request<RelaySightingsRequest>,
+    ) -> Result<Response<RelaySightingsResponse>, Status> {
+        let who = Who::of(&request);
+        let RelaySightingsRequest { version, cluster, sightings } = request.into_inner();
+        let core = self.core(version, &cluster)?;
+        if !self.relay(&core).is_one(&who) {
+            return Err(Status::permission_denied(format!(
+                "{who} may not relay: only members do, in a fleet with more hosts than the leader's cluster.relay_above"
+            )));
+        }
+        self.check_leads(&core)?;
+        for sighting in &sightings {
+            if let Err(unread) = self.hear(sighting) {
+                tracing::debug!(host = sighting.host, why = unread.message(), "a sighting is left out");
+            }
+        }
+        Ok(Response::new(RelaySightingsResponse {}))
     }
 
     async fn standing(
         &self,
         request: Request<StandingRequest>,
     ) -> Result<Response<StandingResponse>, Status> {
-        let core = self.leader(request.get_ref().version, &request.get_ref().cluster)?;
-        super::shared::standing(self.backend.cell.parts(), &core, &request.into_inner())
-            .await
-            .map(Response::new)
+        let request = request.into_inner();
+        let core = self.core(request.version, &request.cluster)?;
+        if let Some(relay) = self.relaying(&core, request.may_relay) {
+            let request = StandingRequest { may_relay: false, ..request };
+            return relay.ask(|mut leader| async move { leader.standing(request).await }).await;
+        }
+        self.check_leads(&core)?;
+        super::shared::standing(self.backend.cell.parts(), &core, &request).await.map(Response::new)
     }
 
     async fn listed(&self, request: Request<ListedRequest>) -> Result<Response<ListedResponse>, Status> {
-        let ListedRequest { version, cluster } = request.into_inner();
-        self.leader(version, &cluster)?;
+        let request = request.into_inner();
+        let core = self.core(request.version, &request.cluster)?;
+        if let Some(relay) = self.relaying(&core, request.may_relay) {
+            let request = ListedRequest { may_relay: false, ..request };
+            return relay.ask(|mut leader| async move { leader.listed(request).await }).await;
+        }
+        self.check_leads(&core)?;
         super::shared::listed(self.backend.cell.parts()).await.map(Response::new)
     }
 

@@ -13,7 +13,8 @@ use model::{HostId, fleet::Fleet};
 use tokio::sync::watch;
 use tonic::Status;
 
-use crate::{clock, feed::QUIET, link::Link};
+use super::relay::Relay;
+use crate::{clock, feed::QUIET, link::Link, pace::Pace};
 
 /// The hosts that follow this agent. Clones share them.
 #[derive(Clone, Default)]
@@ -27,39 +28,43 @@ impl Followers {
             let mut before: Option<Arc<Fleet>> = None;
             while state.changed().await.is_ok() {
                 let now = state.borrow_and_update().clone();
-                let all = waiting.lock();
-                let hosts = before
-                    .as_ref()
-                    .map_or_else(|| all.keys().collect(), |before| now.reassigned_since(before));
-                hosts
-                    .into_iter()
-                    .filter_map(|host| all.get(host))
-                    .for_each(|follower| follower.send_replace(()));
+                let is_followed = waiting.tell(before.as_deref(), &now);
+                let pace = Pace::of(&now);
                 // A state that is kept is copied at the next entry.
-                before = all.values().any(|follower| !follower.is_closed()).then_some(now);
+                before = Some(now).filter(|_| is_followed);
+                pace.wait().await;
             }
             waiting.lock().clear();
         });
         followers
     }
 
+    /// Wakes the streams that a change concerns. Returns whether there are any streams.
+    fn tell(&self, before: Option<&Fleet>, now: &Fleet) -> bool {
+        let all = self.lock();
+        let hosts = before.map_or_else(|| all.keys().collect(), |before| now.reassigned_since(before));
+        hosts.into_iter().filter_map(|host| all.get(host)).for_each(|follower| follower.send_replace(()));
+        all.values().any(|follower| !follower.is_closed())
+    }
+
     /// A host's assignment: now, after each change, and often enough that silence means a broken stream.
     pub(super) fn stream(
         &self,
         link: Link,
+        relay: Relay,
         host: HostId,
     ) -> impl Stream<Item = Result<FollowResponse, Status>> + use<> {
         let mut all = self.lock();
         all.retain(|_, follower| !follower.is_closed());
         let mut news = all.entry(host.clone()).or_default().subscribe();
         news.mark_changed();
-        stream::unfold((link, host, news), |(link, host, mut news)| async move {
+        stream::unfold((link, relay, host, news), |(link, relay, host, mut news)| async move {
             tokio::select! {
                 changed = news.changed() => changed.ok()?,
                 () = clock::tick(QUIET / 3) => (),
             }
-            let response = link.is_member().then(|| response(&link, &host))?;
-            Some((response, (link, host, news)))
+            let response = link.is_member().then(|| response(&link, &relay, &host))?;
+            Some((response, (link, relay, host, news)))
         })
     }
 
@@ -68,11 +73,13 @@ impl Followers {
     }
 }
 
-fn response(link: &Link, host: &HostId) -> Result<FollowResponse, Status> {
+fn response(link: &Link, relay: &Relay, host: &HostId) -> Result<FollowResponse, Status> {
     let assignment = link.node().state().borrow().assignment(host);
     Ok(FollowResponse {
         assignment: serde_json::to_vec(&assignment).map_err(|error| Status::internal(error.to_string()))?,
         members: link.group().iter().map(ToString::to_string).collect(),
         member_hosts: link.member_hosts().into_iter().map(String::from).collect(),
+        relays: relay.is_on(),
+        is_large: relay.is_large(),
     })
 }

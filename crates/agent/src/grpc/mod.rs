@@ -18,6 +18,7 @@ mod public;
 mod questions;
 mod recover;
 mod refusals;
+mod relay;
 mod releases;
 mod roll_call;
 mod route;

@@ -60,11 +60,13 @@ impl Keys {
         left.retain(|address| *address != link.me() && self.has_met(*address));
         let mut turns: VecDeque<SocketAddr> = left.iter().copied().collect();
         turns.make_contiguous().shuffle(&mut rand::rng());
-        let mut leader = link.leader();
-        let each = if matches!(question, Question::Whose(_)) { READ_ONE } else { VERIFY };
+        let (mut first, each) = match question {
+            Question::Whose(_) => (link.relay().or_else(|| link.leader()), READ_ONE),
+            Question::Enter { .. } | Question::Renew(_) => (link.leader(), VERIFY),
+        };
         let question = serde_json::to_vec(question).ok()?;
         let request = KeysRequest { version: VERSION, cluster: link.cluster().to_string(), question };
-        while let Some(address) = leader.take().or_else(|| turns.pop_front()) {
+        while let Some(address) = first.take().or_else(|| turns.pop_front()) {
             // Only members speak for the fleet, whoever names another one.
             if !left.remove(&address) {
                 continue;
@@ -74,7 +76,7 @@ impl Keys {
             match answer {
                 Ok(told) => return serde_json::from_slice(&told.get_ref().answer).ok(),
                 Err(refusal) => {
-                    leader = refusal
+                    first = refusal
                         .metadata()
                         .get(LEADER_KEY)
                         .and_then(|named| named.to_str().ok()?.parse().ok());

@@ -7,7 +7,6 @@ use model::{
     fleet::{Act, Fleet, KeyChange, Refusal, Reply, Ticket},
     key::{KeyId, Verified},
 };
-use raft::Role;
 use tls::Excerpt;
 use tokio::time::timeout;
 use tracing::warn;
@@ -26,7 +25,7 @@ impl Keys {
         }
         let (wanted, done) = match question {
             Question::Whose(keys) => (keys.clone(), Ok(())),
-            _ if !leads(link) => return None,
+            _ if !link.leads() => return None,
             Question::Enter { proof, binding, at } => {
                 let done = match self.examine(proof, *binding, *at).await {
                     Ok((owner, token)) => enter(link, binding.key, just_now(owner), token).await?,
@@ -51,10 +50,6 @@ impl Keys {
         };
         Some(done.map(|()| excerpt(link, &fleet, is_told)))
     }
-}
-
-pub(super) fn leads(link: &Link) -> bool {
-    link.node().status().borrow().role == Role::Leader
 }
 
 pub(super) fn excerpt(link: &Link, fleet: &Fleet, wanted: impl Fn(&KeyId, &Verified) -> bool) -> Excerpt {

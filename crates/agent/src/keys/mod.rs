@@ -77,10 +77,7 @@ impl Keys {
             // The leader's own clock, or its way to STS, may be at fault. People can still look then, and find that out.
             Some(Err(why))
                 if matches!(proof, Proof::Aws(_))
-                    && !self
-                        .link
-                        .get()
-                        .is_some_and(|link| link.members().has(at) || leading::leads(link)) =>
+                    && !self.link.get().is_some_and(|link| link.members().has(at) || link.leads()) =>
             {
                 Some(why)
             }

@@ -38,7 +38,7 @@ async fn follow(trust: &Trust, link: &Link) {
         }
         let fleet = link.node().state().borrow().clone();
         if link.is_member() && fleet.knows_keys() {
-            if leading::leads(link) && enter_own_verdicts(trust, link, &fleet).await {
+            if link.leads() && enter_own_verdicts(trust, link, &fleet).await {
                 continue;
             }
             let before = merged.replace(fleet.keyring.clone());

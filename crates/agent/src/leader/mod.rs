@@ -30,7 +30,7 @@ pub use self::{
     channels::PollerDeps,
     setups::{Setup, Setups},
 };
-use crate::{clock, link::Link};
+use crate::{clock, link::Link, pace::Pace};
 
 /// Longest wait for one of the leader's own proposals.
 const PROPOSAL: Duration = Duration::from_secs(5);
@@ -85,8 +85,7 @@ impl Leadership {
         let now = clock::now();
         let mut inner = self.lock();
         let Some(leadership) = inner.as_mut() else { return false };
-        let was_silent = !leadership.sightings.heard(host)
-            || Duration::from_secs(2) < leadership.sightings.quiet_for(host, now);
+        let was_silent = !leadership.sightings.heard(host) || leadership.sightings.is_silent(host, now);
         leadership.sightings.hear(host, now);
         leadership.seen.insert(host.clone(), (now, seen));
         leadership.setups.0.insert(host.clone(), setup);
@@ -100,6 +99,10 @@ impl Leadership {
     #[must_use]
     pub fn setups(&self, fleet: &Fleet) -> Setups {
         self.lock().as_ref().map(|now| now.setups.present(fleet)).unwrap_or_default()
+    }
+
+    fn is_silent(&self, host: &HostId) -> bool {
+        self.lock().as_ref().is_some_and(|now| now.sightings.is_silent(host, clock::now()))
     }
 
     fn heard_within(&self, limit: Duration) -> BTreeSet<HostId> {
@@ -197,8 +200,14 @@ async fn plan(link: &Link, leadership: &Leadership) {
         let fleet = state.borrow_and_update().clone();
         let Plan { acts, mut wake, successors, .. } = decide(leadership, &fleet);
         link.name(successors);
+        let pace = Pace::of(&fleet);
         drop(fleet);
         for act in acts {
+            // After a stall hundreds are silent, and back before their turn. Each would cost two entries, and count as out in between.
+            // The rest of the plan took this host for silent too, and hearing it has asked for a new one.
+            if matches!(&act, Act::Silent { host } if !leadership.is_silent(host)) {
+                break;
+            }
             if let Some(pause) = too_soon(&refused, &act) {
                 wake = wake.into_iter().chain([pause]).min();
                 continue;
@@ -207,6 +216,7 @@ async fn plan(link: &Link, leadership: &Leadership) {
                 wake = wake.into_iter().chain([clock::now() + LOST_PAUSE]).min();
             }
         }
+        pace.wait().await;
         wait(&mut state, &mut group, &leadership.heard, wake).await;
     }
 }

@@ -2,30 +2,64 @@
 
 use std::sync::atomic::Ordering;
 
+use futures_util::FutureExt as _;
 use model::fleet::{Availability, Declaration, Enrolment, SUPPORTED_LEVEL};
 use tokio::time::timeout;
 
 use super::*;
 use crate::pair::{PATIENCE, two};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_plan_that_was_not_committed_is_made_again_although_nothing_has_changed() {
-    let dir = tempfile::TempDir::new().unwrap();
-    let (link, away) = two(dir.path()).await;
-    let web: ServiceName = "web".parse().unwrap();
+async fn enrol(link: &Link, host: &HostId) {
     let declared = Declaration { port: 8100, probe: None, balancer: None, channel: None };
     let enrolment = Enrolment {
-        host: link.host().clone(),
-        state: "1".to_owned(),
+        host: host.clone(),
+        state: host.to_string(),
         address: link.me(),
         zone: None,
-        declares: BTreeMap::from([(web.clone(), declared)]),
+        declares: BTreeMap::from([("web".parse().unwrap(), declared)]),
         level: SUPPORTED_LEVEL,
         obeyed: None,
         migrated: Default::default(),
         migrated_before: Default::default(),
     };
     link.propose(Act::Enrol(enrolment), PATIENCE).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_host_that_is_heard_before_its_silence_is_proposed_is_not_called_silent() {
+    let dir = tempfile::TempDir::new().unwrap();
+    let (link, _away) = two(dir.path()).await;
+    let [gone, back]: [HostId; 2] = ["h1", "h2"].map(|host| host.parse().unwrap());
+    enrol(&link, &gone).await;
+    enrol(&link, &back).await;
+    let mut state = link.node().state();
+    let mut sightings = Sightings::new(Duration::from_secs(10), Timestamp(0));
+    sightings.observe(&state.borrow(), Timestamp(0));
+    let leadership = Leadership::default();
+    *leadership.lock() = Some(Now::with(sightings));
+
+    let planning = plan(&link, &leadership);
+    tokio::pin!(planning);
+    assert!((&mut planning).now_or_never().is_none(), "the plan is made, and its first act is on its way");
+    leadership.hear(&back, Seen::new(), Setup { roles: String::new(), ahead_ms: None });
+    // Planned after all silences.
+    let raised = timeout(PATIENCE, state.wait_for(|fleet| fleet.level == SUPPORTED_LEVEL));
+    let fleet = tokio::select! {
+        raised = raised => raised.unwrap().unwrap().clone(),
+        () = &mut planning => panic!("it does not lead any more"),
+    };
+    let is_silent =
+        |host| fleet.hosts[host].services.values().all(|here| here.availability == Availability::Unknown);
+    assert_eq!((is_silent(&gone), is_silent(&back)), (true, false));
+    link.node().halt().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_plan_that_was_not_committed_is_made_again_although_nothing_has_changed() {
+    let dir = tempfile::TempDir::new().unwrap();
+    let (link, away) = two(dir.path()).await;
+    let web: ServiceName = "web".parse().unwrap();
+    enrol(&link, link.host()).await;
 
     // The host says nothing, so that its silence is to be proposed; by then nobody is there to commit it.
     away.store(true, Ordering::Release);

@@ -33,6 +33,7 @@ impl Link {
             group: group.to_owned(),
             address: target.address.to_string(),
             age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
+            may_relay: true,
         };
         let told = self.ask_leader(|mut leader| {
             let request = request.clone();
@@ -56,7 +57,8 @@ impl Link {
 
     /// Where the agents listen of all hosts that the leader's inventory lists; nothing where nobody leads who can tell.
     pub async fn listed(&self) -> Option<BTreeSet<SocketAddr>> {
-        let request = ListedRequest { version: VERSION, cluster: self.cluster().to_string() };
+        let request =
+            ListedRequest { version: VERSION, cluster: self.cluster().to_string(), may_relay: true };
         let told = self.ask_leader(|mut leader| {
             let request = request.clone();
             async move { leader.listed(request).await }
@@ -80,12 +82,13 @@ impl Link {
         }
     }
 
-    /// Asks whoever leads as far as is known here, and then the one that it names.
+    /// Asks the member that relays, or whoever leads as far as is known here, and then the one that it names.
     async fn ask_leader_once<T, F>(&self, ask: &impl Fn(AgentClient<Channel>) -> F) -> Result<T, Status>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let leader = self.leader().ok_or_else(|| Status::unavailable("no leader is known"))?;
+        let leader = self.relay().or_else(|| self.leader());
+        let leader = leader.ok_or_else(|| Status::unavailable("no leader is known"))?;
         let told = match self.ask_at(leader, ask).await {
             Err((_, Some(named))) if named != leader => self.ask_at(named, ask).await,
             told => told,

@@ -92,7 +92,10 @@ impl Link {
                     }
                     (hint, hinted) = (Some(leader), Some(leader));
                 }
-                None => self.pause(before, left).await,
+                None => {
+                    self.pause(before, left).await;
+                    self.back_off_with(command).await;
+                }
             }
         }
     }
@@ -116,7 +119,14 @@ impl Link {
         }
     }
 
-    /// One attempt: at the leader that was named, else here if this node is in the group, else at any agent.
+    /// Reports come from all hosts at once. What a person waits for does not.
+    async fn back_off_with(&self, command: &Command) {
+        if matches!(command.act, Act::Report { .. }) {
+            self.back_off().await;
+        }
+    }
+
+    /// One attempt: at the leader that was named, else a report at the member that relays, else here if this node is in the group, else at any agent.
     async fn offer(
         &self,
         command: &Command,
@@ -124,8 +134,9 @@ impl Link {
         named: Option<SocketAddr>,
         within: Duration,
     ) -> Result<(Revision, Reply), Redirect> {
-        if let Some(leader) = named {
-            return self.offer_to(leader, command, warrant, within).await;
+        let relay = self.relay().filter(|_| matches!(command.act, Act::Report { .. }));
+        if let Some(address) = named.or(relay) {
+            return self.offer_to(address, command, warrant, within).await;
         }
         let mut last = Redirect::new(None, "no other agent is known");
         if self.is_member() {
@@ -144,6 +155,7 @@ impl Link {
             match self.offer_to(address, command, warrant, left.min(ONE_ANSWER)).await {
                 Err(redirect) if redirect.leader.is_none() && !left.is_zero() => {
                     last = Redirect { taken: last.taken || redirect.taken, ..redirect };
+                    self.back_off_with(command).await;
                 }
                 Err(redirect) => {
                     return Err(Redirect { taken: last.taken || redirect.taken, ..redirect });
@@ -193,6 +205,7 @@ impl Link {
             cluster: self.inner.cluster.to_string(),
             command: serde_json::to_vec(command).map_err(unreadable)?,
             warrant: warrant.cloned(),
+            may_relay: self.relay() == Some(address),
         };
         let mut client = AgentClient::new(self.inner.deps.channels.to(address))
             .max_encoding_message_size(api::MESSAGE_LIMIT_BYTES);

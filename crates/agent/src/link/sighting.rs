@@ -1,6 +1,6 @@
 //! What a host looks like, told to whoever leads.
 
-use std::{net::SocketAddr, sync::PoisonError};
+use std::{net::SocketAddr, sync::PoisonError, time::Duration};
 
 use api::v1::{SightRequest, agent_client::AgentClient};
 use tokio::time::timeout;
@@ -8,17 +8,26 @@ use tonic::Status;
 
 use super::{ANSWER, Link, Redirect, VERSION};
 
+/// Longest wait for a member that relays. It answers by itself, and the leader must still be reached before the host counts as silent.
+const RELAY_ANSWER: Duration = Duration::from_secs(2);
+
 impl Link {
     /// Tells the leader what this host looks like. A lost sighting is no harm: the next one is on its way.
     ///
     /// # Errors
     /// Nobody who was asked leads.
     pub async fn sight(&self, sightings: &[u8], roles: &str) -> Result<(), Redirect> {
+        let tried = self.relay();
+        if let Some(relay) = tried
+            && self.sight_at(relay, sightings, roles).await.is_ok()
+        {
+            return Ok(());
+        }
         let known = self.leader();
-        let others = self.askable().into_iter().filter(|address| Some(*address) != known);
+        let others = self.round(self.askable()).into_iter().filter(|address| Some(*address) != known);
         let others: Vec<SocketAddr> = if self.is_member() { Vec::new() } else { others.collect() };
         let mut last = Redirect::new(None, "no leader is known");
-        for address in known.into_iter().chain(others) {
+        for address in known.into_iter().chain(others).filter(|address| Some(*address) != tried) {
             let answer = match self.sight_at(address, sightings, roles).await {
                 // Whoever does not lead names the one that does.
                 Err(Redirect { leader: Some(leader), .. }) if leader != address => {
@@ -29,6 +38,10 @@ impl Link {
             match answer {
                 Ok(()) => return Ok(()),
                 Err(redirect) => last = redirect,
+            }
+            self.back_off().await;
+            if self.relay().is_some_and(|relay| Some(relay) != tried) {
+                break;
             }
         }
         Err(last)
@@ -44,12 +57,16 @@ impl Link {
             sightings,
             roles: roles.into(),
             clock_ms: crate::clock::wall().0,
+            may_relay: true,
         };
         let mut client = AgentClient::new(self.inner.deps.channels.to(address));
-        let answer = timeout(ANSWER, client.sight(request)).await;
+        let within = if self.relay() == Some(address) { RELAY_ANSWER } else { ANSWER };
+        let answer = timeout(within, client.sight(request)).await;
+        let answer = answer.inspect_err(|_| self.lose_relay(address));
         let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
-        answer.map_err(|status| self.redirect(address, &status))?;
-        *self.inner.leader.lock().unwrap_or_else(PoisonError::into_inner) = Some(address);
+        let answer = answer.map_err(|status| self.redirect(address, &status))?.into_inner();
+        let leader = answer.leader.map_or(Some(address), |named| named.parse().ok());
+        *self.inner.leader.lock().unwrap_or_else(PoisonError::into_inner) = leader;
         Ok(())
     }
 }

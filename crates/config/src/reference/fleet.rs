@@ -13,6 +13,12 @@ pub(super) fn fleet() -> Vec<Key> {
             "Fewest hosts that a new cluster forms from. Set it to more than half of the fleet, or two clusters can form.",
         ),
         key(
+            "cluster.relay_above",
+            "number, from 1",
+            code(DEFAULTS.relay_above),
+            "With more hosts than this, they reach the leader [through the voters](guide/cluster.md#large-fleets).",
+        ),
+        key(
             "transport.tls",
             "path, `\"aws\"`, or a list of both",
             "none",

@@ -17,6 +17,7 @@ const ALL_KEYS: &str = r#"
     [cluster]
     name = "c"
     bootstrap_expect = 1
+    relay_above = 100
     [transport]
     TLS
     insecure = false

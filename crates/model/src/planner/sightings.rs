@@ -71,7 +71,7 @@ impl Sightings {
             let trouble = rollout.target.as_ref().and_then(|target| here.stage_trouble.get(&target.id));
             trouble.is_some_and(|why| crate::signature::shortfall(why).is_some())
                 && here.excluded.is_none()
-                && self.quiet_for(host, now) < self.silent_after
+                && !self.is_silent(host, now)
         })
     }
 
@@ -153,14 +153,16 @@ impl Sightings {
         left.max().filter(|left| !left.is_zero())
     }
 
+    /// Whether the host has said nothing for too long.
+    #[must_use]
+    pub fn is_silent(&self, host: &HostId, now: Timestamp) -> bool {
+        self.silent_after <= self.quiet_for(host, now)
+    }
+
     /// The hosts that have said nothing for too long.
     #[must_use]
     pub fn silent(&self, fleet: &Fleet, now: Timestamp) -> BTreeSet<HostId> {
-        fleet
-            .present()
-            .filter(|(host, _)| self.silent_after <= self.quiet_for(host, now))
-            .map(|(host, _)| host.clone())
-            .collect()
+        fleet.present().filter(|(host, _)| self.is_silent(host, now)).map(|(host, _)| host.clone()).collect()
     }
 
     /// The hosts that have said nothing for too long, and for how long.

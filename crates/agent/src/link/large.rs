@@ -1,0 +1,71 @@
+//! A host that follows in a large fleet: it asks the member that relays, and spares the voters while they have no leader.
+
+use std::{
+    net::SocketAddr,
+    sync::{PoisonError, atomic::Ordering},
+    time::Duration,
+};
+
+use rand::seq::SliceRandom as _;
+
+use super::Link;
+
+/// Mean pause after a call that has found no leader.
+pub(super) const BACK_OFF: Duration = Duration::from_secs(1);
+/// How many hosts are asked besides the members, in one round. They may know of new members.
+const OTHERS: usize = 2;
+
+impl Link {
+    /// Says which member relays for this host from now on.
+    pub fn set_relay(&self, member: Option<SocketAddr>) {
+        let mut relay = self.inner.relay.lock().unwrap_or_else(PoisonError::into_inner);
+        if std::mem::replace(&mut *relay, member) != member
+            && let Some(member) = member
+        {
+            // Each costs the other end memory, and all hosts of a large fleet may have started together.
+            self.channels().keep_only(member);
+        }
+    }
+
+    /// The member that is asked in the leader's place.
+    #[must_use]
+    pub fn relay(&self) -> Option<SocketAddr> {
+        *self.inner.relay.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Nobody has answered at `address`. If a member is there all the same, it soon says again that it relays.
+    pub(super) fn lose_relay(&self, address: SocketAddr) {
+        self.inner.relay.lock().unwrap_or_else(PoisonError::into_inner).take_if(|relay| *relay == address);
+    }
+
+    /// The member that is followed has said whether the fleet is large.
+    pub fn set_large(&self, is_large: bool) {
+        self.inner.is_large.store(is_large, Ordering::Relaxed);
+    }
+
+    /// Waits after a call that has found no leader. All other hosts have found none either, and together they would leave the voters no
+    /// time to elect one.
+    pub async fn back_off(&self) {
+        if self.is_one_of_many() {
+            tokio::time::sleep(BACK_OFF.mul_f64(0.5 + rand::random::<f64>())).await;
+        }
+    }
+
+    /// Whom to ask in one round. With a pause after each, a round of all hosts would not come back to the members for minutes.
+    #[must_use]
+    pub fn round(&self, all: Vec<SocketAddr>) -> Vec<SocketAddr> {
+        if !self.is_one_of_many() {
+            return all;
+        }
+        let members = self.members().members();
+        let (mut round, mut others): (Vec<_>, Vec<_>) =
+            all.into_iter().partition(|address| members.contains(address));
+        others.shuffle(&mut rand::rng());
+        round.extend(others.into_iter().take(OTHERS));
+        round
+    }
+
+    fn is_one_of_many(&self) -> bool {
+        self.inner.is_large.load(Ordering::Relaxed) && !self.is_member()
+    }
+}
