@@ -1,0 +1,238 @@
+//! Watches and events, which go on at another agent.
+
+use super::*;
+use crate::{
+    client::Step,
+    fake::Play,
+    v1::{Cursor, Event, events_response::Item as EventItem, watch_response::Item as WatchItem},
+};
+
+fn event(revision: u64) -> Event {
+    Event { cursor: Some(Cursor { revision, index: 0 }), ..Event::default() }
+}
+
+/// The log entry that an event came with.
+fn revision(event: &Event) -> u64 {
+    event.cursor.unwrap().revision
+}
+
+fn say(revision: u64) -> Play<WatchItem> {
+    Play::Say(WatchItem::Event(event(revision)))
+}
+
+fn ended() -> Play<WatchItem> {
+    let outcome = v1::Outcome::Completed.into();
+    Play::Say(WatchItem::Ended(v1::Ended { rollout: 7, outcome, ..Default::default() }))
+}
+
+#[tokio::test]
+async fn a_watch_goes_on_with_another_agent_and_misses_and_repeats_nothing() {
+    let first = FakeAgent::start(Script {
+        watches: [vec![say(8), say(9), Play::Cut(None)]].into(),
+        ..Script::default()
+    })
+    .await;
+    let second =
+        FakeAgent::start(Script { watches: [vec![say(9), say(10), ended()]].into(), ..Script::default() })
+            .await;
+    let mut watch = client(&[first.address(), second.address()]).watch(
+        &"web".parse().unwrap(),
+        Some(RolloutId(7)),
+        Some(Cursor::end_of(Revision(7))),
+    );
+    let (mut seen, mut lost) = (Vec::new(), Vec::new());
+    while let Some(step) = watch.next().await.unwrap() {
+        match step {
+            Step::Item(WatchItem::Event(event)) => seen.push(revision(&event)),
+            Step::Item(_) => (),
+            Step::Lost(attempt) => lost.push(attempt),
+            Step::Waits(waits) => panic!("it was taken up at once, and yet {waits:?}"),
+        }
+    }
+    assert_eq!(seen, [8, 9, 10]);
+    assert_eq!(lost.len(), 1);
+    assert_eq!(lost[0].address, *first.address());
+    let asked = second.script().watched[0].clone();
+    assert_eq!((asked.rollout, asked.after), (Some(7), Some(Cursor { revision: 9, index: 0 })));
+}
+
+/// Follows a rollout to its end, which `late` tells only once the watch has said that it waits. One that finds no agent gives up unsaid.
+async fn follow_to_the_end(client: &Client, late: Option<&FakeAgent>) {
+    let mut watch = client.watch(&"web".parse().unwrap(), Some(RolloutId(7)), None).patient();
+    loop {
+        match (watch.next().await.unwrap().unwrap(), late) {
+            (Step::Item(WatchItem::Ended(_)), _) => return,
+            (Step::Waits(waits), Some(late)) => {
+                assert_eq!(waits.left, None);
+                late.script().watches.push_back(vec![ended()]);
+            }
+            _ => (),
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_agent_that_is_slow_to_take_a_watch_up_keeps_nobody_from_the_next_one() {
+    let slow = FakeAgent::start(Script { silent: true, ..Script::default() }).await;
+    let next = FakeAgent::start(Script { watches: [vec![ended()]].into(), ..Script::default() }).await;
+    follow_to_the_end(&client(&[slow.address(), next.address()]), None).await;
+}
+
+#[tokio::test]
+async fn a_fleet_that_has_accepted_a_push_is_waited_for_and_not_taken_for_a_wrong_address() {
+    let agent = FakeAgent::start(Script { push: Some(Ok(pushed())), ..Script::default() }).await;
+    let client = client(&[agent.address()]);
+    client.push(push()).await.unwrap();
+    follow_to_the_end(&client, Some(&agent)).await;
+}
+
+#[tokio::test]
+async fn an_agent_that_has_yet_to_see_a_rollout_is_waited_for() {
+    let agent =
+        FakeAgent::start(Script { no_watch: Some(refusal::behind("not yet")), ..Script::default() }).await;
+    follow_to_the_end(&client(&[agent.address()]), Some(&agent)).await;
+}
+
+#[tokio::test]
+async fn an_agent_that_stays_behind_is_not_taken_for_a_lost_majority() {
+    let agent =
+        FakeAgent::start(Script { no_watch: Some(refusal::behind("not yet")), ..Script::default() }).await;
+    let mut watch = client(&[agent.address()]).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None);
+    let error = loop {
+        match watch.next().await {
+            Ok(step) => assert!(matches!(step, Some(Step::Waits(_))), "{step:?}"),
+            Err(error) => break error,
+        }
+    };
+    assert_eq!(error.exit(), Exit::Unavailable);
+    assert!(error.next().is_some_and(|next| next.contains("another agent")), "{:?}", error.next());
+}
+
+#[tokio::test]
+async fn a_gap_is_handed_on() {
+    let gap = v1::Gap { resumes_at: Some(Cursor { revision: 20, index: 0 }) };
+    let plays = vec![Play::Say(WatchItem::Gap(gap)), say(20), ended()];
+    let agent = FakeAgent::start(Script { watches: [plays].into(), ..Script::default() }).await;
+    let mut watch = client(&[agent.address()]).watch(&"web".parse().unwrap(), None, None);
+    assert_eq!(watch.next().await.unwrap(), Some(Step::Item(WatchItem::Gap(gap))));
+}
+
+#[tokio::test]
+async fn a_watch_that_nobody_takes_up_ends_with_every_try() {
+    let agent =
+        FakeAgent::start(Script { watches: [vec![say(8), Play::Cut(None)]].into(), ..Script::default() })
+            .await;
+    let mut watch = client(&[agent.address()]).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None);
+    assert!(matches!(watch.next().await.unwrap(), Some(Step::Item(WatchItem::Event(_)))));
+    assert!(matches!(watch.next().await.unwrap(), Some(Step::Lost(_))));
+    let error = watch.next().await.unwrap_err();
+    assert_eq!(error.exit(), Exit::Unavailable);
+    assert!(error.to_string().starts_with("watch r7 of web: no agent answers: "), "{error}");
+    assert_eq!(watch.next().await.unwrap(), None, "something followed an error");
+}
+
+#[tokio::test]
+async fn events_end_without_follow_and_are_refused_with_a_reason() {
+    let plays = vec![Play::Say(EventItem::Event(event(3)))];
+    let no = Play::Cut(Some(refusal::refused(&Refusal::NoRollout)));
+    let agent = FakeAgent::start(Script { events: [plays, vec![no]].into(), ..Script::default() }).await;
+    let client = client(&[agent.address()]);
+    let mut events = client.events(None, None, false);
+    assert!(matches!(events.next().await.unwrap(), Some(Step::Item(EventItem::Event(_)))));
+    assert_eq!(events.next().await.unwrap(), None);
+    let mut events = client.events(None, None, true);
+    assert_eq!(events.next().await.unwrap_err().exit(), Exit::Rejected);
+}
+
+fn picture(stale: bool) -> Play<WatchItem> {
+    let stale = stale.then(|| Stale { reason: "h2 is away".into(), missing: Vec::new() });
+    Play::Say(WatchItem::Picture(status(9, stale)))
+}
+
+#[tokio::test]
+async fn a_watch_leaves_an_agent_without_a_quorum_for_one_that_has_it() {
+    let without = vec![say(8), picture(true), Play::Stay];
+    let one = FakeAgent::start(Script { watches: [without].into(), ..Script::default() }).await;
+    let with = vec![picture(false), say(9), ended()];
+    let two = FakeAgent::start(Script { watches: [with].into(), ..Script::default() }).await;
+    let mut watch =
+        client(&[one.address(), two.address()]).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None);
+    let (mut seen, mut waited) = (Vec::new(), Vec::new());
+    while let Some(step) = watch.next().await.unwrap() {
+        match step {
+            Step::Item(WatchItem::Event(event)) => seen.push(revision(&event)),
+            Step::Item(_) | Step::Lost(_) => (),
+            Step::Waits(waits) => waited.push(waits.reason),
+        }
+    }
+    assert_eq!(seen, [8, 9]);
+    assert_eq!(waited, ["no quorum: h2 is away"]);
+}
+
+#[tokio::test]
+async fn a_watch_ends_when_no_agent_finds_a_quorum() {
+    let without = || vec![picture(true), Play::Stay];
+    let script = Script { watches: [without(), without(), without()].into(), ..Script::default() };
+    let agent = FakeAgent::start(script).await;
+    let mut watch = client(&[agent.address()]).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None);
+    let began = Instant::now();
+    let mut waited = Vec::new();
+    let error = loop {
+        match watch.next().await {
+            Ok(Some(Step::Waits(waits))) => waited.push(waits),
+            Ok(step) => assert!(step.is_some(), "the watch ended without a word"),
+            Err(error) => break error,
+        }
+    };
+    assert_eq!(error.exit(), Exit::Unavailable);
+    assert!(error.to_string().contains("no quorum: h2 is away"), "{error}");
+    assert!(PATIENCE.quorum <= began.elapsed(), "gave up after {:?}", began.elapsed());
+    assert!(waited.iter().all(|waits| waits.left.is_some()) && !waited.is_empty(), "{waited:?}");
+}
+
+#[tokio::test]
+async fn a_patient_watch_outlasts_a_lost_quorum_and_misses_nothing() {
+    let (first, last) = (vec![say(8), picture(true), Play::Stay], vec![picture(false), say(9), ended()]);
+    let agent = FakeAgent::start(Script { watches: [first].into(), ..Script::default() }).await;
+    let back = FakeAgent::start(Script::default()).await;
+    let addresses = [agent.address(), back.address()];
+    let mut watch = client(&addresses).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None).patient();
+    let mut seen = Vec::new();
+    let follow = async {
+        while let Some(step) = watch.next().await.unwrap() {
+            match step {
+                Step::Item(WatchItem::Event(event)) => seen.push(revision(&event)),
+                Step::Waits(waits) => assert_eq!(waits.left, None),
+                Step::Item(_) | Step::Lost(_) => (),
+            }
+        }
+    };
+    // The fleet comes back when an impatient watch has long gone.
+    let come_back = async {
+        tokio::time::sleep(PATIENCE.quorum * 2).await;
+        back.script().watches.push_back(last);
+    };
+    tokio::join!(follow, come_back);
+    assert_eq!(seen, [8, 9]);
+}
+
+#[tokio::test]
+async fn a_stream_that_was_silent_for_long_is_taken_up_again_with_patience() {
+    let event = |revision| Play::Say(EventItem::Event(event(revision)));
+    let first = vec![event(8), Play::Cut(None)];
+    let silent = vec![Play::Silence(2 * PATIENCE.stream), Play::Cut(None)];
+    let first = FakeAgent::start(Script { events: [first].into(), ..Script::default() }).await;
+    // Nothing happens for longer than patience lasts; then this agent is lost too.
+    let second = FakeAgent::start(Script { events: [silent].into(), ..Script::default() }).await;
+    let third =
+        FakeAgent::start(Script { events: [vec![event(9), Play::Stay]].into(), ..Script::default() }).await;
+    let client = client(&[first.address(), second.address(), third.address()]);
+    let mut events = client.events(None, None, true);
+    let mut seen = Vec::new();
+    while seen.last() != Some(&9) {
+        if let Step::Item(EventItem::Event(event)) = events.next().await.unwrap().unwrap() {
+            seen.push(revision(&event));
+        }
+    }
+    assert_eq!(seen, [8, 9]);
+}
