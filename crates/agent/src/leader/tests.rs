@@ -33,7 +33,8 @@ async fn a_host_that_is_heard_before_its_silence_is_proposed_is_not_called_silen
     enrol(&link, &gone).await;
     enrol(&link, &back).await;
     let mut state = link.node().state();
-    let mut sightings = Sightings::new(Duration::from_secs(10), Timestamp(0));
+    // Both are silent by now, and one that is heard now is not for as long as this machine has run.
+    let mut sightings = Sightings::new(clock::now().since(Timestamp(1000)), Timestamp(0));
     sightings.observe(&state.borrow(), Timestamp(0));
     let leadership = Leadership::default();
     *leadership.lock() = Some(Now::with(sightings));
