@@ -2,15 +2,16 @@
 
 use std::fs;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use api::v1::{self, agent_client::AgentClient};
-use demo::{releases::Recipe, trust};
+use demo::{programs::released_agent, releases::Recipe, trust};
 use serde_json::json;
 use tests::{Stage, Wires, host, show, within};
 use tonic::{Code, transport::Channel};
 
 const USUAL: &str = "[cluster]\n";
 const LARGE: &str = "[cluster]\nrelay_above = 3\n";
+const AS_IT_IS: (&str, &str) = (USUAL, USUAL);
 
 /// Who is what, by number.
 struct Roles {
@@ -42,6 +43,23 @@ async fn restart(stage: &mut Stage, numbers: &[usize], (old, new): (&str, &str))
         stage.wait_at(number, "it is back", |status| !status.stale && status.leader.is_some()).await?;
     }
     Ok(())
+}
+
+/// Restarts the other voters until this one leads.
+async fn make_lead(stage: &mut Stage, voter: usize, follower: usize) -> Result<()> {
+    for _ in 0..10 {
+        let leader = stage.leader().await?;
+        if leader == voter {
+            return Ok(());
+        }
+        // With the third voter away, a leader that stops has nobody else to hand over to.
+        let third = stage.other_than(&[voter, leader, follower])?;
+        stage.fleet.stop(third).await?;
+        restart(stage, &[leader], AS_IT_IS).await?;
+        stage.fleet.start(third)?;
+        stage.wait_at(third, "it is back", |status| !status.stale && status.leader.is_some()).await?;
+    }
+    bail!("the lead does not come to {}", stage.fleet.agents[voter].host)
 }
 
 /// The member that this host began to follow last.
@@ -84,30 +102,67 @@ async fn a_host_is_seen_and_rolled_without_a_connection_to_the_leader_and_when_i
     is_seen(&stage, &roles).await
 }
 
+/// Waits until the follower is with the member whose share it is, and returns that one.
+async fn follows_own(stage: &mut Stage, voters: &[usize], follower: usize) -> Result<usize> {
+    let lot: usize = stage.fleet.agents[follower].host.bytes().map(usize::from).sum();
+    within("it follows its own member, which does not lead", async || {
+        let leader = stage.leader().await.ok()?;
+        // As agents share the hosts out.
+        let others: Vec<usize> = voters.iter().copied().filter(|voter| *voter != leader).collect();
+        let usual = voters[lot % voters.len()];
+        let own = if usual == leader { others[lot / voters.len() % others.len()] } else { usual };
+        followed(stage, follower).filter(|member| *member == own)
+    })
+    .await
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn a_host_returns_to_its_own_member_when_that_is_back() -> Result<()> {
+async fn a_host_returns_to_its_own_member_when_that_is_back_and_leaves_it_when_it_leads() -> Result<()> {
     let mut stage = Stage::formed(4).await?;
     let Roles { mut voters, follower, .. } = roles(&mut stage).await?;
     relay(&mut stage, &voters).await?;
-    // As agents share the hosts out.
     voters.sort_unstable();
-    let own =
-        voters[stage.fleet.agents[follower].host.bytes().map(usize::from).sum::<usize>() % voters.len()];
-    let follows_own = async |stage: &Stage| {
-        within("it follows its own", async || followed(stage, follower).filter(|member| *member == own)).await
-    };
-    follows_own(&stage).await?;
+    let own = follows_own(&mut stage, &voters, follower).await?;
     stage.fleet.stop(own).await?;
     within("it follows another", async || followed(&stage, follower).filter(|member| *member != own)).await?;
     stage.fleet.start(own)?;
-    follows_own(&stage).await.map(drop)
+    let own = follows_own(&mut stage, &voters, follower).await?;
+
+    let mut tries = 0..10;
+    while follows_own(&mut stage, &voters, follower).await? == own {
+        tries.next().context("its member does not keep the lead")?;
+        make_lead(&mut stage, own, follower).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_leaves_the_leader_for_any_member_while_its_own_is_out_of_reach() -> Result<()> {
+    let (mut stage, wires) = Stage::wired(4).await?;
+    let Roles { mut voters, follower, .. } = roles(&mut stage).await?;
+    relay(&mut stage, &voters).await?;
+    voters.sort_unstable();
+    let own = follows_own(&mut stage, &voters, follower).await?;
+    let leader = stage.leader().await?;
+    let third = stage.other_than(&[own, leader, follower])?;
+    let follows = async |member, what| {
+        within(what, async || followed(&stage, follower).filter(|followed| *followed == member)).await
+    };
+    wires.part(follower, own);
+    wires.part(follower, third);
+    follows(leader, "it follows the leader").await?;
+    wires.heal();
+    wires.part(follower, own);
+    follows(third, "it follows the third voter").await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hosts_call_the_leader_themselves_where_it_takes_nothing_that_is_relayed() -> Result<()> {
     let (mut stage, wires) = Stage::wired(4).await?;
     // On a busy machine the lead may move while the others restart.
+    let mut tries = 0..5;
     let roles = loop {
+        tries.next().context("the lead moves whenever the other voters restart")?;
         let before = roles(&mut stage).await?;
         let others: Vec<usize> =
             before.voters.iter().copied().filter(|voter| *voter != before.leader).collect();
@@ -123,6 +178,35 @@ async fn hosts_call_the_leader_themselves_where_it_takes_nothing_that_is_relayed
     wires.heal();
     stage.serve(&Recipe::good("release-2")).await?;
     is_seen(&stage, &roles).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn agents_of_the_last_release_lead_and_follow_in_a_fleet_that_relays() -> Result<()> {
+    let mut stage = Stage::plaintext(4).await?;
+    let released = Some(released_agent()?);
+    stage.fleet.agents.iter_mut().for_each(|agent| agent.program.clone_from(&released));
+    stage.fleet.start_all()?;
+    stage.fleet.formed().await?;
+    let Roles { leader, voters, follower } = roles(&mut stage).await?;
+    let newer: Vec<usize> = voters.into_iter().filter(|voter| *voter != leader).collect();
+    for number in newer.iter().chain([&follower]) {
+        stage.fleet.agents[*number].program = None;
+    }
+    relay(&mut stage, &newer).await?;
+    restart(&mut stage, &[follower], AS_IT_IS).await?;
+    // On a busy machine the lead may have moved meanwhile.
+    make_lead(&mut stage, leader, follower).await?;
+    stage.serve(&Recipe::good("release-1")).await?;
+    let now = roles(&mut stage).await?;
+    is_seen(&stage, &now).await?;
+
+    stage.fleet.agents[follower].program = released;
+    restart(&mut stage, &[follower], AS_IT_IS).await?;
+    stage.fleet.agents[leader].program = None;
+    relay(&mut stage, &[leader]).await?;
+    stage.serve(&Recipe::good("release-2")).await?;
+    let now = roles(&mut stage).await?;
+    is_seen(&stage, &now).await
 }
 
 /// A client of the agent `at`, with the certificate of host `who`.

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
 use api::v1::{FollowRequest, FollowResponse, agent_client::AgentClient};
 use model::fleet::Assignment;
+use rand::seq::IteratorRandom as _;
 use tokio::{sync::watch, time::timeout};
 use tonic::Streaming;
 
@@ -105,7 +106,7 @@ async fn open(link: &Link, address: SocketAddr) -> Option<Streaming<FollowRespon
 }
 
 /// In a large fleet, the stream of the member whose share this host is, once that relays. Otherwise hosts would gather at
-/// the members that they joined through, or that were restarted first.
+/// the members that they joined through or that were restarted first, and stay with one that has come to lead.
 async fn own_member(
     link: &Link,
     followed: SocketAddr,
@@ -113,16 +114,24 @@ async fn own_member(
 ) -> (SocketAddr, Streaming<FollowResponse>) {
     loop {
         clock::tick(RETURN).await;
-        if link.relay().is_some()
-            && let Some(own) = link.members().to_follow(link.host()).first().copied()
-            && own != followed
-            && let Some(mut stream) = open(link, own).await
-            && let Some(first) = next(&mut stream).await.filter(|first| first.relays)
-        {
-            take(link, own, first, to);
-            return (own, stream);
+        for better in better_members(link, followed) {
+            if let Some(mut stream) = open(link, better).await
+                && let Some(first) = next(&mut stream).await.filter(|first| first.relays)
+            {
+                take(link, better, first, to);
+                return (better, stream);
+            }
         }
     }
+}
+
+/// This host's own member. For a host that follows the leader also any other one, as its own may be gone.
+fn better_members(link: &Link, followed: SocketAddr) -> Vec<SocketAddr> {
+    let Some(leader) = link.relay().and(link.leader()) else { return Vec::new() };
+    let own = link.members().to_relay(link.host(), leader).filter(|own| *own != followed);
+    let others = link.members().members().into_iter().filter(|other| *other != leader && Some(*other) != own);
+    let other = others.choose(&mut rand::rng()).filter(|_| followed == leader);
+    own.into_iter().chain(other).collect()
 }
 
 async fn read(

@@ -86,9 +86,22 @@ impl Members {
         let known = self.lock();
         let first = if known.members.is_empty() { &known.named } else { &known.members };
         let mut all: Vec<_> = first.iter().chain(known.listed.difference(first)).copied().collect();
-        let sum: usize = host.as_str().bytes().map(usize::from).sum();
-        all[..first.len()].rotate_left(sum % first.len().max(1));
+        all[..first.len()].rotate_left(lot(host) % first.len().max(1));
         all
+    }
+
+    /// The member that relays for `host` in a large fleet. The leader has the most to do, so its share goes to the others. When the lead moves,
+    /// only the shares of the old and the new leader do.
+    #[must_use]
+    pub fn to_relay(&self, host: &HostId, leader: SocketAddr) -> Option<SocketAddr> {
+        let mut members = Vec::from_iter(self.members());
+        let (lot, all) = (lot(host), members.len());
+        let place = lot.checked_rem(all)?;
+        if members[place] != leader || all == 1 {
+            return Some(members[place]);
+        }
+        members.remove(place);
+        Some(members[lot / all % members.len()])
     }
 
     /// Whether an agent that is known is at this address. That of a former host may be anybody's by now.
@@ -102,6 +115,11 @@ impl Members {
     fn lock(&self) -> std::sync::MutexGuard<'_, Known> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// A number by which hosts are shared out.
+fn lot(host: &HostId) -> usize {
+    host.as_str().bytes().map(usize::from).sum()
 }
 
 #[cfg(test)]
@@ -121,6 +139,30 @@ mod tests {
         assert!(orders.iter().all(|order| order[3] == other));
         members.are(voters.into());
         assert_eq!(members.to_follow(&"h5".parse().unwrap()), orders[0]);
+    }
+
+    #[test]
+    fn the_leaders_share_of_a_large_fleet_goes_to_the_other_members_evenly() {
+        let members = Members::open(PathBuf::new());
+        let voters = [1, 2, 3, 4, 5].map(|number| SocketAddr::from(([127, 0, 0, number], 7100)));
+        let hosts: Vec<HostId> = (0..1000_u64)
+            .map(|n| format!("i-{:017x}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15)).parse().unwrap())
+            .collect();
+        assert_eq!(members.to_relay(&hosts[0], voters[0]), None);
+        members.are([voters[0]].into());
+        assert_eq!(members.to_relay(&hosts[0], voters[0]), Some(voters[0]), "there is no other");
+
+        members.are(voters.into());
+        for leader in voters {
+            let own = |host| members.to_relay(host, leader).unwrap();
+            for voter in voters {
+                let share = hosts.iter().filter(|host| own(host) == voter).count();
+                let even = if voter == leader { 0..1 } else { 200..300 };
+                assert!(even.contains(&share), "{voter} has {share} hosts while {leader} leads");
+            }
+            let usual = |host| members.to_follow(host)[0];
+            assert!(hosts.iter().all(|host| usual(host) == leader || usual(host) == own(host)));
+        }
     }
 
     #[test]
