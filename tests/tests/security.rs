@@ -6,10 +6,13 @@ mod people;
 use std::{fs, os::unix::fs::MetadataExt as _, path::Path};
 
 use anyhow::{Context, Result, ensure};
-use api::v1::{self, agent_client::AgentClient, deployinator_client::DeployinatorClient};
+use api::v1::{
+    self, agent_client::AgentClient, deployinator_client::DeployinatorClient, peer_client::PeerClient,
+};
 use demo::{programs::released_agent, releases::Recipe, trust};
+use serde_json::json;
 use tests::{PATIENCE, Stage, done, ends_with, policy, typed, within};
-use tonic::{Code, transport::Endpoint};
+use tonic::{Code, Streaming, codegen::tokio_stream::iter, transport::Endpoint};
 
 /// `deployinator ARGUMENTS` with the certificate in this folder, or with none.
 async fn asked(stage: &Stage, folder: Option<&Path>, arguments: &str) -> Result<(i32, String)> {
@@ -109,6 +112,46 @@ async fn a_host_speaks_for_itself_only() -> Result<()> {
     let request = v1::FollowRequest { version: 1, cluster, host: trust::PERSON.into() };
     let refused = AgentClient::new(person).follow(request).await.err().map(|status| status.code());
     assert_eq!(refused, Some(Code::PermissionDenied), "no person is an agent");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_speaks_for_itself_only_in_each_message_of_a_kept_stream() -> Result<()> {
+    let (mut stage, _) = Stage::serving(2).await?;
+    let leader = stage.leader().await?;
+    let other = stage.other_than(&[leader])?;
+    let cluster = tests::show(&stage, leader).await?.cluster;
+    let channel = trust::connect_as(stage.fleet.credentials_of(other)?, stage.fleet.agents[leader].address);
+    let channel = channel.await?;
+    let hosts = [other, leader].map(|number| stage.fleet.agents[number].host.clone());
+
+    let sightings = hosts.clone().map(|host| v1::SightRequest {
+        version: 1,
+        cluster: cluster.clone(),
+        host,
+        sightings: "{}".into(),
+        ..Default::default()
+    });
+    let answers = AgentClient::new(channel.clone()).sight_each(iter(sightings)).await?;
+    only_the_first_is_taken(answers.into_inner()).await?;
+
+    let reports = hosts.clone().map(|host| {
+        let report = json!({ "host": host, "service": "web", "report": { "staged": { "release": "none" } } });
+        let command = json!({ "proposer": format!("{host}/test"), "sequence": 1, "at": 0, "act": { "report": report } });
+        v1::ProposeRequest { version: 1, cluster: cluster.clone(), command: command.to_string().into(), ..Default::default() }
+    });
+    let answers = AgentClient::new(channel.clone()).propose_each(iter(reports)).await?;
+    only_the_first_is_taken(answers.into_inner()).await?;
+
+    let from_another = v1::PeerRequest { from: format!("{}.1", hosts[1]), ..Default::default() };
+    let mut answers = PeerClient::new(channel).exchange_each(iter([from_another])).await?.into_inner();
+    assert_eq!(answers.message().await.err().map(|status| status.code()), Some(Code::PermissionDenied));
+    Ok(())
+}
+
+async fn only_the_first_is_taken<A>(mut answers: Streaming<A>) -> Result<()> {
+    answers.message().await?.context("an answer to the first")?;
+    assert_eq!(answers.message().await.err().map(|status| status.code()), Some(Code::PermissionDenied));
     Ok(())
 }
 

@@ -10,6 +10,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use api::{
+    kept::KeptStreams,
+    v1::{ProposeRequest, SightRequest},
+};
 use model::HostId;
 use tls::Connector;
 use tonic::transport::{Channel, Endpoint};
@@ -38,7 +42,25 @@ const HEADER_TABLE_BYTES: u32 = 256;
 pub struct Channels {
     listen: IpAddr,
     tls: Option<Connector>,
-    open: Arc<Mutex<HashMap<SocketAddr, (Channel, Instant)>>>,
+    open: Arc<Mutex<Lines>>,
+}
+
+/// Each with the time of its last use.
+type Lines = HashMap<SocketAddr, (Arc<Line>, Instant)>;
+
+/// The connection to one agent, with the streams that are kept on it.
+#[derive(Debug)]
+pub(crate) struct Line {
+    channel: Channel,
+    pub(crate) sightings: KeptStreams<SightRequest>,
+    pub(crate) reports: KeptStreams<ProposeRequest>,
+}
+
+impl Line {
+    fn new(channel: Channel) -> Self {
+        let (sightings, reports) = (KeptStreams::new(channel.clone()), KeptStreams::new(channel.clone()));
+        Self { channel, sightings, reports }
+    }
 }
 
 impl Default for Channels {
@@ -57,14 +79,20 @@ impl Channels {
     /// The connection to an agent; it is made with the first call on it, and again after it broke.
     #[must_use]
     pub fn to(&self, address: SocketAddr) -> Channel {
+        self.line(address).channel.clone()
+    }
+
+    /// The same connection, with its kept streams.
+    pub(crate) fn line(&self, address: SocketAddr) -> Arc<Line> {
         let now = Instant::now();
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         // Whoever still has a clone of one that is given up here goes on with it.
         open.retain(|other, (_, used)| *other == address || now.duration_since(*used) < UNUSED);
-        let (channel, used) =
-            open.entry(address).or_insert_with(|| (self.connect(address, None, waits), now));
+        let (line, used) = open
+            .entry(address)
+            .or_insert_with(|| (Line::new(self.connect(address, None, waits)).into(), now));
         *used = now;
-        channel.clone()
+        line.clone()
     }
 
     /// Gives up the connections to all others, as if they had not been used for long.

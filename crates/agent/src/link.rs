@@ -14,7 +14,7 @@ use std::{
 
 use model::{ClusterId, HostId, fleet::Fleet};
 use raft::{Node, Role};
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::timeout};
 use tonic::{Code, Status};
 
 use crate::{
@@ -189,11 +189,14 @@ impl Link {
     #[must_use]
     pub fn askable(&self) -> Vec<SocketAddr> {
         let members = self.members().members();
-        if members.is_empty() || self.sure_members().is_none() {
+        let mut all = if members.is_empty() || self.sure_members().is_none() {
             self.members().all()
         } else {
-            members.into_iter().collect()
-        }
+            members.iter().copied().collect()
+        };
+        let first = all.iter().take_while(|address| members.contains(address)).count();
+        self.spread(&mut all[..first]);
+        all
     }
 
     /// Connections to other agents.
@@ -269,6 +272,14 @@ impl Link {
         let last = *self.inner.leader.lock().unwrap_or_else(PoisonError::into_inner);
         last.filter(|last| self.sure_members().is_none() || self.members().members().contains(last))
     }
+}
+
+/// A call of another agent, in bounded time.
+pub(crate) async fn within<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    timeout(limit, call).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")))
 }
 
 /// Somebody else has to be asked.

@@ -1,6 +1,7 @@
 //! Two nodes for this crate's own tests, one of which can be away.
 
 use std::{
+    future::pending,
     net::SocketAddr,
     path::Path,
     sync::{
@@ -10,12 +11,18 @@ use std::{
     time::Duration,
 };
 
-use api::v1::peer_server::PeerServer;
+use api::{
+    kept::{Answers, answer_each},
+    v1::{
+        PeerRequest, PeerResponse,
+        peer_server::{Peer, PeerServer},
+    },
+};
 use model::fleet::Fleet;
-use raft::{Node, NodeId, Options, Role, Timers};
+use raft::{Node, NodeId, Options, PeerService, Role, Timers};
 use tokio::time::timeout;
 use tonic::{
-    Status,
+    Request, Response, Status, Streaming,
     transport::{Server, server::TcpIncoming},
 };
 
@@ -28,18 +35,47 @@ use crate::{
 /// Longest wait for anything, on a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
+/// Refuses each message while its node is away, also on a stream that is open.
+#[derive(Clone)]
+struct Gate {
+    node: Arc<PeerService<Fleet>>,
+    away: Arc<AtomicBool>,
+}
+
+impl Gate {
+    async fn pass(self, message: PeerRequest) -> Result<Response<PeerResponse>, Status> {
+        if self.away.load(Ordering::Acquire) {
+            return Err(Status::unavailable("this one is away"));
+        }
+        self.node.exchange(Request::new(message)).await
+    }
+}
+
+#[tonic::async_trait]
+impl Peer for Gate {
+    async fn exchange(&self, request: Request<PeerRequest>) -> Result<Response<PeerResponse>, Status> {
+        self.clone().pass(request.into_inner()).await
+    }
+
+    type ExchangeEachStream = Answers<PeerResponse>;
+
+    async fn exchange_each(
+        &self,
+        request: Request<Streaming<PeerRequest>>,
+    ) -> Result<Response<Self::ExchangeEachStream>, Status> {
+        let gate = self.clone();
+        Ok(answer_each(request.into_inner(), pending(), move |message| gate.clone().pass(message)))
+    }
+}
+
 /// A node that can be reached unless `away` says otherwise.
 async fn node(dir: &Path, name: &str, timers: Timers, away: &Arc<AtomicBool>) -> (Node<Fleet>, SocketAddr) {
     let id: NodeId = name.parse().unwrap();
     let options = Options { timers, ..Options::new(id, "blue".parse().unwrap(), dir.join(name)) };
     let node = Node::<Fleet>::open(options).await.unwrap();
     let incoming = TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap().with_nodelay(Some(true));
-    let (address, away) = (incoming.local_addr().unwrap(), away.clone());
-    let gate = move |request| match away.load(Ordering::Acquire) {
-        true => Err(Status::unavailable("this one is away")),
-        false => Ok(request),
-    };
-    let service = PeerServer::with_interceptor(node.peer(), gate);
+    let address = incoming.local_addr().unwrap();
+    let service = PeerServer::new(Gate { node: node.peer().into(), away: away.clone() });
     tokio::spawn(async move { Server::builder().add_service(service).serve_with_incoming(incoming).await });
     (node, address)
 }

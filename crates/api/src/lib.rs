@@ -15,6 +15,7 @@ mod cursor;
 pub mod exit;
 #[cfg(any(test, feature = "fake"))]
 pub mod fake;
+pub mod kept;
 mod logs;
 mod operation;
 pub mod refusal;
@@ -50,6 +51,9 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 
 /// Largest message that a client or server takes or gives. A picture of a large fleet with the tails of its failures fits.
 pub const MESSAGE_LIMIT_BYTES: usize = 8 * 1024 * 1024;
+
+/// Largest Raft message, both ways.
+pub const PEER_LIMIT_BYTES: usize = 64 << 20;
 
 /// Largest backup that is written, and that is taken. Far above what the bounds of the state allow.
 pub const BACKUP_LIMIT_BYTES: usize = 256 << 20;

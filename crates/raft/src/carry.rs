@@ -6,13 +6,16 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use api::v1::{PeerRequest, PeerResponse, peer_client::PeerClient};
+use api::{
+    kept::KeptStreams,
+    v1::{PeerRequest, PeerResponse},
+};
 use tonic::{
     Status,
     transport::{Channel, Endpoint, Error},
 };
 
-use crate::{NodeId, Timers, wire::MESSAGE_LIMIT_BYTES};
+use crate::{NodeId, Timers};
 
 /// Timeouts and keepalive, which this crate sets.
 pub type Waits<'a> = &'a dyn Fn(Endpoint) -> Endpoint;
@@ -45,18 +48,20 @@ pub(crate) trait Carry: Send + Sync {
         &self,
         to: &NodeId,
         address: SocketAddr,
-        request: tonic::Request<PeerRequest>,
+        request: PeerRequest,
     ) -> Result<PeerResponse, NotCarried>;
 
     /// Takes note of where all members are now. Nobody else is called any more.
     fn follow(&self, addresses: &BTreeMap<NodeId, SocketAddr>);
 }
 
+type Streams = Arc<KeptStreams<PeerRequest>>;
+
 /// One gRPC channel for each peer.
 pub(crate) struct Channels {
     dial: Dial,
     timers: Timers,
-    open: Mutex<BTreeMap<NodeId, (SocketAddr, Channel)>>,
+    open: Mutex<BTreeMap<NodeId, (SocketAddr, Streams)>>,
 }
 
 impl Channels {
@@ -64,13 +69,13 @@ impl Channels {
         Self { dial, timers, open: Mutex::default() }
     }
 
-    /// The channel to `to`. It connects on first use.
-    fn channel(&self, to: &NodeId, address: SocketAddr) -> Result<Channel, Error> {
+    /// The way to `to`. It connects on first use.
+    fn streams(&self, to: &NodeId, address: SocketAddr) -> Result<Streams, Error> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((known, channel)) = open.get(to)
+        if let Some((known, streams)) = open.get(to)
             && *known == address
         {
-            return Ok(channel.clone());
+            return Ok(streams.clone());
         }
         // A partition can leave a connection that is dead but open: only keepalive notices, and only if it also
         // runs while no call is under way.
@@ -82,9 +87,9 @@ impl Channels {
                 .keep_alive_timeout(self.timers.keepalive)
                 .keep_alive_while_idle(true)
         };
-        let channel = (self.dial)(to, address, &waits)?;
-        open.insert(to.clone(), (address, channel.clone()));
-        Ok(channel)
+        let streams = Arc::new(KeptStreams::new((self.dial)(to, address, &waits)?));
+        open.insert(to.clone(), (address, streams.clone()));
+        Ok(streams)
     }
 }
 
@@ -94,14 +99,10 @@ impl Carry for Channels {
         &self,
         to: &NodeId,
         address: SocketAddr,
-        request: tonic::Request<PeerRequest>,
+        request: PeerRequest,
     ) -> Result<PeerResponse, NotCarried> {
-        let channel = self.channel(to, address).map_err(NotCarried::Dial)?;
-        let mut client = PeerClient::new(channel)
-            .max_decoding_message_size(MESSAGE_LIMIT_BYTES)
-            .max_encoding_message_size(MESSAGE_LIMIT_BYTES);
-        let answer = client.exchange(request).await;
-        answer.map(tonic::Response::into_inner).map_err(|status| NotCarried::Failed(Box::new(status)))
+        let streams = self.streams(to, address).map_err(NotCarried::Dial)?;
+        streams.call(request).await.map_err(|status| NotCarried::Failed(Box::new(status)))
     }
 
     fn follow(&self, addresses: &BTreeMap<NodeId, SocketAddr>) {

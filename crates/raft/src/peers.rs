@@ -133,8 +133,7 @@ impl Peers {
         let coding = |source| CallError::Coding { to: to.clone(), source };
         let payload = serde_json::to_vec(message).map_err(coding)?;
         let address = self.whereabouts(to, address);
-        // Without a deadline in its header: tonic has a timer for that, which may end first and calls it `Cancelled`, as much else.
-        let request = tonic::Request::new(PeerRequest {
+        let request = PeerRequest {
             version: VERSION,
             cluster: self.cluster.as_str().to_owned(),
             from: self.me.as_str().to_owned(),
@@ -142,7 +141,7 @@ impl Peers {
             kind: T::KIND.to_owned(),
             payload,
             state: state.into(),
-        });
+        };
         let answer = match tokio::time::timeout(limit, self.carry.carry(to, address, request)).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(NotCarried::Failed(status))) => {
@@ -159,13 +158,16 @@ impl Peers {
 
 #[cfg(test)]
 mod tests {
-    use api::v1::{
-        PeerResponse,
-        peer_server::{Peer, PeerServer},
+    use api::{
+        kept::Answers,
+        v1::{
+            PeerResponse,
+            peer_server::{Peer, PeerServer},
+        },
     };
     use openraft::raft::VoteRequest;
     use tonic::{
-        Request, Response,
+        Request, Response, Streaming,
         transport::{Server, server::TcpIncoming},
     };
 
@@ -182,6 +184,15 @@ mod tests {
     #[tonic::async_trait]
     impl Peer for Mute {
         async fn exchange(&self, _: Request<PeerRequest>) -> Result<Response<PeerResponse>, Status> {
+            std::future::pending().await
+        }
+
+        type ExchangeEachStream = Answers<PeerResponse>;
+
+        async fn exchange_each(
+            &self,
+            _: Request<Streaming<PeerRequest>>,
+        ) -> Result<Response<Self::ExchangeEachStream>, Status> {
             std::future::pending().await
         }
     }

@@ -1,10 +1,13 @@
 //! The answering side: hands the messages of this cluster's nodes to openraft, and refuses all others.
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 
-use api::v1::{
-    PeerRequest, PeerResponse,
-    peer_server::{Peer, PeerServer},
+use api::{
+    kept::{Answers, answer_each},
+    v1::{
+        PeerRequest, PeerResponse,
+        peer_server::{Peer, PeerServer},
+    },
 };
 use openraft::{
     Snapshot,
@@ -12,14 +15,14 @@ use openraft::{
     raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest},
 };
 use serde::Serialize;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
-    Machine,
+    Machine, Role,
     node::Inner,
     parts::{Announced, NotTaken},
     types::{LogId, Types},
-    wire::{InstallSnapshot, MESSAGE_LIMIT_BYTES, Message, PartTaken, PreVote, SnapshotPart, VERSION},
+    wire::{InstallSnapshot, Message, PartTaken, PreVote, SnapshotPart, VERSION},
 };
 
 /// Answers the peers of one node.
@@ -33,21 +36,39 @@ impl<M: Machine> PeerService<M> {
         Self { node }
     }
 
+    fn node(&self) -> Result<Arc<Inner<M>>, Status> {
+        self.node.upgrade().ok_or_else(|| Status::unavailable("this node has stopped"))
+    }
+
     pub(crate) fn server(node: Weak<Inner<M>>) -> PeerServer<Self> {
         PeerServer::new(Self::new(node))
-            .max_decoding_message_size(MESSAGE_LIMIT_BYTES)
-            .max_encoding_message_size(MESSAGE_LIMIT_BYTES)
+            .max_decoding_message_size(api::PEER_LIMIT_BYTES)
+            .max_encoding_message_size(api::PEER_LIMIT_BYTES)
     }
 }
 
 #[tonic::async_trait]
 impl<M: Machine> Peer for PeerService<M> {
     async fn exchange(&self, request: Request<PeerRequest>) -> Result<Response<PeerResponse>, Status> {
-        let node = self.node.upgrade().ok_or_else(|| Status::unavailable("this node has stopped"))?;
+        let node = self.node()?;
         let request = request.into_inner();
         admit(&node, &request)?;
         let payload = dispatch(&node, request).await?;
         Ok(Response::new(PeerResponse { payload }))
+    }
+
+    type ExchangeEachStream = Answers<PeerResponse>;
+
+    async fn exchange_each(
+        &self,
+        request: Request<Streaming<PeerRequest>>,
+    ) -> Result<Response<Self::ExchangeEachStream>, Status> {
+        let (node, mut status) = (self.node.clone(), self.node()?.status.clone());
+        let stopped = async move { drop(status.wait_for(|now| now.role == Role::Stopped).await) };
+        Ok(answer_each(request.into_inner(), stopped, move |message| {
+            let service = Self::new(node.clone());
+            async move { service.exchange(Request::new(message)).await }
+        }))
     }
 }
 

@@ -13,8 +13,6 @@ use crate::{
 
 /// Version of the envelope.
 pub(crate) const VERSION: u32 = 1;
-/// Largest message, in bytes, both ways.
-pub(crate) const MESSAGE_LIMIT_BYTES: usize = 64 << 20;
 
 /// The state of a snapshot travels in parts of this size, in bytes, and what is left of it with the snapshot itself.
 pub(crate) const PART_BYTES: usize = 4 << 20;

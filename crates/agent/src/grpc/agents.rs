@@ -6,11 +6,15 @@ use std::{
     time::Duration,
 };
 
-use api::v1::{
-    FollowRequest, FollowResponse, FormRequest, FormResponse, HoldsRequest, HoldsResponse, HostLogsRequest,
-    KeysRequest, KeysResponse, ListedRequest, ListedResponse, LogsResponse, ProposeRequest, ProposeResponse,
-    RelaySightingsRequest, RelaySightingsResponse, SightRequest, SightResponse, StandingRequest,
-    StandingResponse, SucceedRequest, SucceedResponse, agent_server::Agent,
+use api::{
+    kept::Answers,
+    v1::{
+        FollowRequest, FollowResponse, FormRequest, FormResponse, HoldsRequest, HoldsResponse,
+        HostLogsRequest, KeysRequest, KeysResponse, ListedRequest, ListedResponse, LogsResponse,
+        ProposeRequest, ProposeResponse, RelaySightingsRequest, RelaySightingsResponse, SightRequest,
+        SightResponse, StandingRequest, StandingResponse, SucceedRequest, SucceedResponse,
+        agent_server::Agent,
+    },
 };
 use model::{
     HostId,
@@ -20,43 +24,43 @@ use model::{
 use ports::Inventory as _;
 use tokio::sync::oneshot;
 use tokio_stream::Stream;
-use tonic::{Request, Response, Status, metadata::MetadataValue};
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     Backend,
     followers::Followers,
+    redirects::{no_leader, no_member, not_here},
     relay::{Relay, SIGHTING_BYTES},
     warrants,
-    who::Who,
+    who::{Who, each_as_a_call},
 };
 use crate::{
     clock,
     core::Core,
     forming::request::FormingRequest,
     leader::{Seen, Setup},
-    link::{LEADER_KEY, Redirect, VERSION},
-    recovery::{
-        successor::{MEMBERS_KEY, Successor},
-        survey,
-    },
-    taken::TAKEN_KEY,
+    link::VERSION,
+    recovery::{successor::Successor, survey},
 };
 
 /// Longest wait for a command to be committed here.
 const COMMIT: Duration = Duration::from_secs(3);
 
 /// What other agents ask of this one.
+#[derive(Clone)]
 pub struct Agents {
-    backend: Backend,
-    followers: OnceLock<Followers>,
-    relay: OnceLock<Relay>,
+    backend: Arc<Backend>,
+    followers: Arc<OnceLock<Followers>>,
+    relay: Arc<OnceLock<Relay>>,
+    stop: CancellationToken,
 }
 
 impl Agents {
-    /// Of this agent.
+    /// Of this agent. Kept streams end with `stop`.
     #[must_use]
-    pub fn new(backend: Backend) -> Self {
-        Self { backend, followers: OnceLock::new(), relay: OnceLock::new() }
+    pub fn new(backend: Backend, stop: CancellationToken) -> Self {
+        Self { backend: Arc::new(backend), followers: Arc::default(), relay: Arc::default(), stop }
     }
 
     /// The core, for a sender of the same cluster and version.
@@ -199,6 +203,19 @@ impl Agent for Agents {
         Ok(Response::new(ProposeResponse { revision: revision.0, reply }))
     }
 
+    type ProposeEachStream = Answers<ProposeResponse>;
+
+    async fn propose_each(
+        &self,
+        request: Request<Streaming<ProposeRequest>>,
+    ) -> Result<Response<Self::ProposeEachStream>, Status> {
+        let this = self.clone();
+        Ok(each_as_a_call(request, &self.stop, move |request| {
+            let this = this.clone();
+            async move { this.propose(request).await }
+        }))
+    }
+
     type FollowStream = Pin<Box<dyn Stream<Item = Result<FollowResponse, Status>> + Send>>;
 
     async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
@@ -230,6 +247,19 @@ impl Agent for Agents {
         } else {
             Err(no_leader(&core))
         }
+    }
+
+    type SightEachStream = Answers<SightResponse>;
+
+    async fn sight_each(
+        &self,
+        request: Request<Streaming<SightRequest>>,
+    ) -> Result<Response<Self::SightEachStream>, Status> {
+        let this = self.clone();
+        Ok(each_as_a_call(request, &self.stop, move |request| {
+            let this = this.clone();
+            async move { this.sight(request).await }
+        }))
     }
 
     async fn relay_sightings(
@@ -344,35 +374,4 @@ impl Agent for Agents {
         self.backend.requests.send(request).await.map_err(|_| stopping())?;
         Ok(Response::new(SucceedResponse { follows: answer.await.map_err(|_| stopping())? }))
     }
-}
-
-fn not_here(redirect: Redirect) -> Status {
-    let mut status = Status::failed_precondition(redirect.why);
-    if let Some(leader) = redirect.leader.and_then(|leader| leader.to_string().parse().ok()) {
-        status.metadata_mut().insert(LEADER_KEY, leader);
-    }
-    if redirect.taken {
-        status.metadata_mut().insert(TAKEN_KEY, MetadataValue::from_static("1"));
-    }
-    status
-}
-
-fn no_leader(core: &Core) -> Status {
-    if !core.link.is_member() {
-        return no_member(core);
-    }
-    not_here(Redirect::new(core.link.leader(), "this agent does not lead"))
-}
-
-/// Who follows, or has lost its group, names whom it would ask itself. A newcomer may know nobody else.
-fn no_member(core: &Core) -> Status {
-    let why = "this agent is no member of the group itself".to_owned();
-    let leader = core.link.leader().filter(|leader| *leader != core.link.me());
-    let mut status = not_here(Redirect::new(leader, why));
-    let members = core.link.members().members();
-    let members = members.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-    if let Ok(members) = members.parse() {
-        status.metadata_mut().insert(MEMBERS_KEY, members);
-    }
-    status
 }

@@ -1,23 +1,34 @@
 //! Stands in front of Raft: a message may start a node here only if the forming machine agrees to the cluster it is of.
 
-use api::v1::{PeerRequest, PeerResponse, peer_server::Peer};
+use std::sync::Arc;
+
+use api::{
+    kept::Answers,
+    v1::{PeerRequest, PeerResponse, peer_server::Peer},
+};
 use model::{ClusterId, HostId};
 use tokio::sync::oneshot;
-use tonic::{Request, Response, Status};
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Response, Status, Streaming};
 
-use super::{Backend, who::Who};
+use super::{
+    Backend,
+    who::{Who, each_as_a_call},
+};
 use crate::forming::request::FormingRequest;
 
 /// The gate.
+#[derive(Clone)]
 pub struct Gate {
-    backend: Backend,
+    backend: Arc<Backend>,
+    stop: CancellationToken,
 }
 
 impl Gate {
-    /// In front of this agent's node.
+    /// In front of this agent's node. Kept streams end with `stop`.
     #[must_use]
-    pub fn new(backend: Backend) -> Self {
-        Self { backend }
+    pub fn new(backend: Backend, stop: CancellationToken) -> Self {
+        Self { backend: Arc::new(backend), stop }
     }
 
     async fn knock(&self, request: &PeerRequest) -> Result<(), Status> {
@@ -56,5 +67,18 @@ impl Peer for Gate {
             Some(core) => core.peer.exchange(request).await,
             None => Err(Status::unavailable("this agent is in no cluster yet")),
         }
+    }
+
+    type ExchangeEachStream = Answers<PeerResponse>;
+
+    async fn exchange_each(
+        &self,
+        request: Request<Streaming<PeerRequest>>,
+    ) -> Result<Response<Self::ExchangeEachStream>, Status> {
+        let this = self.clone();
+        Ok(each_as_a_call(request, &self.stop, move |request| {
+            let this = this.clone();
+            async move { this.exchange(request).await }
+        }))
     }
 }

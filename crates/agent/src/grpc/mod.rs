@@ -17,6 +17,7 @@ mod preview;
 mod public;
 mod questions;
 mod recover;
+mod redirects;
 mod refusals;
 mod relay;
 mod releases;
@@ -44,9 +45,6 @@ pub use self::{
     pictures::Pictures,
     strangers::Strangers,
 };
-
-/// Largest Raft message: a snapshot.
-const PEER_LIMIT_BYTES: usize = 64 * 1024 * 1024;
 
 /// Why the agent does not listen.
 #[derive(Debug, thiserror::Error)]
@@ -92,10 +90,10 @@ pub async fn serve(
     // Python's `grpcio-reflection` and older tools ask the first version of the protocol, all others the last.
     let reflection = reflected().build_v1().expect("the descriptors were made by the compiler");
     let older_reflection = reflected().build_v1alpha().expect("the descriptors were made by the compiler");
-    let peer = PeerServer::new(gate::Gate::new(backend.clone()))
-        .max_decoding_message_size(PEER_LIMIT_BYTES)
-        .max_encoding_message_size(PEER_LIMIT_BYTES);
-    let agents = AgentServer::new(agents::Agents::new(backend.clone()))
+    let peer = PeerServer::new(gate::Gate::new(backend.clone(), stop.clone()))
+        .max_decoding_message_size(api::PEER_LIMIT_BYTES)
+        .max_encoding_message_size(api::PEER_LIMIT_BYTES);
+    let agents = AgentServer::new(agents::Agents::new(backend.clone(), stop.clone()))
         .max_decoding_message_size(api::MESSAGE_LIMIT_BYTES)
         .max_encoding_message_size(api::MESSAGE_LIMIT_BYTES);
     let public = DeployinatorServer::new(door::Door::new(backend))

@@ -18,13 +18,13 @@ use api::v1::{
 };
 use tokio::{
     sync::Semaphore,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep},
 };
 use tonic::{Code, Response, Status, transport::Channel};
 use tracing::{info, warn};
 
 use super::who::Who;
-use crate::link::{Link, Redirect, VERSION};
+use crate::link::{Link, Redirect, VERSION, within};
 
 /// How long sightings are collected for one batch.
 const BATCH: Duration = Duration::from_millis(250);
@@ -190,8 +190,4 @@ impl Relay {
     fn lock(&self) -> MutexGuard<'_, Batch> {
         self.0.batch.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-async fn within<T>(limit: Duration, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    timeout(limit, call).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")))
 }

@@ -2,10 +2,14 @@
 
 use std::sync::Arc;
 
+use api::kept::{Answers, answer_each};
 use config::Settings;
 use model::{HostId, Role, key::Owner};
 use tls::{Credentials, Identity, Kind, Shown};
-use tonic::{Code, Request, Status, transport::server::TcpConnectInfo};
+use tokio_util::sync::CancellationToken;
+use tonic::{
+    Code, Request, Response, Status, Streaming, metadata::MetadataMap, transport::server::TcpConnectInfo,
+};
 
 use crate::people::Person;
 
@@ -140,6 +144,24 @@ pub(super) fn hosts(request: Request<()>) -> Result<Request<()>, Status> {
         Who::Anyone | Who::Plaintext | Who::Host(_) => Ok(request),
         other => Err(Status::permission_denied(format!("only agents may ask this, and this is {other}"))),
     }
+}
+
+/// Answers each message of an agent's kept stream as a call of its own. So it is let through anew: what the agent has shown may have ended.
+pub(super) fn each_as_a_call<M, A, F>(
+    request: Request<Streaming<M>>,
+    stop: &CancellationToken,
+    call: impl Fn(Request<M>) -> F + Send + 'static,
+) -> Response<Answers<A>>
+where
+    M: Send + 'static,
+    F: Future<Output = Result<Response<A>, Status>> + Send + 'static,
+{
+    let (_, end, messages) = request.into_parts();
+    answer_each(messages, stop.clone().cancelled_owned(), move |message| {
+        let admitted = hosts(Request::from_parts(MetadataMap::new(), end.clone(), ()));
+        let answer = admitted.map(|admitted| call(admitted.map(|()| message)));
+        async move { answer?.await }
+    })
 }
 
 /// Lets everybody through who has shown who it is, and notes that.

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, future::Future, net::SocketAddr, time::Duration
 
 use api::v1::{ListedRequest, StandingRequest, agent_client::AgentClient};
 use ports::{Fault, FaultKind, Target, TargetHealth};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tonic::{Code, Response, Status, transport::Channel};
 
 use super::{Link, VERSION};
@@ -105,8 +105,7 @@ impl Link {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let answer = timeout(ANSWER, ask(AgentClient::new(self.channels().to(address)))).await;
-        let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
+        let answer = super::within(ANSWER, ask(AgentClient::new(self.channels().to(address)))).await;
         answer.map(Response::into_inner).map_err(|status| {
             let named = self.redirect(address, &status).leader;
             (status, named)

@@ -6,15 +6,14 @@ use std::{
     time::Duration,
 };
 
-use api::v1::{ProposeRequest, Warrant, agent_client::AgentClient};
+use api::v1::{ProposeRequest, Warrant};
 use model::{
     Revision,
     fleet::{Act, Caller, Command, Refusal, Reply},
     planner::Successors,
 };
 use raft::ProposeError;
-use tokio::time::{Instant, sleep, timeout};
-use tonic::Status;
+use tokio::time::{Instant, sleep};
 
 use super::{ANSWER, Link, LinkError, Redirect, VERSION};
 use crate::clock;
@@ -207,11 +206,11 @@ impl Link {
             warrant: warrant.cloned(),
             may_relay: self.relay() == Some(address),
         };
-        let mut client = AgentClient::new(self.inner.deps.channels.to(address))
-            .max_encoding_message_size(api::MESSAGE_LIMIT_BYTES);
-        let answer = timeout(within, client.propose(request)).await;
-        let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
-        let answer = answer.map_err(|status| self.redirect(address, &status))?.into_inner();
+        let line = self.channels().line(address);
+        // Reports come in runs. What else is proposed is rare.
+        let is_kept = matches!(command.act, Act::Report { .. }) && self.keeps_streams();
+        let answer = super::within(within, line.reports.call_kept_if(is_kept, request)).await;
+        let answer = answer.map_err(|status| self.redirect(address, &status))?;
         // It is committed, whatever was answered: a newer agent may use words that this one does not know.
         let reply = serde_json::from_slice(&answer.reply)
             .map_err(|why| Redirect { taken: true, ..unreadable(why) })?;

@@ -2,11 +2,10 @@
 
 use std::{net::SocketAddr, sync::PoisonError, time::Duration};
 
-use api::v1::{SightRequest, agent_client::AgentClient};
-use tokio::time::timeout;
-use tonic::Status;
+use api::v1::SightRequest;
+use tonic::Code;
 
-use super::{ANSWER, Link, Redirect, VERSION};
+use super::{ANSWER, Link, Redirect, VERSION, within};
 
 /// Longest wait for a member that relays. It answers by itself, and the leader must still be reached before the host counts as silent.
 const RELAY_ANSWER: Duration = Duration::from_secs(2);
@@ -59,12 +58,15 @@ impl Link {
             clock_ms: crate::clock::wall().0,
             may_relay: true,
         };
-        let mut client = AgentClient::new(self.inner.deps.channels.to(address));
-        let within = if self.relay() == Some(address) { RELAY_ANSWER } else { ANSWER };
-        let answer = timeout(within, client.sight(request)).await;
-        let answer = answer.inspect_err(|_| self.lose_relay(address));
-        let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
-        let answer = answer.map_err(|status| self.redirect(address, &status))?.into_inner();
+        let line = self.inner.deps.channels.line(address);
+        let limit = if self.relay() == Some(address) { RELAY_ANSWER } else { ANSWER };
+        let answer = within(limit, line.sightings.call_kept_if(self.keeps_streams(), request)).await;
+        let answer = answer.inspect_err(|status| {
+            if status.code() == Code::DeadlineExceeded {
+                self.lose_relay(address);
+            }
+        });
+        let answer = answer.map_err(|status| self.redirect(address, &status))?;
         let leader = answer.leader.map_or(Some(address), |named| named.parse().ok());
         *self.inner.leader.lock().unwrap_or_else(PoisonError::into_inner) = leader;
         Ok(())

@@ -146,7 +146,7 @@ impl Carry for Line {
         &self,
         to: &NodeId,
         _: SocketAddr,
-        request: Request<PeerRequest>,
+        request: PeerRequest,
     ) -> Result<PeerResponse, NotCarried> {
         if !self.net.lives(&self.from, self.life) {
             pending::<()>().await;
@@ -155,7 +155,7 @@ impl Carry for Line {
         let (sender, answer) = oneshot::channel();
         drop(Runtime::spawn(async move {
             // Whoever asked may have given up.
-            let _ = sender.send(net.exchange(from, to, request.into_inner()).await);
+            let _ = sender.send(net.exchange(from, to, request).await);
         }));
         let refused = match answer.await {
             Ok(Ok(answer)) => return Ok(answer),
