@@ -143,7 +143,8 @@ mod tests {
 
     #[test]
     fn the_leaders_share_of_a_large_fleet_goes_to_the_other_members_evenly() {
-        let members = Members::open(PathBuf::new());
+        let dir = tempfile::tempdir().unwrap();
+        let members = Members::open(dir.path().join("peers.json"));
         let voters = [1, 2, 3, 4, 5].map(|number| SocketAddr::from(([127, 0, 0, number], 7100)));
         let hosts: Vec<HostId> = (0..1000_u64)
             .map(|n| format!("i-{:017x}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15)).parse().unwrap())
