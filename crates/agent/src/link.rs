@@ -189,14 +189,11 @@ impl Link {
     #[must_use]
     pub fn askable(&self) -> Vec<SocketAddr> {
         let members = self.members().members();
-        let mut all = if members.is_empty() || self.sure_members().is_none() {
+        if members.is_empty() || self.sure_members().is_none() {
             self.members().all()
         } else {
-            members.iter().copied().collect()
-        };
-        let first = all.iter().take_while(|address| members.contains(address)).count();
-        self.spread(&mut all[..first]);
-        all
+            members.into_iter().collect()
+        }
     }
 
     /// Connections to other agents.

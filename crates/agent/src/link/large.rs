@@ -65,13 +65,6 @@ impl Link {
         round
     }
 
-    /// Shuffles members that are asked in turn. When the leader is slow, all hosts would otherwise connect to the first one.
-    pub(super) fn spread(&self, members: &mut [SocketAddr]) {
-        if self.is_one_of_many() {
-            members.shuffle(&mut rand::rng());
-        }
-    }
-
     /// Whether calls go on kept streams: not once the fleet is known to be large, where they would cost the members too much memory.
     pub(super) fn keeps_streams(&self) -> bool {
         !self.is_one_of_many()

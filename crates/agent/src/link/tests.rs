@@ -1,6 +1,6 @@
 //! Calls whose answer does not come.
 
-use std::{collections::BTreeSet, sync::atomic::Ordering};
+use std::sync::atomic::Ordering;
 
 use model::fleet::{Act, Report};
 use tokio::time::timeout;
@@ -49,13 +49,6 @@ async fn one_of_many_hosts_leaves_the_voters_time_when_it_finds_no_leader() {
     let all: Vec<SocketAddr> = [link.me()].into_iter().chain(others).collect();
     let round = link.round(all.clone());
     assert_eq!((round[0], round.len()), (link.me(), 3), "it is soon back at the members");
-
-    let members: BTreeSet<SocketAddr> = all[1..=3].iter().copied().collect();
-    link.members().are(members.clone());
-    link.members().listed(all.clone());
-    let first_asked = || (0..200).map(|_| link.askable()[0]).collect::<BTreeSet<_>>();
-    assert_eq!(first_asked(), members, "hosts do not all turn to the same member");
     link.set_large(false);
-    assert_eq!(first_asked().len(), 1);
     assert_eq!(link.round(all.clone()), all);
 }
