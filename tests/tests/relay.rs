@@ -137,7 +137,8 @@ async fn a_host_returns_to_its_own_member_when_that_is_back_and_leaves_it_when_i
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_host_leaves_the_leader_for_any_member_while_its_own_is_out_of_reach() -> Result<()> {
+async fn a_host_whose_member_is_out_of_reach_turns_to_the_leader_last_and_leaves_it_for_any_member()
+-> Result<()> {
     let (mut stage, wires) = Stage::wired(4).await?;
     let Roles { mut voters, follower, .. } = roles(&mut stage).await?;
     relay(&mut stage, &voters).await?;
@@ -148,30 +149,26 @@ async fn a_host_leaves_the_leader_for_any_member_while_its_own_is_out_of_reach()
     let follows = async |member, what| {
         within(what, async || followed(&stage, follower).filter(|followed| *followed == member)).await
     };
+    let before = wires.connections(follower, leader);
     wires.part(follower, own);
+    follows(third, "it follows the third voter").await?;
+    assert_eq!(wires.connections(follower, leader), before, "it has called the leader meanwhile");
+
     wires.part(follower, third);
     follows(leader, "it follows the leader").await?;
     wires.heal();
     wires.part(follower, own);
-    follows(third, "it follows the third voter").await.map(drop)
+    follows(third, "it follows the third voter again").await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hosts_call_the_leader_themselves_where_it_takes_nothing_that_is_relayed() -> Result<()> {
     let (mut stage, wires) = Stage::wired(4).await?;
-    // On a busy machine the lead may move while the others restart.
-    let mut tries = 0..5;
-    let roles = loop {
-        tries.next().context("the lead moves whenever the other voters restart")?;
-        let before = roles(&mut stage).await?;
-        let others: Vec<usize> =
-            before.voters.iter().copied().filter(|voter| *voter != before.leader).collect();
-        relay(&mut stage, &others).await?;
-        if stage.leader().await? == before.leader {
-            break before;
-        }
-        restart(&mut stage, &others, (LARGE, USUAL)).await?;
-    };
+    let roles = roles(&mut stage).await?;
+    let others: Vec<usize> = roles.voters.iter().copied().filter(|voter| *voter != roles.leader).collect();
+    relay(&mut stage, &others).await?;
+    // On a busy machine the lead may have moved meanwhile.
+    make_lead(&mut stage, roles.leader, roles.follower).await?;
     let member = part(&stage, &wires, &roles).await?;
     let says = || fs::read_to_string(&stage.fleet.agents[member].log).ok()?.find("cannot relay");
     within("the member says that it cannot relay", async || says()).await?;

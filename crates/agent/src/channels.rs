@@ -61,6 +61,11 @@ impl Line {
         let (sightings, reports) = (KeptStreams::new(channel.clone()), KeptStreams::new(channel.clone()));
         Self { channel, sightings, reports }
     }
+
+    pub(crate) fn keep_streams(&self, is_wanted: bool) {
+        self.sightings.keep(is_wanted);
+        self.reports.keep(is_wanted);
+    }
 }
 
 impl Default for Channels {

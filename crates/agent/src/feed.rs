@@ -38,6 +38,7 @@ pub async fn assignments(link: Link, to: watch::Sender<Arc<Assignment>>) {
 }
 
 async fn from_replica(link: &Link, to: &watch::Sender<Arc<Assignment>>) {
+    link.set_relay(None);
     let mut state = link.node().state();
     // The group may go on without this node and tell it nothing: then the others know more.
     while link.is_member() {
@@ -71,6 +72,13 @@ async fn from_members(link: &Link, to: &watch::Sender<Arc<Assignment>>) {
             if link.is_member() {
                 return;
             }
+            if has_followed && link.is_one_of_many() {
+                // The next round begins with the members that stand by. This one would go on to the leader.
+                break;
+            }
+        }
+        if !has_followed {
+            link.set_relay(None);
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(LONGEST_PAUSE);
@@ -85,12 +93,13 @@ async fn follow(link: &Link, address: SocketAddr, to: &watch::Sender<Arc<Assignm
         let (address, stream) = followed;
         tracing::info!(%address, "this host has no part in the group, and follows a member");
         tokio::select! {
-            () = read(link, address, stream, to) => break,
+            () = read(link, address, stream, to) => {
+                link.lose_relay(address);
+                return true;
+            }
             own = own_member(link, address, to) => followed = own,
         }
     }
-    link.set_relay(None);
-    true
 }
 
 async fn open(link: &Link, address: SocketAddr) -> Option<Streaming<FollowResponse>> {

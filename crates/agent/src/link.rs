@@ -87,8 +87,8 @@ struct Inner {
     deps: LinkDeps,
     /// Who took the last sighting, or whom it was taken for.
     leader: Mutex<Option<SocketAddr>>,
-    /// The member that is followed, while it relays.
-    relay: Mutex<Option<SocketAddr>>,
+    /// The member that is followed, while it relays, and after it those that are asked when it does not answer.
+    relays: Mutex<Vec<SocketAddr>>,
     /// The fleet is large, as that member said last.
     is_large: AtomicBool,
     /// The hosts of the members, as the one that is followed said last, and when.
@@ -123,7 +123,7 @@ impl Link {
                 node,
                 deps,
                 leader: Mutex::default(),
-                relay: Mutex::default(),
+                relays: Mutex::default(),
                 is_large: AtomicBool::new(false),
                 told: Mutex::default(),
                 successors: Mutex::default(),

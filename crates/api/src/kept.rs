@@ -80,6 +80,7 @@ pub struct KeptStreams<M: Repeated> {
 
 #[derive(Debug)]
 struct Known<M: Repeated> {
+    is_wanted: bool,
     idle: Vec<Open<M>>,
     /// The agent has no streams, and is not asked for one before this.
     ask_again: Option<Instant>,
@@ -95,7 +96,7 @@ impl<M: Repeated> KeptStreams<M> {
     /// None is opened before the first message.
     #[must_use]
     pub fn new(channel: Channel) -> Self {
-        Self { channel, known: Mutex::new(Known { idle: Vec::new(), ask_again: None }) }
+        Self { channel, known: Mutex::new(Known { is_wanted: true, idle: Vec::new(), ask_again: None }) }
     }
 
     /// Sends a message and waits for its answer, without a deadline.
@@ -104,7 +105,7 @@ impl<M: Repeated> KeptStreams<M> {
     /// As the message's own call.
     pub async fn call(&self, message: M) -> Result<M::Answer, Status> {
         let has_none = self.known().ask_again.is_some_and(|at| Instant::now() < at);
-        if has_none || SMALL_BYTES < message.encoded_len() {
+        if has_none || !self.known().is_wanted || SMALL_BYTES < message.encoded_len() {
             return self.call_alone(message).await;
         }
         let mut open = match self.take_idle() {
@@ -124,26 +125,25 @@ impl<M: Repeated> KeptStreams<M> {
         // An agent that stops ends its streams between two messages: it has not read this one.
         let answer = open.answers.message().await?.ok_or_else(|| Status::unavailable("it is stopping"))?;
         let mut known = self.known();
-        if known.idle.len() < IDLE_STREAMS {
+        if known.is_wanted && known.idle.len() < IDLE_STREAMS {
             known.idle.push(open);
         }
         Ok(answer)
     }
 
-    /// The same if `is_kept`; otherwise the message gets a call of its own.
+    /// Sends a message in a call of its own.
     ///
     /// # Errors
-    /// As the message's own call.
-    pub async fn call_kept_if(&self, is_kept: bool, message: M) -> Result<M::Answer, Status> {
-        if is_kept {
-            return self.call(message).await;
-        }
-        self.known().idle.clear();
-        self.call_alone(message).await
+    /// As that call.
+    pub async fn call_alone(&self, message: M) -> Result<M::Answer, Status> {
+        message.call(self.channel.clone()).await.map(Response::into_inner)
     }
 
-    async fn call_alone(&self, message: M) -> Result<M::Answer, Status> {
-        message.call(self.channel.clone()).await.map(Response::into_inner)
+    /// Says whether streams are wanted. If not, those that are open end, and each message gets a call of its own.
+    pub fn keep(&self, is_wanted: bool) {
+        let mut known = self.known();
+        known.is_wanted = is_wanted;
+        known.idle.retain(|_| is_wanted);
     }
 
     /// The first message goes out with the headers, so a new stream takes no longer than a call.

@@ -209,11 +209,12 @@ impl Agent for Agents {
         &self,
         request: Request<Streaming<ProposeRequest>>,
     ) -> Result<Response<Self::ProposeEachStream>, Status> {
-        let this = self.clone();
-        Ok(each_as_a_call(request, &self.stop, move |request| {
-            let this = this.clone();
-            async move { this.propose(request).await }
-        }))
+        Ok(each_as_a_call(
+            self,
+            request,
+            &self.stop,
+            |this, request| async move { this.propose(request).await },
+        ))
     }
 
     type FollowStream = Pin<Box<dyn Stream<Item = Result<FollowResponse, Status>> + Send>>;
@@ -255,11 +256,12 @@ impl Agent for Agents {
         &self,
         request: Request<Streaming<SightRequest>>,
     ) -> Result<Response<Self::SightEachStream>, Status> {
-        let this = self.clone();
-        Ok(each_as_a_call(request, &self.stop, move |request| {
-            let this = this.clone();
-            async move { this.sight(request).await }
-        }))
+        Ok(each_as_a_call(
+            self,
+            request,
+            &self.stop,
+            |this, request| async move { this.sight(request).await },
+        ))
     }
 
     async fn relay_sightings(

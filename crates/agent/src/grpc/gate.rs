@@ -75,10 +75,11 @@ impl Peer for Gate {
         &self,
         request: Request<Streaming<PeerRequest>>,
     ) -> Result<Response<Self::ExchangeEachStream>, Status> {
-        let this = self.clone();
-        Ok(each_as_a_call(request, &self.stop, move |request| {
-            let this = this.clone();
-            async move { this.exchange(request).await }
-        }))
+        Ok(each_as_a_call(
+            self,
+            request,
+            &self.stop,
+            |this, request| async move { this.exchange(request).await },
+        ))
     }
 }

@@ -147,19 +147,21 @@ pub(super) fn hosts(request: Request<()>) -> Result<Request<()>, Status> {
 }
 
 /// Answers each message of an agent's kept stream as a call of its own. So it is let through anew: what the agent has shown may have ended.
-pub(super) fn each_as_a_call<M, A, F>(
+pub(super) fn each_as_a_call<S, M, A, F>(
+    service: &S,
     request: Request<Streaming<M>>,
     stop: &CancellationToken,
-    call: impl Fn(Request<M>) -> F + Send + 'static,
+    call: impl Fn(S, Request<M>) -> F + Send + 'static,
 ) -> Response<Answers<A>>
 where
+    S: Clone + Send + 'static,
     M: Send + 'static,
     F: Future<Output = Result<Response<A>, Status>> + Send + 'static,
 {
-    let (_, end, messages) = request.into_parts();
+    let (service, (_, end, messages)) = (service.clone(), request.into_parts());
     answer_each(messages, stop.clone().cancelled_owned(), move |message| {
         let admitted = hosts(Request::from_parts(MetadataMap::new(), end.clone(), ()));
-        let answer = admitted.map(|admitted| call(admitted.map(|()| message)));
+        let answer = admitted.map(|admitted| call(service.clone(), admitted.map(|()| message)));
         async move { answer?.await }
     })
 }

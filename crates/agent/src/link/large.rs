@@ -2,13 +2,14 @@
 
 use std::{
     net::SocketAddr,
-    sync::{PoisonError, atomic::Ordering},
+    sync::{Arc, MutexGuard, PoisonError, atomic::Ordering},
     time::Duration,
 };
 
 use rand::seq::SliceRandom as _;
 
 use super::Link;
+use crate::channels::Line;
 
 /// Mean pause after a call that has found no leader.
 pub(super) const BACK_OFF: Duration = Duration::from_secs(1);
@@ -16,12 +17,15 @@ pub(super) const BACK_OFF: Duration = Duration::from_secs(1);
 const OTHERS: usize = 2;
 
 impl Link {
-    /// Says which member relays for this host from now on.
+    /// Says which member relays for this host from now on. The others that do not lead stand by: when a whole fleet is overloaded, many
+    /// hosts miss an answer at once, and their connections would all go to the leader.
     pub fn set_relay(&self, member: Option<SocketAddr>) {
-        let mut relay = self.inner.relay.lock().unwrap_or_else(PoisonError::into_inner);
-        if std::mem::replace(&mut *relay, member) != member
-            && let Some(member) = member
-        {
+        let Some(member) = member else { return self.relays().clear() };
+        let (members, leader) = (self.members().members(), self.leader());
+        let mut relays = self.members().to_follow(self.host());
+        relays.retain(|other| members.contains(other) && *other != member && Some(*other) != leader);
+        relays.insert(0, member);
+        if std::mem::replace(&mut *self.relays(), relays).first() != Some(&member) {
             // Each costs the other end memory, and all hosts of a large fleet may have started together.
             self.channels().keep_only(member);
         }
@@ -30,12 +34,12 @@ impl Link {
     /// The member that is asked in the leader's place.
     #[must_use]
     pub fn relay(&self) -> Option<SocketAddr> {
-        *self.inner.relay.lock().unwrap_or_else(PoisonError::into_inner)
+        self.relays().first().copied()
     }
 
-    /// Nobody has answered at `address`. If a member is there all the same, it soon says again that it relays.
-    pub(super) fn lose_relay(&self, address: SocketAddr) {
-        self.inner.relay.lock().unwrap_or_else(PoisonError::into_inner).take_if(|relay| *relay == address);
+    /// Nobody has answered at `address`. If the member that is followed is there all the same, it soon says again that it relays.
+    pub fn lose_relay(&self, address: SocketAddr) {
+        self.relays().retain(|relay| *relay != address);
     }
 
     /// The member that is followed has said whether the fleet is large.
@@ -51,7 +55,8 @@ impl Link {
         }
     }
 
-    /// Whom to ask in one round. With a pause after each, a round of all hosts would not come back to the members for minutes.
+    /// Whom to ask in one round: of the members first those that stand by, and last the leader. With a pause after each, a round of all
+    /// hosts would not come back to the members for minutes.
     #[must_use]
     pub fn round(&self, all: Vec<SocketAddr>) -> Vec<SocketAddr> {
         if !self.is_one_of_many() {
@@ -60,17 +65,27 @@ impl Link {
         let members = self.members().members();
         let (mut round, mut others): (Vec<_>, Vec<_>) =
             all.into_iter().partition(|address| members.contains(address));
+        let (leader, relays) = (self.leader(), self.relays().clone());
+        round.sort_by_key(|member| (Some(*member) == leader, !relays.contains(member)));
         others.shuffle(&mut rand::rng());
         round.extend(others.into_iter().take(OTHERS));
         round
     }
 
-    /// Whether calls go on kept streams: not once the fleet is known to be large, where they would cost the members too much memory.
-    pub(super) fn keeps_streams(&self) -> bool {
-        !self.is_one_of_many()
+    /// The way to an agent. One of many hosts keeps no streams there, as they would cost the members too much memory.
+    pub(super) fn line(&self, address: SocketAddr) -> Arc<Line> {
+        let line = self.channels().line(address);
+        line.keep_streams(!self.is_one_of_many());
+        line
     }
 
-    fn is_one_of_many(&self) -> bool {
+    /// Whether this host follows in a large fleet.
+    #[must_use]
+    pub fn is_one_of_many(&self) -> bool {
         self.inner.is_large.load(Ordering::Relaxed) && !self.is_member()
+    }
+
+    pub(super) fn relays(&self) -> MutexGuard<'_, Vec<SocketAddr>> {
+        self.inner.relays.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -206,10 +206,12 @@ impl Link {
             warrant: warrant.cloned(),
             may_relay: self.relay() == Some(address),
         };
-        let line = self.channels().line(address);
-        // Reports come in runs. What else is proposed is rare.
-        let is_kept = matches!(command.act, Act::Report { .. }) && self.keeps_streams();
-        let answer = super::within(within, line.reports.call_kept_if(is_kept, request)).await;
+        let line = self.line(address);
+        let answer = match command.act {
+            // Reports come in runs. What else is proposed is rare.
+            Act::Report { .. } => super::within(within, line.reports.call(request)).await,
+            _ => super::within(within, line.reports.call_alone(request)).await,
+        };
         let answer = answer.map_err(|status| self.redirect(address, &status))?;
         // It is committed, whatever was answered: a newer agent may use words that this one does not know.
         let reply = serde_json::from_slice(&answer.reply)

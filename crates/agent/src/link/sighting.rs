@@ -7,7 +7,7 @@ use tonic::Code;
 
 use super::{ANSWER, Link, Redirect, VERSION, within};
 
-/// Longest wait for a member that relays. It answers by itself, and the leader must still be reached before the host counts as silent.
+/// Longest wait for a member that relays. It answers by itself, and another one must still be reached before the host counts as silent.
 const RELAY_ANSWER: Duration = Duration::from_secs(2);
 
 impl Link {
@@ -16,11 +16,14 @@ impl Link {
     /// # Errors
     /// Nobody who was asked leads.
     pub async fn sight(&self, sightings: &[u8], roles: &str) -> Result<(), Redirect> {
-        let tried = self.relay();
-        if let Some(relay) = tried
-            && self.sight_at(relay, sightings, roles).await.is_ok()
-        {
-            return Ok(());
+        let (mut tried, relays) = (None, self.relays().len());
+        for _ in 0..relays {
+            // One that does not answer is lost. One that refuses stays, and the leader is asked.
+            let Some(relay) = self.relay().filter(|relay| Some(*relay) != tried) else { break };
+            tried = Some(relay);
+            if self.sight_at(relay, sightings, roles).await.is_ok() {
+                return Ok(());
+            }
         }
         let known = self.leader();
         let others = self.round(self.askable()).into_iter().filter(|address| Some(*address) != known);
@@ -58,9 +61,9 @@ impl Link {
             clock_ms: crate::clock::wall().0,
             may_relay: true,
         };
-        let line = self.inner.deps.channels.line(address);
+        let line = self.line(address);
         let limit = if self.relay() == Some(address) { RELAY_ANSWER } else { ANSWER };
-        let answer = within(limit, line.sightings.call_kept_if(self.keeps_streams(), request)).await;
+        let answer = within(limit, line.sightings.call(request)).await;
         let answer = answer.inspect_err(|status| {
             if status.code() == Code::DeadlineExceeded {
                 self.lose_relay(address);

@@ -102,6 +102,21 @@ async fn small_messages_share_a_stream_and_a_large_one_has_its_own_call() {
 }
 
 #[tokio::test]
+async fn a_call_alone_leaves_the_stream_open_and_one_that_is_not_wanted_ends() {
+    let echo = Echo::default();
+    let (streams, _) = echo.serve();
+    is_echoed(&streams, &["one"]).await;
+    streams.call_alone(PeerRequest::default()).await.unwrap();
+    is_echoed(&streams, &["two"]).await;
+    assert_eq!(echo.calls(), ["stream", "call"]);
+    streams.keep(false);
+    is_echoed(&streams, &["three"]).await;
+    streams.keep(true);
+    is_echoed(&streams, &["four"]).await;
+    assert_eq!(echo.calls()[2..], ["call", "stream"]);
+}
+
+#[tokio::test]
 async fn a_refusal_arrives_whole_on_a_new_stream_and_on_a_used_one() {
     let (streams, _) = Echo::default().serve();
     for _ in 0..2 {

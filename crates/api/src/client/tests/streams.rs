@@ -198,21 +198,18 @@ async fn a_patient_watch_outlasts_a_lost_quorum_and_misses_nothing() {
     let addresses = [agent.address(), back.address()];
     let mut watch = client(&addresses).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None).patient();
     let mut seen = Vec::new();
-    let follow = async {
-        while let Some(step) = watch.next().await.unwrap() {
-            match step {
-                Step::Item(WatchItem::Event(event)) => seen.push(revision(&event)),
-                Step::Waits(waits) => assert_eq!(waits.left, None),
-                Step::Item(_) | Step::Lost(_) => (),
+    let mut last = Some(last);
+    while let Some(step) = watch.next().await.unwrap() {
+        match step {
+            Step::Item(WatchItem::Event(event)) => seen.push(revision(&event)),
+            Step::Waits(waits) => {
+                assert_eq!(waits.left, None);
+                // The fleet comes back when an impatient watch has gone.
+                back.script().watches.extend(last.take_if(|_| PATIENCE.quorum < waits.lasted));
             }
+            Step::Item(_) | Step::Lost(_) => (),
         }
-    };
-    // The fleet comes back when an impatient watch has long gone.
-    let come_back = async {
-        tokio::time::sleep(PATIENCE.quorum * 2).await;
-        back.script().watches.push_back(last);
-    };
-    tokio::join!(follow, come_back);
+    }
     assert_eq!(seen, [8, 9]);
 }
 
