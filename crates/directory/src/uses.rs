@@ -27,7 +27,6 @@ use serde::{Deserialize, Serialize};
 use crate::{
     listing::{Listed, Listing},
     trouble::Trouble,
-    write,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -56,9 +55,12 @@ impl Uses {
         }
     }
 
+    /// Not flushed, as a start waits for it: after a loss of power every service is started again.
     pub(crate) fn write(&self, path: &Path) -> Result<(), Trouble> {
         let text = serde_json::to_vec(self).expect("names and numbers are JSON");
-        write::replace(path, &path.with_extension("new"), &text)
+        let beside = path.with_extension("new");
+        fs::write(&beside, text).map_err(Trouble::io("write", &beside))?;
+        fs::rename(beside, path).map_err(Trouble::io("replace", path))
     }
 
     /// Notes that `service` uses the release as `user`; none is the agent's own. Returns all users that may read it.

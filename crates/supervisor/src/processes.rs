@@ -4,9 +4,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     io::{self, Read as _},
+    path::Path,
 };
 
-use rustix::process::{Pid, PidfdFlags, Signal, WaitId, WaitIdOptions};
+use rustix::process::{Pid, PidfdFlags, Signal};
 use serde::{Deserialize, Serialize};
 
 /// Most generations between a process and the service that it belongs to.
@@ -51,20 +52,15 @@ pub(crate) fn boot_id() -> io::Result<String> {
 
 /// The process with this pid; none when there is none, or when it is dead and only waits to be reaped.
 pub(crate) fn stat(pid: u32) -> io::Result<Option<Stat>> {
-    // One read gives all the fields that are used. A stop waits until this is done for each process of the host.
+    // One read gives all the fields that are used.
     let mut line = [0; 1024];
-    match File::open(format!("/proc/{pid}/stat")).and_then(|mut file| file.read(&mut line)) {
-        Ok(length) => match parse(pid, &String::from_utf8_lossy(&line[..length])) {
-            Some((_, true)) => Ok(None),
-            Some((stat, false)) => Ok(Some(stat)),
-            None => Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                format!("/proc/{pid}/stat cannot be understood"),
-            )),
-        },
-        // ESRCH: it died between open and read.
-        Err(e) if e.kind() == io::ErrorKind::NotFound || e.raw_os_error() == Some(3) => Ok(None),
-        Err(e) => Err(e),
+    let read = File::open(format!("/proc/{pid}/stat")).and_then(|mut file| file.read(&mut line));
+    let Some(length) = unless_gone(read)? else { return Ok(None) };
+    match parse(pid, &String::from_utf8_lossy(&line[..length])) {
+        Some((stat, is_dead)) => Ok((!is_dead).then_some(stat)),
+        None => {
+            Err(io::Error::new(io::ErrorKind::InvalidData, format!("/proc/{pid}/stat cannot be understood")))
+        }
     }
 }
 
@@ -100,10 +96,47 @@ pub(crate) fn all() -> io::Result<Vec<Stat>> {
     Ok(found)
 }
 
-/// Whether this process has no child, living or unreaped.
-pub(crate) fn is_childless() -> bool {
-    let look = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
-    matches!(rustix::process::waitid(WaitId::All, look), Err(rustix::io::Errno::CHILD))
+/// All living descendants of this process, which must be a subreaper that reaps nothing meanwhile. That takes no longer on a host with
+/// many other processes. Where the kernel does not list children, all living processes.
+pub(crate) fn descendants() -> io::Result<Vec<Stat>> {
+    if !Path::new("/proc/thread-self/children").exists() {
+        return all();
+    }
+    let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
+    loop {
+        // Again and again: the children of a process that ends meanwhile fall to this one.
+        let mut next = children(std::process::id())?;
+        next.retain(|pid| !seen.contains(pid));
+        if next.is_empty() {
+            return Ok(found);
+        }
+        while let Some(pid) = next.pop() {
+            if seen.insert(pid) {
+                found.extend(stat(pid)?);
+                next.extend(children(pid)?);
+            }
+        }
+    }
+}
+
+/// The children of all threads of a process, dead ones too.
+fn children(pid: u32) -> io::Result<Vec<u32>> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+    let mut found = Vec::new();
+    for thread in unless_gone(threads)?.unwrap_or_default() {
+        let listed = unless_gone(fs::read_to_string(thread.path().join("children")))?.unwrap_or_default();
+        found.extend(listed.split_ascii_whitespace().filter_map(|pid| pid.parse::<u32>().ok()));
+    }
+    Ok(found)
+}
+
+/// What was read of a process or thread; none when that is gone.
+fn unless_gone<T>(read: io::Result<T>) -> io::Result<Option<T>> {
+    match read {
+        // ESRCH: it died between open and read.
+        Err(e) if e.kind() == io::ErrorKind::NotFound || e.raw_os_error() == Some(3) => Ok(None),
+        read => read.map(Some),
+    }
 }
 
 /// Whether exactly this process lives.
@@ -269,6 +302,26 @@ mod tests {
         assert!(is_alive(me).unwrap());
         assert!(!is_alive(Identity { started: me.started + 1, ..me }).unwrap());
         assert!(ticks() >= me.started);
+    }
+
+    #[test]
+    fn descendants_are_found_in_any_session_and_below_any_thread_and_nobody_else() {
+        use std::process::{Command, Stdio};
+
+        // Both end with their input.
+        let mut shell = Command::new("sh");
+        shell
+            .args(["-c", "setsid sh -c 'echo $$; exec cat'; :"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
+        let mut child = shell.spawn().unwrap();
+        let mut said = String::new();
+        io::BufRead::read_line(&mut io::BufReader::new(child.stdout.as_mut().unwrap()), &mut said).unwrap();
+        let found = std::thread::spawn(descendants).join().unwrap().unwrap();
+        let has = |pid| found.iter().any(|stat| stat.pid == pid);
+        let found = [child.id(), said.trim().parse().unwrap(), std::process::id()].map(has);
+        child.wait().unwrap();
+        assert_eq!(found, [true, true, !Path::new("/proc/thread-self/children").exists()]);
     }
 
     #[test]

@@ -246,24 +246,19 @@ impl Keeper {
     /// All that lives of the program that was started last.
     pub(super) fn members(&self, writer: Writer) -> io::Result<Vec<Stat>> {
         let Some(head) = self.head(writer) else { return Ok(Vec::new()) };
-        // Orphans fall to the keeper that started the program, so without a child it has no descendant either.
-        if self.lane(writer).owned
-            && processes::is_childless()
-            && self.cgroup(writer).is_none_or(|group| group.pids().is_empty())
-        {
-            return Ok(Vec::new());
-        }
         let other = writer.other();
         let beside = if self.lane(other).is_busy() { self.head(other) } else { None };
-        let everyone = processes::all()?;
-        let mut members = processes::members(&everyone, head, beside, std::process::id());
+        // Orphans fall to the keeper that started the program.
+        let near = if self.lane(writer).owned { processes::descendants()? } else { processes::all()? };
+        let mut members = processes::members(&near, head, beside, std::process::id());
         // A cgroup knows also those whom nobody else can tell: orphans from the time of an earlier keeper.
-        let inside = self.cgroup(writer).map_or_else(BTreeSet::new, |group| group.pids());
-        let known: BTreeSet<u32> = members.iter().map(|member| member.pid).collect();
-        let more = |stat: &&Stat| {
-            inside.contains(&stat.pid) && !known.contains(&stat.pid) && stat.pid != std::process::id()
-        };
-        members.extend(everyone.iter().filter(more));
+        let mut inside = self.cgroup(writer).map_or_else(BTreeSet::new, |group| group.pids());
+        for known in members.iter().map(|member| member.pid).chain([std::process::id()]) {
+            inside.remove(&known);
+        }
+        for pid in inside {
+            members.extend(processes::stat(pid)?);
+        }
         Ok(members)
     }
 
