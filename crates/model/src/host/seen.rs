@@ -91,7 +91,9 @@ pub(super) enum Life {
     Unsure,
 }
 
-/// Shortest pause between two looks at what is awaited: the standing, or a probe.
+/// A look that takes no longer is at something close by, and costs next to nothing: it is made twice as often, with no shorter a pause.
+const POLL_QUICK: Duration = Duration::from_millis(1);
+/// Shortest pause between two other looks at what is awaited: the standing, or a probe.
 pub(super) const POLL_LEAST: Duration = Duration::from_millis(3);
 /// Longest pause between two looks while something is awaited.
 const POLL_MOST: Duration = Duration::from_secs(2);
@@ -160,6 +162,9 @@ impl Wait {
             Some(end) => elapsed.min(elapsed.abs_diff(end)) / POLL_SHARE_KNOWN,
             None => elapsed / POLL_SHARE,
         };
+        if took <= POLL_QUICK {
+            return (pause / 2).clamp(POLL_QUICK, POLL_MOST);
+        }
         pause.max(took * POLL_LOOKS).clamp(POLL_LEAST, POLL_MOST)
     }
 }
