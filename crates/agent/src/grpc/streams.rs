@@ -300,7 +300,7 @@ impl Watcher {
 
     async fn picture(&self, picture: Option<Arc<v1::StatusResponse>>) -> Result<(), Gone> {
         let Some(picture) = picture else { return Ok(()) };
-        self.send(Item::Picture((*picture).clone())).await
+        self.to.send_alone(|| v1::WatchResponse { item: Some(Item::Picture((*picture).clone())) }).await
     }
 
     async fn send(&self, item: Item) -> Result<(), Gone> {

@@ -8,7 +8,10 @@ use std::{
     time::Duration,
 };
 
-use tokio::sync::mpsc::{self, error::SendTimeoutError};
+use tokio::{
+    sync::mpsc::{self, error::SendTimeoutError},
+    time::timeout,
+};
 use tokio_stream::{StreamExt as _, wrappers::ReceiverStream};
 use tonic::Status;
 
@@ -47,11 +50,25 @@ impl<T: Send + 'static> Sender<T> {
         match self.queue.send_timeout(Ok(item), STALLED).await {
             Ok(()) => Ok(()),
             Err(SendTimeoutError::Closed(_)) => Err(Gone),
-            Err(SendTimeoutError::Timeout(_)) => {
-                self.stalled.store(true, Ordering::Release);
-                Err(Gone)
-            }
+            Err(SendTimeoutError::Timeout(_)) => Err(self.let_go()),
         }
+    }
+
+    /// Sends something large, once the reader has taken all before it: a queue of such would cost too much memory.
+    pub(super) async fn send_alone(&self, item: impl FnOnce() -> T) -> Result<(), Gone> {
+        let mut room = self.queue.capacity();
+        while room < QUEUE {
+            // One more at a time, so that a reader that is only slow is not taken for stalled.
+            room += 1;
+            let taken = timeout(STALLED, self.queue.reserve_many(room)).await;
+            drop(taken.map_err(|_| self.let_go())?.map_err(|_| Gone)?);
+        }
+        self.send(item()).await
+    }
+
+    fn let_go(&self) -> Gone {
+        self.stalled.store(true, Ordering::Release);
+        Gone
     }
 
     /// Ends a stream whose replica is none any more.
@@ -63,5 +80,25 @@ impl<T: Send + 'static> Sender<T> {
 
     pub(super) async fn closed(&self) {
         self.queue.closed().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn something_large_waits_until_the_reader_has_taken_what_came_before() {
+        let (sender, mut stream) = Sender::stream();
+        assert!(sender.send(1).await.is_ok() && sender.send(2).await.is_ok());
+        let mut large = std::pin::pin!(sender.send_alone(|| 3));
+        for before in [1, 2] {
+            assert!((&mut large).now_or_never().is_none(), "it is queued behind {before}");
+            assert_eq!(stream.next().await.unwrap().unwrap(), before);
+        }
+        assert!(large.await.is_ok());
+        assert_eq!(stream.next().await.unwrap().unwrap(), 3);
     }
 }
