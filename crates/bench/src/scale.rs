@@ -55,7 +55,10 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let pid = leader.and_then(|leader| stage.fleet.agents[leader].pid()).context("find the leader")?;
     let rest = Duration::from_millis(if run.quick { 100 } else { 10_000 });
     tokio::time::sleep(rest).await;
-    let idle::Taken { rss_mb, cpu, .. } = idle::watch(&[pid], rest).await?[&pid];
+    let first = stage.fleet.agents[..FIRST].iter().filter_map(|agent| agent.pid());
+    let taken = idle::watch(&Vec::from_iter(first.chain([pid])), rest).await?;
+    let idle::Taken { rss_mb, cpu, .. } = taken[&pid];
+    let most_mb = taken.values().map(|taken| taken.rss_mb).fold(0.0, f64::max);
     let figure = |what: String, value: f64, unit| {
         Figure::new(what, format!("{value:.0} {unit}"), 1).number(value, unit)
     };
@@ -65,6 +68,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         figure(format!("rollout over {hosts} hosts, {slots} at once"), took.as_secs_f64(), "s"),
         figure(format!("leader of {hosts} at rest, of a core"), cpu, "%"),
         if 1000 <= hosts { memory.target(format!("< {LEADER_MB} MB"), rss_mb < LEADER_MB) } else { memory },
+        figure(format!("voter of {hosts} at rest, resident, most"), most_mb, "MB"),
     ];
     Ok(section)
 }

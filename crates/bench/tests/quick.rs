@@ -21,7 +21,7 @@ const PARTS: [(&str, usize); 11] = [
     ("tls", 1),
     ("beside", 4),
     ("peers", 2),
-    ("scale", 3),
+    ("scale", 4),
 ];
 
 #[test]
