@@ -28,7 +28,7 @@ const ROUND_TRIPS: u32 = 5;
 const KEEPALIVE: Duration = Duration::from_millis(2200);
 /// A connection that nobody asked for in this time is given up. In a large fleet each agent talks to each other one while it forms, and to
 /// very few of them afterwards.
-const UNUSED: Duration = Duration::from_secs(20);
+const UNUSED: Duration = Duration::from_secs(10);
 
 /// How much of a stream that has a connection of its own may be on its way to a reader that does not read, in bytes.
 const WINDOW_BYTES: u32 = 64 << 10;
@@ -98,6 +98,14 @@ impl Channels {
             .or_insert_with(|| (Line::new(self.connect(address, None, waits)).into(), now));
         *used = now;
         line.clone()
+    }
+
+    /// Gives up the connections that were not used for long. Each call does that too; this is for an agent that makes none.
+    pub fn give_up_unused(&self) {
+        self.open
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .retain(|_, (_, used)| used.elapsed() < UNUSED);
     }
 
     /// Gives up the connections to all others, as if they had not been used for long.

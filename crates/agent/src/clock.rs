@@ -1,12 +1,20 @@
 //! The boot-time clock: it counts while the machine sleeps, and nobody can set it.
 
-use std::{sync::LazyLock, time::Duration};
+use std::{
+    sync::{
+        LazyLock,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use model::{Timestamp, time::WallTime};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::Instant;
 
 const SECOND: Duration = Duration::from_secs(1);
+
+static IS_APART: AtomicBool = AtomicBool::new(false);
 
 /// The time now, of this machine's boot-time clock.
 #[must_use]
@@ -19,8 +27,7 @@ pub fn now() -> Timestamp {
 /// The time of day: for people, and for the end of signed calls.
 #[must_use]
 pub fn wall() -> WallTime {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    WallTime(u64::try_from(since.as_millis()).unwrap_or(u64::MAX).saturating_add_signed(wrong_by()))
+    WallTime(u64::try_from(since_epoch().as_millis()).unwrap_or(u64::MAX).saturating_add_signed(wrong_by()))
 }
 
 /// By how much a test wants this host's clock to be wrong, in milliseconds: no system has one for each process. Not in a release build.
@@ -43,15 +50,40 @@ pub async fn sleep_until(moment: Option<Timestamp>) {
     }
 }
 
-/// Sleeps for at most `period`. Loops that use it wake together: at rest, waking costs more than what they do.
+/// Sleeps for at most `period`. Loops that use it wake together, and so do the hosts of a small fleet: at rest, waking costs more than what
+/// they do, and a leader wakes for each of their messages.
 pub async fn tick(period: Duration) {
     tokio::time::sleep_until(next_tick(period)).await;
 }
 
-/// Counted from this process's start, so that the hosts of a fleet are not in step.
-fn next_tick(period: Duration) -> Instant {
+/// Says whether this host ticks at moments of its own. Those of a large fleet do: together they would overrun the members.
+pub(crate) fn keep_apart(is_apart: bool) {
+    IS_APART.store(is_apart, Ordering::Relaxed);
+}
+
+/// When [`tick`] returns. Only the phase is from the time of day, so a clock that is wrong or set lengthens no wait.
+pub(crate) fn next_tick(period: Duration) -> Instant {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
-    let (start, now) = (*START, Instant::now());
-    let into = now.duration_since(start).as_nanos() % period.as_nanos().max(1);
-    now + (period - Duration::from_nanos_u128(into))
+    let since = if IS_APART.load(Ordering::Relaxed) { START.elapsed() } else { since_epoch() };
+    Instant::now() + rest_of(period, since)
+}
+
+fn rest_of(period: Duration, since: Duration) -> Duration {
+    period - Duration::from_nanos_u128(since.as_nanos() % period.as_nanos().max(1))
+}
+
+fn since_epoch() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ticks_fall_on_multiples_of_their_period_and_are_never_now() {
+        let rest = |period, since| rest_of(Duration::from_millis(period), Duration::from_millis(since));
+        let rests = [rest(500, 7_300), rest(1_000, 7_300), rest(2_000, 7_300), rest(500, 7_500)];
+        assert_eq!(rests, [200, 700, 700, 500].map(Duration::from_millis));
+    }
 }

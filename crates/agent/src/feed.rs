@@ -168,6 +168,7 @@ fn take(link: &Link, address: SocketAddr, response: FollowResponse, to: &watch::
     link.hear_of_members(member_hosts);
     link.set_relay(relays.then_some(address));
     link.set_large(is_large);
+    clock::keep_apart(is_large);
     match serde_json::from_slice::<Assignment>(&assignment) {
         Ok(assignment) => offer(link, to, assignment),
         Err(error) => tracing::warn!(

@@ -177,6 +177,7 @@ async fn open_node(parts: &Parts, cluster: &ClusterId) -> Result<Node<Fleet>, Me
         had_file,
         timers,
         dial,
+        next_beat: clock::next_tick,
         ..Options::new(node, cluster.clone(), state.raft(cluster, !parts.predecessors.is_empty()))
     };
     let opened = Node::open(options).await.map_err(|source| {
@@ -287,7 +288,9 @@ async fn send_sightings(
             seen.iter().filter_map(|(service, seen)| Some((service.clone(), seen.borrow().clone()?.into())));
         let now: Seen = now.collect();
         // A leader needs no connection to itself.
-        if !leadership.hear(link.host(), now.clone(), Setup { roles: roles.clone(), ahead_ms: Some(0) }) {
+        if leadership.hear(link.host(), now.clone(), Setup { roles: roles.clone(), ahead_ms: Some(0) }) {
+            link.channels().give_up_unused();
+        } else {
             match serde_json::to_vec(&now) {
                 Ok(sightings) => {
                     if let Err(redirect) = link.sight(&sightings, &roles).await {

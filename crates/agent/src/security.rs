@@ -6,7 +6,7 @@ use config::{Settings, Tls};
 use model::Role;
 use ports::fault::Chain;
 use tls::{Book, Connector, Credentials, FilesError, Kind, Name, OwnKey, Sources};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
@@ -143,7 +143,7 @@ pub(crate) async fn renew(credentials: Credentials, stop: CancellationToken) {
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
-            () = sleep(LOOK) => (),
+            () = crate::clock::tick(LOOK) => (),
         }
         match credentials.refresh() {
             Ok(false) => broken = None,

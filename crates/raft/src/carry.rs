@@ -3,13 +3,15 @@
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError, Weak},
+    time::Duration,
 };
 
 use api::{
     kept::KeptStreams,
     v1::{PeerRequest, PeerResponse},
 };
+use tokio::time::{Instant, sleep_until};
 use tonic::{
     Status,
     transport::{Channel, Endpoint, Error},
@@ -57,25 +59,38 @@ pub(crate) trait Carry: Send + Sync {
 
 type Streams = Arc<KeptStreams<PeerRequest>>;
 
-/// One gRPC channel for each peer.
+/// A channel is given up when it was not used for so many of the longest election timeouts. Voters call each other during an election
+/// only, and would go on probing those connections for ever.
+const UNUSED: u32 = 5;
+
+/// One gRPC channel for each peer that is called.
 pub(crate) struct Channels {
     dial: Dial,
     timers: Timers,
-    open: Mutex<BTreeMap<NodeId, (SocketAddr, Streams)>>,
+    open: Arc<Open>,
+}
+
+type Open = Mutex<BTreeMap<NodeId, Way>>;
+
+struct Way {
+    address: SocketAddr,
+    streams: Streams,
+    used: Instant,
 }
 
 impl Channels {
     pub(crate) fn new(dial: Dial, timers: Timers) -> Self {
-        Self { dial, timers, open: Mutex::default() }
+        let open = Arc::default();
+        tokio::spawn(give_up_unused(Arc::downgrade(&open), timers.election_max * UNUSED));
+        Self { dial, timers, open }
     }
 
     /// The way to `to`. It connects on first use.
     fn streams(&self, to: &NodeId, address: SocketAddr) -> Result<Streams, Error> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((known, streams)) = open.get(to)
-            && *known == address
-        {
-            return Ok(streams.clone());
+        if let Some(way) = open.get_mut(to).filter(|way| way.address == address) {
+            way.used = Instant::now();
+            return Ok(way.streams.clone());
         }
         // A partition can leave a connection that is dead but open: only keepalive notices, and only if it also
         // runs while no call is under way.
@@ -88,8 +103,20 @@ impl Channels {
                 .keep_alive_while_idle(true)
         };
         let streams = Arc::new(KeptStreams::new((self.dial)(to, address, &waits)?));
-        open.insert(to.clone(), (address, streams.clone()));
+        open.insert(to.clone(), Way { address, streams: streams.clone(), used: Instant::now() });
         Ok(streams)
+    }
+}
+
+/// Runs for as long as there are channels. A call that is under way goes on.
+async fn give_up_unused(open: Weak<Open>, limit: Duration) {
+    let oldest = |open: Arc<Open>| {
+        let mut open = open.lock().unwrap_or_else(PoisonError::into_inner);
+        open.retain(|_, way| way.used.elapsed() < limit);
+        open.values().map(|way| way.used).min().unwrap_or_else(Instant::now)
+    };
+    while let Some(used) = open.upgrade().map(oldest) {
+        sleep_until(used + limit).await;
     }
 }
 
@@ -107,6 +134,27 @@ impl Carry for Channels {
 
     fn follow(&self, addresses: &BTreeMap<NodeId, SocketAddr>) {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        open.retain(|node, (address, _)| addresses.get(node) == Some(address));
+        open.retain(|node, way| addresses.get(node) == Some(&way.address));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_channel_that_is_used_stays_and_one_that_is_not_is_given_up() {
+        let timers = Timers::default();
+        let channels = Channels::new(plaintext(), timers.clone());
+        let way = |name: &str| {
+            let streams = channels.streams(&name.parse().unwrap(), "127.0.0.1:9".parse().unwrap());
+            Arc::downgrade(&streams.unwrap())
+        };
+        let ways = [way("a"), way("b")];
+        for _ in 0..=UNUSED {
+            tokio::time::sleep(timers.election_max).await;
+            way("a");
+        }
+        assert_eq!(ways.map(|way| way.strong_count()), [1, 0]);
     }
 }

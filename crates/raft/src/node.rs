@@ -99,7 +99,7 @@ impl<M: Machine> Node<M> {
         store: Store,
         carry: Box<dyn Carry>,
     ) -> Result<Self, OpenError> {
-        let Options { node, cluster, timers, .. } = options;
+        let Options { node, cluster, timers, next_beat, .. } = options;
         let (sender, state) = watch::channel(Arc::new(M::default()));
         let outgrown = Arc::new(OnceLock::new());
         let applier = Applier::new(store.clone(), sender, outgrown.clone());
@@ -114,7 +114,7 @@ impl<M: Machine> Node<M> {
             }
         })?;
         let status = status::publish(&raft, peers);
-        tokio::spawn(beat(raft.clone(), status.clone(), timers.heartbeat));
+        tokio::spawn(beat(raft.clone(), status.clone(), move || next_beat(timers.heartbeat)));
         tokio::spawn(tick(raft.clone(), status.clone()));
         let (contact, stopping) = (Contact::new(), AtomicBool::new(false));
         let parts = Parts::new(timers.snapshot);
@@ -250,11 +250,15 @@ impl<M: Machine> Node<M> {
 }
 
 /// Shows that a leader is there, until the node stops.
-async fn beat<M: Machine>(raft: Raft<M>, mut status: watch::Receiver<RaftStatus>, every: Duration) {
+async fn beat<M: Machine>(
+    raft: Raft<M>,
+    mut status: watch::Receiver<RaftStatus>,
+    next: impl Fn() -> Instant,
+) {
     while status.wait_for(|now| now.role == Role::Leader).await.is_ok() {
         // An error is a node that has stopped, which its standing tells next.
         let _ = raft.trigger().heartbeat().await;
-        tokio::time::sleep(every).await;
+        sleep_until(next()).await;
     }
 }
 
