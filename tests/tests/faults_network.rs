@@ -109,3 +109,18 @@ async fn two_hundred_milliseconds_on_every_way_slow_a_rollout_and_break_nothing(
     rollout.ends_as_promised(&mut stage).await?;
     Ok(())
 }
+
+/// Voters that do not lead keep no connections to each other, and a new one takes longer here than a vote is waited for.
+#[tokio::test(flavor = "multi_thread")]
+async fn voters_that_are_far_apart_elect_a_leader_over_new_connections() -> Result<()> {
+    let (mut stage, wires) = Stage::wired(3).await?;
+    let leader = stage.leader().await?;
+    let (other, lost) = (stage.other_than(&[leader])?, stage.fleet.agents[leader].host.clone());
+    wires.delay(Duration::from_millis(200));
+    stage.fleet.kill(leader)?;
+    wires.tear();
+    let is_led = |status: &v1::StatusResponse| {
+        !status.stale && status.leader.as_ref().is_some_and(|leader| *leader != lost)
+    };
+    stage.wait_at(other, "another one leads", is_led).await.map(drop)
+}

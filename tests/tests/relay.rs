@@ -146,6 +146,9 @@ async fn a_host_whose_member_is_out_of_reach_turns_to_the_leader_last_and_leaves
     let own = follows_own(&mut stage, &voters, follower).await?;
     let leader = stage.leader().await?;
     let third = stage.other_than(&[own, leader, follower])?;
+    // By then its member relays, and has told it who leads.
+    stage.serve(&Recipe::good("release-2")).await?;
+    is_seen(&stage, &Roles { leader, voters, follower }).await?;
     let follows = async |member, what| {
         within(what, async || followed(&stage, follower).filter(|followed| *followed == member)).await
     };

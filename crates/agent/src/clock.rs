@@ -63,9 +63,10 @@ pub(crate) fn keep_apart(is_apart: bool) {
 
 /// When [`tick`] returns. Only the phase is from the time of day, so a clock that is wrong or set lengthens no wait.
 pub(crate) fn next_tick(period: Duration) -> Instant {
-    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
-    let since = if IS_APART.load(Ordering::Relaxed) { START.elapsed() } else { since_epoch() };
-    Instant::now() + rest_of(period, since)
+    static OFFSET: LazyLock<Duration> = LazyLock::new(|| Duration::from_millis(rand::random::<u32>().into()));
+    let offset = if IS_APART.load(Ordering::Relaxed) { *OFFSET } else { Duration::ZERO };
+    let rest = rest_of(period, since_epoch() + offset);
+    Instant::now() + rest
 }
 
 fn rest_of(period: Duration, since: Duration) -> Duration {

@@ -87,7 +87,8 @@ async fn from_members(link: &Link, to: &watch::Sender<Arc<Assignment>>) {
 
 /// Follows a member until it falls silent, or this node is a member itself. Returns whether it answered.
 async fn follow(link: &Link, address: SocketAddr, to: &watch::Sender<Arc<Assignment>>) -> bool {
-    let Some(stream) = open(link, address).await else { return false };
+    let Some((first, stream)) = open(link, address).await else { return false };
+    take(link, address, first, to);
     let mut followed = (address, stream);
     loop {
         let (address, stream) = followed;
@@ -102,7 +103,8 @@ async fn follow(link: &Link, address: SocketAddr, to: &watch::Sender<Arc<Assignm
     }
 }
 
-async fn open(link: &Link, address: SocketAddr) -> Option<Streaming<FollowResponse>> {
+/// A member's stream, and its first message.
+async fn open(link: &Link, address: SocketAddr) -> Option<(FollowResponse, Streaming<FollowResponse>)> {
     let request = FollowRequest {
         version: VERSION,
         cluster: link.cluster().to_string(),
@@ -111,7 +113,8 @@ async fn open(link: &Link, address: SocketAddr) -> Option<Streaming<FollowRespon
     let mut client =
         AgentClient::new(link.channels().to(address)).max_decoding_message_size(api::MESSAGE_LIMIT_BYTES);
     let answer = timeout(QUIET, client.follow(request)).await.ok()?;
-    answer.inspect_err(|refusal| link.learn(refusal)).ok().map(tonic::Response::into_inner)
+    let mut stream = answer.inspect_err(|refusal| link.learn(refusal)).ok()?.into_inner();
+    Some((next(&mut stream).await?, stream))
 }
 
 /// In a large fleet, the stream of the member whose share this host is, once that relays. Otherwise hosts would gather at
@@ -124,9 +127,7 @@ async fn own_member(
     loop {
         clock::tick(RETURN).await;
         for better in better_members(link, followed) {
-            if let Some(mut stream) = open(link, better).await
-                && let Some(first) = next(&mut stream).await.filter(|first| first.relays)
-            {
+            if let Some((first, stream)) = open(link, better).await.filter(|(first, _)| first.relays) {
                 take(link, better, first, to);
                 return (better, stream);
             }
@@ -149,11 +150,10 @@ async fn read(
     mut stream: Streaming<FollowResponse>,
     to: &watch::Sender<Arc<Assignment>>,
 ) {
-    while let Some(response) = next(&mut stream).await {
+    while !link.is_member()
+        && let Some(response) = next(&mut stream).await
+    {
         take(link, address, response, to);
-        if link.is_member() {
-            break;
-        }
     }
 }
 

@@ -55,7 +55,8 @@ impl Uses {
         }
     }
 
-    /// Not flushed, as a start waits for it: after a loss of power every service is started again.
+    /// Not flushed, as a start waits for it. A file system with a journal flushes it with the keeper's record, which is written next.
+    /// On another, a release that is gone back to right after a loss of power may keep its older times.
     pub(crate) fn write(&self, path: &Path) -> Result<(), Trouble> {
         let text = serde_json::to_vec(self).expect("names and numbers are JSON");
         let beside = path.with_extension("new");

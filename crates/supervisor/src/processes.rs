@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 
 /// Most generations between a process and the service that it belongs to.
 const ANCESTORS_LIMIT: usize = 64;
+/// Most looks at the keeper's children in one search for its descendants.
+const PASSES_LIMIT: usize = 4;
 
 /// A process beyond doubt within one boot: a pid is used again, a pid with its start time is not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,13 +99,13 @@ pub(crate) fn all() -> io::Result<Vec<Stat>> {
 }
 
 /// All living descendants of this process, which must be a subreaper that reaps nothing meanwhile. That takes no longer on a host with
-/// many other processes. Where the kernel does not list children, all living processes.
+/// many other processes. Where the kernel does not list children, or orphans keep coming, all living processes.
 pub(crate) fn descendants() -> io::Result<Vec<Stat>> {
     if !Path::new("/proc/thread-self/children").exists() {
         return all();
     }
     let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
-    loop {
+    for _ in 0..PASSES_LIMIT {
         // Again and again: the children of a process that ends meanwhile fall to this one.
         let mut next = children(std::process::id())?;
         next.retain(|pid| !seen.contains(pid));
@@ -117,6 +119,7 @@ pub(crate) fn descendants() -> io::Result<Vec<Stat>> {
             }
         }
     }
+    all()
 }
 
 /// The children of all threads of a process, dead ones too.

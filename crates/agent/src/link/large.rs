@@ -21,9 +21,9 @@ impl Link {
     /// hosts miss an answer at once, and their connections would all go to the leader.
     pub fn set_relay(&self, member: Option<SocketAddr>) {
         let Some(member) = member else { return self.relays().clear() };
-        let (members, leader) = (self.members().members(), self.leader());
+        let members = self.members().members();
         let mut relays = self.members().to_follow(self.host());
-        relays.retain(|other| members.contains(other) && *other != member && Some(*other) != leader);
+        relays.retain(|other| members.contains(other) && *other != member);
         relays.insert(0, member);
         if std::mem::replace(&mut *self.relays(), relays).first() != Some(&member) {
             // Each costs the other end memory, and all hosts of a large fleet may have started together.
@@ -39,7 +39,10 @@ impl Link {
 
     /// Nobody has answered at `address`. If the member that is followed is there all the same, it soon says again that it relays.
     pub fn lose_relay(&self, address: SocketAddr) {
-        self.relays().retain(|relay| *relay != address);
+        let (leader, mut relays) = (self.leader(), self.relays());
+        if relays.contains(&address) {
+            relays.retain(|relay| *relay != address && Some(*relay) != leader);
+        }
     }
 
     /// The member that is followed has said whether the fleet is large.

@@ -9,6 +9,8 @@ use super::{ANSWER, Link, Redirect, VERSION, within};
 
 /// Longest wait for a member that relays. It answers by itself, and another one must still be reached before the host counts as silent.
 const RELAY_ANSWER: Duration = Duration::from_secs(2);
+/// The same for each member that is asked in its place: two voters may be lost together.
+const STANDBY_ANSWER: Duration = Duration::from_secs(1);
 
 impl Link {
     /// Tells the leader what this host looks like. A lost sighting is no harm: the next one is on its way.
@@ -20,8 +22,8 @@ impl Link {
         for _ in 0..relays {
             // One that does not answer is lost. One that refuses stays, and the leader is asked.
             let Some(relay) = self.relay().filter(|relay| Some(*relay) != tried) else { break };
-            tried = Some(relay);
-            if self.sight_at(relay, sightings, roles).await.is_ok() {
+            let limit = if tried.replace(relay).is_none() { RELAY_ANSWER } else { STANDBY_ANSWER };
+            if self.sight_at(relay, sightings, roles, limit).await.is_ok() {
                 return Ok(());
             }
         }
@@ -30,10 +32,10 @@ impl Link {
         let others: Vec<SocketAddr> = if self.is_member() { Vec::new() } else { others.collect() };
         let mut last = Redirect::new(None, "no leader is known");
         for address in known.into_iter().chain(others).filter(|address| Some(*address) != tried) {
-            let answer = match self.sight_at(address, sightings, roles).await {
+            let answer = match self.sight_at(address, sightings, roles, ANSWER).await {
                 // Whoever does not lead names the one that does.
                 Err(Redirect { leader: Some(leader), .. }) if leader != address => {
-                    self.sight_at(leader, sightings, roles).await
+                    self.sight_at(leader, sightings, roles, ANSWER).await
                 }
                 answer => answer,
             };
@@ -49,7 +51,13 @@ impl Link {
         Err(last)
     }
 
-    async fn sight_at(&self, address: SocketAddr, sightings: &[u8], roles: &str) -> Result<(), Redirect> {
+    async fn sight_at(
+        &self,
+        address: SocketAddr,
+        sightings: &[u8],
+        roles: &str,
+        limit: Duration,
+    ) -> Result<(), Redirect> {
         let cluster = self.inner.cluster.to_string();
         let sightings = sightings.to_vec();
         let request = SightRequest {
@@ -62,7 +70,6 @@ impl Link {
             may_relay: true,
         };
         let line = self.line(address);
-        let limit = if self.relay() == Some(address) { RELAY_ANSWER } else { ANSWER };
         let answer = within(limit, line.sightings.call(request)).await;
         let answer = answer.inspect_err(|status| {
             if status.code() == Code::DeadlineExceeded {
