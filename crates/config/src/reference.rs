@@ -150,7 +150,7 @@ fn timers() -> Vec<Key> {
             "timers.election_min",
             "10ms to 10m",
             time(timers.election_min),
-            "Shortest silence of the leader that starts an election. At least twice `timers.heartbeat`, and well above the round trip between any two voters: three quarters of it is the longest wait for the answer to a sign of life.",
+            "Shortest silence of the leader that starts an election. At least twice `timers.heartbeat`, and well above the round trip between any two voters: three quarters of it is the longest wait for the answer to a sign of life, or for a vote over a new connection.",
         ),
         key(
             "timers.election_max",

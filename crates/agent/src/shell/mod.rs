@@ -5,6 +5,7 @@ mod ahead;
 mod describe;
 mod look_ahead;
 mod perform;
+mod precedence;
 mod seen;
 mod sides;
 mod stages;
@@ -15,7 +16,7 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 use config::Settings;
 use model::{
     ServiceName,
-    fleet::{Act, Assignment, PhaseKind, Reply, Report},
+    fleet::{Act, Assignment, Reply},
     host::{Answer, Effect, Event, Host, Ledger, Side, Sighting, Stored},
 };
 use ports::{Balancer, Prober, ReleaseStore, Supervisor, fault::Chain, supervisor::Process};
@@ -43,8 +44,6 @@ use crate::{
 
 /// Pause before the supervisor is asked again after it did not answer.
 const WATCH_PAUSE: Duration = Duration::from_millis(500);
-/// How long a step has the disk and the processors before the fleet is told of it. On a voter, the commit would take them.
-const GIVE_WAY: Duration = Duration::from_millis(10);
 
 /// What one host machine needs besides its world.
 pub struct MachineDeps {
@@ -109,17 +108,16 @@ where
     let mut next = Event::Booted;
     loop {
         for effect in machine.handle(next, clock::now()) {
+            let queued = machine.ledger().reports.iter().map(|queued| &queued.report);
+            let delay = precedence::delay(&effect, queued);
             match effect {
                 Effect::Persist(remember) => durable::write(&ledger, &Stored::from(*remember))?,
                 Effect::Log(text) => info!(%service, "{text}"),
                 Effect::Propose { id, report } => {
                     debug!(%service, ?report, "reports");
                     let (link, done, service) = (link.clone(), done.clone(), service.clone());
-                    let gives_way = gives_way(&report, machine.ledger().reports.len());
                     running.spawn(async move {
-                        if gives_way {
-                            tokio::time::sleep(GIVE_WAY).await;
-                        }
+                        precedence::wait(delay).await;
                         let act = Act::Report { host: link.host().clone(), service, report };
                         let began = clock::now();
                         let answer = answered(&link, act).await;
@@ -131,6 +129,7 @@ where
                 effect => {
                     let (worlds, done) = (worlds.clone(), done.clone());
                     running.spawn(async move {
+                        precedence::wait(delay).await;
                         if let Some(event) = worlds.perform(effect).await {
                             let _ = done.send(event);
                         }
@@ -179,13 +178,6 @@ where
             }
         };
     }
-}
-
-/// Whether a report only tells of a step that has just begun while the host is out of service, and none of the `queued` ones waits behind it.
-/// The question whether a change may begin is not queued.
-fn gives_way(report: &Report, queued: usize) -> bool {
-    let is_out = |phase| (PhaseKind::Stopping..=PhaseKind::Joining).contains(phase);
-    queued == 1 && matches!(report, Report::Moved { to, .. } if is_out(to))
 }
 
 /// Proposes until the fleet has answered; a duplicate gets the first reply.
@@ -243,22 +235,5 @@ where
                 tokio::time::sleep(WATCH_PAUSE).await;
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use model::{Fence, Incarnation, Revision};
-
-    use super::*;
-
-    #[test]
-    fn no_report_gives_way_that_a_change_or_the_next_host_waits_for() {
-        let fence = Fence { incarnation: Incarnation(1), revision: Revision(3) };
-        let moved = |to| Report::Moved { fence, from: PhaseKind::Granted, to, reason: None };
-        let starts = moved(PhaseKind::Starting);
-        assert_eq!([0, 1, 2].map(|queued| gives_way(&starts, queued)), [false, true, false]);
-        assert!(!gives_way(&moved(PhaseKind::Soaking), 1));
-        assert!(!gives_way(&Report::Changed { fence }, 1));
     }
 }
