@@ -98,8 +98,10 @@ pub(crate) fn all() -> io::Result<Vec<Stat>> {
     Ok(found)
 }
 
-/// All living descendants of this process, which must be a subreaper that reaps nothing meanwhile. That takes no longer on a host with
-/// many other processes. Where the kernel does not list children, or orphans keep coming, all living processes.
+/// All living descendants of this process, which must be a subreaper that reaps nothing meanwhile. The cost grows with their number,
+/// not with the host's processes. Where the kernel does not list children, or orphans keep coming, all living processes.
+///
+/// The kernel's list can skip a child while its sibling is reaped. Without a cgroup, such a child outside the group misses the stop signal.
 pub(crate) fn descendants() -> io::Result<Vec<Stat>> {
     if !Path::new("/proc/thread-self/children").exists() {
         return all();

@@ -91,7 +91,7 @@ pub(super) enum Life {
     Unsure,
 }
 
-/// A look that takes no longer is at something close by, and costs next to nothing: it is made twice as often, with no shorter a pause.
+/// A look that is answered within this time costs next to nothing, so it is made twice as often. Also the shortest pause between such looks.
 const POLL_QUICK: Duration = Duration::from_millis(1);
 /// Shortest pause between two other looks at what is awaited: the standing, or a probe.
 pub(super) const POLL_LEAST: Duration = Duration::from_millis(3);
