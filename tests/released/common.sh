@@ -1,0 +1,71 @@
+# Shared by the recording scripts, which take: PROGRAMS FOLDER NET.
+#
+# PROGRAMS has debug builds of the release (`cargo build-aws`). FOLDER is tests/released/COMMIT.
+# NET is the first three bytes of the hosts' loopback addresses. Give each recording its own, so that tests can replay them in parallel.
+# shellcheck shell=sh
+
+[ $# = 3 ] || { echo "usage: $0 PROGRAMS tests/released/COMMIT 127.251.N" >&2 && exit 64; }
+programs=$(realpath "$1")
+here=$(realpath "$(dirname "$0")")
+mkdir -p "$2"
+to=$(realpath "$2")
+net=$3
+# Paths end up in the recording, so they must say nothing of this machine.
+at=/tmp/deployinator-released
+started=''
+export USER=operator XDG_CONFIG_HOME="$at/config" PATH="$programs:$PATH"
+mkdir "$at"
+cd "$at" || exit
+
+# Ends agents by their pids, and keepers and services by the state directory that they work in.
+end_all() {
+    for pid in $started; do
+        if kill "$pid" 2>/dev/null; then wait "$pid" || true; fi
+    done
+    started=''
+    # A keeper may start its service again between two kills.
+    for _ in 1 2 3; do
+        for process in /proc/[0-9]*; do
+            case "$(readlink "$process/cwd" || true) $(tr '\0' ' ' <"$process/cmdline" || true)" in
+            "$at"/*.state/* | *" $at"/*.state/*) kill -9 "${process#/proc/}" || true ;;
+            esac
+        done 2>/dev/null
+    done
+}
+trap 'end_all; cd /; rm -rf "$at"' EXIT
+
+# Runs a command until it succeeds, for a minute at most.
+wait_until() {
+    tries=0
+    until "$@" >last 2>&1; do
+        tries=$((tries + 1))
+        [ $tries -lt 300 ] || { echo "waited until: $*" && tail last status.json h?.log && exit 1; }
+        sleep 0.2
+    done
+}
+
+# COUNT PATTERN: whether the status has the pattern so many times.
+status_has() {
+    deployinator status --output json >status.json && [ "$(grep -o "$2" status.json | wc -l)" = "$1" ]
+}
+
+# NAME, the body of bin/serve, the body of bin/migrate.
+release() {
+    mkdir -p "pushed/$1/bin"
+    echo "$1" >"pushed/$1/NAME"
+    printf '#!/bin/sh\n%s\n' "$2" >"pushed/$1/bin/serve"
+    [ -z "$3" ] || printf '#!/bin/sh\n%s\n' "$3" >"pushed/$1/bin/migrate"
+    chmod 755 "pushed/$1"/bin/*
+}
+
+# TEMPLATE HOST: a configuration file, on standard output.
+fill() {
+    sed "s/@HOST@/$2/g; s/@NET@/$net/g" "$here/$1"
+}
+
+# NAME FILE...: writes NAME.tar.gz.
+archive() {
+    name=$1
+    shift
+    tar --sort=name --owner=0 --group=0 --numeric-owner --mtime=@0 -cf - "$@" | gzip -9n >"$to/$name.tar.gz"
+}
