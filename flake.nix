@@ -4,8 +4,9 @@
   inputs.nixpkgs.url = "github:NixOS/nixpkgs/nixos-26.11";
 
   outputs =
-    { nixpkgs, ... }:
+    { self, nixpkgs, ... }:
     let
+      commit = self.rev or "";
       each =
         make:
         nixpkgs.lib.genAttrs [ "x86_64-linux" "aarch64-linux" ] (
@@ -18,10 +19,10 @@
         builder = ./nixos/builder.nix;
       };
       packages = each (pkgs: {
-        default = pkgs.callPackage ./nixos/package.nix { };
-        aws = pkgs.callPackage ./nixos/package.nix { withAws = true; };
+        default = pkgs.callPackage ./nixos/package.nix { inherit commit; };
+        aws = pkgs.callPackage ./nixos/package.nix { inherit commit; withAws = true; };
       });
-      overlays.default = final: _: { deployinator = final.callPackage ./nixos/package.nix { }; };
+      overlays.default = final: _: { deployinator = final.callPackage ./nixos/package.nix { inherit commit; }; };
       # Needs KVM.
       checks = each (pkgs: {
         fleet = pkgs.testers.runNixOSTest ./nixos/test.nix;

@@ -4,6 +4,8 @@
   rustPlatform,
   # Clients of AWS: they take 9 GB of memory to build.
   withAws ? false,
+  # For `--version`: the sources have no repository here.
+  commit ? "",
 }:
 
 rustPlatform.buildRustPackage {
@@ -23,6 +25,7 @@ rustPlatform.buildRustPackage {
       ../tests
     ];
   };
+  env.DEPLOYINATOR_COMMIT = commit;
   cargoLock.lockFile = ../Cargo.lock;
   # Newer releases of nixpkgs have crates link the system's zstd and aws-lc. The tests ran with those of the lock file.
   dontCargoUseSystemLibs = true;

@@ -31,6 +31,8 @@ use crate::{
 
 /// Longest wait for anything, on a machine that does much else.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(150);
+/// Behind an NLB agents drain for its lag and this much more, instead of two minutes. Long requests end within it.
+const NLB_DRAIN_MARGIN: Duration = Duration::from_secs(10);
 /// Where agents listen.
 pub(crate) const AGENT: u16 = 7100;
 /// Where the first service's requests go; those of the next ones go to the ports after it.
@@ -138,6 +140,10 @@ impl Lab {
             ("NIX_CONFIG".to_owned(), NIX_CONFIG.to_owned()),
             ("RUST_BACKTRACE".to_owned(), "0".to_owned()),
         ]);
+        if let Some(lag) = self.lag {
+            let drain = (lag + NLB_DRAIN_MARGIN).as_secs().to_string();
+            make.environment.push(("DEPLOYINATOR_NLB_DRAIN_SECS".to_owned(), drain));
+        }
         let userdata = make.first_boot.as_ref().map(|first| first.userdata.clone());
         let machine = Machine::new(&self.net, number, self.dir.path(), make)?;
         let zone = ["a", "b", "c"][usize::from(number) % 3];

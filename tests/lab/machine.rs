@@ -1,6 +1,7 @@
 //! One host of a lab: a network namespace, and processes, mounts and a name of its own. Its disk outlives its power.
 
 mod first_boot;
+mod foreign;
 mod systemd;
 
 use std::{

@@ -72,6 +72,7 @@ impl OneDaemon {
             .context("run the agent")?;
         let said =
             String::from_utf8_lossy(&output.stderr).into_owned() + &String::from_utf8_lossy(&output.stdout);
+        anyhow::ensure!(!said.lines().any(demo::failure::is_panic), "{said}");
         let code = output.status.code().with_context(|| format!("ended by {}\n{said}", output.status))?;
         Ok(Ended { code, said })
     }

@@ -15,7 +15,6 @@ use tokio::{
     net::TcpListener,
 };
 
-#[cfg(feature = "aws")]
 use crate::Certificate;
 
 /// A web server with files. It ends with the test's runtime.
@@ -63,7 +62,6 @@ impl Files {
     ///
     /// # Errors
     /// It cannot listen.
-    #[cfg(feature = "aws")]
     pub async fn start_tls(certificate: &Certificate) -> Result<Self> {
         let (files, listener) = Self::listen("https", SocketAddr::from(([127, 0, 0, 1], 0))).await?;
         let (serving, acceptor) = (files.clone(), certificate.acceptor());

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, Result, bail};
 use api::v1::{self, watch_response::Item};
-use demo::fleet::SERVICE;
+use demo::{failure::missed_deadline, fleet::SERVICE};
 use tokio::time::{sleep, timeout};
 use tonic::Streaming;
 
@@ -56,7 +56,9 @@ impl Follower {
             }
         };
         let found = timeout(PATIENCE, look).await;
-        found.unwrap_or_else(|_| bail!("waited {PATIENCE:?} until {what}; seen: {}", self.seen()))
+        found.unwrap_or_else(|_| {
+            Err(missed_deadline(format!("waited {PATIENCE:?} until {what}; seen: {}", self.seen())))
+        })
     }
 
     /// Waits until a host's change gets to `phase`; any host's.
@@ -84,7 +86,11 @@ impl Follower {
         let found = timeout(PATIENCE * 2, look).await;
         let rollout = self.rollout;
         found.unwrap_or_else(|_| {
-            bail!("waited {:?} until rollout {rollout} ended; seen: {}", PATIENCE * 2, self.seen())
+            Err(missed_deadline(format!(
+                "waited {:?} until rollout {rollout} ended; seen: {}",
+                PATIENCE * 2,
+                self.seen()
+            )))
         })
     }
 

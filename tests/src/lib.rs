@@ -5,7 +5,6 @@
 //! Absent on purpose: sleeps in place of conditions, and any way into an agent but its API and its signals.
 
 mod asks;
-#[cfg(feature = "aws")]
 mod certificate;
 mod clusters;
 mod daemon;
@@ -20,6 +19,7 @@ mod output;
 mod packing;
 mod processes;
 mod proxy;
+mod releases;
 mod stage;
 mod typed;
 mod userdata;
@@ -27,7 +27,6 @@ mod views;
 mod web;
 
 pub use asks::{by, client, exit_of, next_of};
-#[cfg(feature = "aws")]
 pub use certificate::Certificate;
 pub use clusters::{goes_over, show};
 pub use daemon::{Ended, OneDaemon};

@@ -12,7 +12,7 @@ const INSIDE: &str = "DEPLOYINATOR_OWN_MOUNTS";
 /// Runs `body` where it may mount: the test of this name, with its modules, is started once more, in a namespace of its own.
 ///
 /// # Errors
-/// The body's; or there is no namespace to be had, and `CI=true` says that there must be.
+/// The body's.
 pub async fn with_own_mounts<F: Future<Output = Result<()>>>(
     name: &str,
     body: impl FnOnce() -> F,
@@ -24,7 +24,8 @@ pub async fn with_own_mounts<F: Future<Output = Result<()>>>(
     let called = std::thread::current().name().map(str::to_owned).filter(|called| called != "main");
     ensure!(called.as_deref().is_none_or(|called| called == name), "this test is {called:?}, and not {name}");
     let Some(mut command) = namespace(&["--mount", "--propagation", "private"]) else {
-        return skipped("this machine lets nobody mount");
+        skipped("this machine allows no mounts");
+        return Ok(());
     };
     command.arg(std::env::current_exe().context("find this program")?);
     command.args(["--exact", name, "--include-ignored", "--nocapture"]).env(INSIDE, "1");
@@ -35,27 +36,21 @@ pub async fn with_own_mounts<F: Future<Output = Result<()>>>(
     Ok(())
 }
 
-/// Says that a test cannot run on this machine.
-///
-/// # Errors
-/// In CI, which is to run every test.
-pub fn skipped(why: &str) -> Result<()> {
-    ensure!(std::env::var("CI").as_deref() != Ok("true"), "{why}, and CI is to run every test");
+/// Says that a test cannot run on this machine. With `CI=true`, `cargo verify` counts that as a failure.
+pub fn skipped(why: &str) {
     eprintln!("skipped: {why}");
-    Ok(())
 }
 
 /// What a program is run under so that its boot-time and monotonic clocks are this far ahead of ours; nothing where nobody may do that.
-///
-/// # Errors
-/// Nobody may, and `CI=true` says that every test is to be run.
-pub fn ahead_by_secs(seconds: u64) -> Result<Option<Vec<String>>> {
+#[must_use]
+pub fn ahead_by_secs(seconds: u64) -> Option<Vec<String>> {
     let ahead = seconds.to_string();
     let Some(command) = namespace(&["--time", "--boottime", &ahead, "--monotonic", &ahead]) else {
-        return skipped("this machine lets nobody change clocks").map(|()| None);
+        skipped("this machine allows no time namespaces");
+        return None;
     };
     let words = std::iter::once(command.get_program()).chain(command.get_args());
-    Ok(Some(words.map(|word| word.to_string_lossy().into_owned()).collect()))
+    Some(words.map(|word| word.to_string_lossy().into_owned()).collect())
 }
 
 /// `unshare` with these arguments, as far as this user may.

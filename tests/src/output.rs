@@ -49,7 +49,7 @@ impl Output {
             }
             bail!("it ended, and never {what}")
         });
-        let found = found.await.unwrap_or_else(|_| bail!("waited {PATIENCE:?} until {what}"));
+        let found = found.await.with_context(|| format!("waited {PATIENCE:?} until {what}")).flatten();
         found.with_context(|| format!("seen: {:#?}", &self.seen[self.seen.len().saturating_sub(30)..]))
     }
 }

@@ -10,15 +10,16 @@ use anyhow::{Context, Result, bail, ensure};
 use api::v1;
 use demo::{
     cloud::Cloud,
+    failure::missed_deadline,
     fleet::{Fleet, Programs, SERVICE, Shape},
     load::{Load, LoadOptions},
-    reaper,
     releases::{self, Recipe},
 };
 use localbalancer::{Options, Server};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
+mod ending;
 mod leaders;
 mod orphans;
 mod scenes;
@@ -36,6 +37,9 @@ const LOOK: Duration = Duration::from_millis(20);
 /// What each of a load's eight short callers waits after a request: one comes every 3 ms, and the processors are left to the agents.
 pub const THINK: Duration = Duration::from_millis(25);
 
+/// The extension of the file in which a migration counts its runs.
+const RUNS: &str = "migrations";
+
 /// Fast enough for tests, slow enough for a busy machine.
 const TIMERS: &str = "\n[timers]\nheartbeat = \"200ms\"\nelection_min = \"800ms\"\nelection_max = \"1500ms\"\n\
                       sighting = \"250ms\"\nsilent_after = \"2s\"\n";
@@ -52,7 +56,8 @@ pub fn policy() -> v1::Policy {
     }
 }
 
-/// A fleet, a balancer in front of it and a place for releases. Dropping it ends every process of it, and removes every file.
+/// A fleet, a balancer in front of it and a place for releases. Dropping it ends every process of it and removes every file, and fails the test if
+/// an agent or a keeper has panicked.
 pub struct Stage {
     /// The agents.
     pub fleet: Fleet,
@@ -195,7 +200,7 @@ impl Stage {
     }
 
     fn runs_file(&self, release: &str) -> PathBuf {
-        self.dir.path().join(format!("{release}.migrations"))
+        self.dir.path().join(format!("{release}.{RUNS}"))
     }
 
     /// How often the migration of this release was run, as it counted itself.
@@ -327,7 +332,7 @@ impl Stage {
         let balancer = self.balancer.as_ref().context("a balancer")?;
         let options = LoadOptions::new(balancer.data_address());
         let options = LoadOptions { long_ms: 100..=600, think: THINK, ..options };
-        Ok(Load::start(options))
+        Ok(Load::start_for_test(options))
     }
 
     /// Waits until something holds of the status as one agent answers it, stale or not.
@@ -366,23 +371,6 @@ impl Stage {
     }
 }
 
-impl Drop for Stage {
-    fn drop(&mut self) {
-        for agent in &self.fleet.agents {
-            eprintln!("--- {} ---\n{}", agent.host, self.fleet.log_tail(&agent.host));
-            let keeper = agent.state.join("services").join(SERVICE).join("keeper.log");
-            eprintln!("--- its keeper ---\n{}", std::fs::read_to_string(keeper).unwrap_or_default());
-        }
-        // Agents first: they would start their keepers again. A stopped one ends by SIGKILL too.
-        for number in 0..self.fleet.agents.len() {
-            if self.fleet.agents[number].runs() {
-                let _ = self.fleet.kill(number);
-            }
-        }
-        reaper::kill_of(self.dir.path());
-    }
-}
-
 /// Polls until there is something, and fails with what it waited for.
 ///
 /// # Errors
@@ -393,7 +381,7 @@ pub async fn within<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> 
         if let Some(found) = look().await {
             return Ok(found);
         }
-        ensure!(Instant::now() < deadline, "waited {PATIENCE:?} until {what}");
+        ensure!(Instant::now() < deadline, missed_deadline(format!("waited {PATIENCE:?} until {what}")));
         sleep(LOOK).await;
     }
 }

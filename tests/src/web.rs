@@ -12,10 +12,8 @@ use tokio::{
     net::TcpListener,
 };
 
-#[cfg(feature = "aws")]
 use tokio_rustls::TlsAcceptor;
 
-#[cfg(feature = "aws")]
 use crate::Certificate;
 use crate::within;
 
@@ -33,7 +31,6 @@ struct Inner {
     fails: bool,
     looks: usize,
     unchanged: usize,
-    #[cfg(feature = "aws")]
     shows: Option<TlsAcceptor>,
 }
 
@@ -58,7 +55,6 @@ impl Web {
     ///
     /// # Errors
     /// It cannot listen.
-    #[cfg(feature = "aws")]
     pub async fn start_tls(certificate: &Certificate) -> Result<Self> {
         let (web, listener) = Self::listen("https").await?;
         web.show(certificate);
@@ -85,7 +81,6 @@ impl Web {
     }
 
     /// From now on this is its certificate.
-    #[cfg(feature = "aws")]
     pub fn show(&self, certificate: &Certificate) {
         self.with(|inner| inner.shows = Some(certificate.acceptor()));
     }

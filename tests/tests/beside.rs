@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use api::v1::{self, HostPhase};
 use demo::{
     fleet::{BESIDE_PORT, SERVICE, SERVICE_PORT},
-    programs::released_agent,
+    programs::Released,
     releases::{Bad, Recipe},
 };
 use localbalancer::{GroupOptions, TargetState};
@@ -177,9 +177,9 @@ async fn a_taken_port_holds_the_rollout_and_without_the_key_the_service_returns_
 #[tokio::test(flavor = "multi_thread")]
 async fn hosts_overlap_once_the_last_old_agent_is_gone_and_none_comes_back_in_between() -> Result<()> {
     let mut stage = Stage::plaintext(2).await?;
-    let older = OneDaemon::new(&released_agent()?, &stage.fleet.agents[0].config);
+    let older = OneDaemon::new(&Released::FIRST.agent()?, &stage.fleet.agents[0].config);
     for agent in &mut stage.fleet.agents {
-        agent.program = Some(released_agent()?);
+        agent.program = Some(Released::FIRST.agent()?);
     }
     stage.fleet.start_all()?;
     stage.fleet.formed().await?;

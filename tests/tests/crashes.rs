@@ -4,7 +4,7 @@ use anyhow::{Context, Result, bail};
 use api::v1::{self, HostPhase};
 use demo::releases::Recipe;
 use rustix::process::Signal;
-use tests::{PATIENCE, Stage, keeper_of, phase_of, policy, service_pid, signal, web, within};
+use tests::{OneDaemon, PATIENCE, Stage, keeper_of, phase_of, policy, service_pid, signal, web, within};
 
 /// Fleets that are tried.
 const TRIES: usize = 6;
@@ -185,12 +185,19 @@ async fn a_leader_that_is_stopped_in_order_hands_over_without_an_election() -> R
     let (mut stage, _) = Stage::serving(3).await?;
     let leader = stage.leader().await?;
     let witness = stage.other_than(&[leader])?;
-    let began = std::time::Instant::now();
+    // From here on an election takes longer than this test waits.
+    for number in (0..3).filter(|number| *number != leader) {
+        stage.fleet.stop(number).await?;
+        let config = OneDaemon::new(stage.agent_program(), &stage.fleet.agents[number].config);
+        config.replace("election_min = \"800ms\"", "election_min = \"9m\"")?;
+        config.replace("election_max = \"1500ms\"", "election_max = \"10m\"")?;
+        stage.fleet.start(number)?;
+        stage.wait_at(number, "it follows again", |status| !status.stale).await?;
+    }
+    assert_eq!(stage.leader().await?, leader);
     let status = stage.fleet.stop(leader).await?;
     assert!(status.success(), "{status}");
     stage.another_leads(leader).await?;
-    let took = began.elapsed();
-    eprintln!("handed over within {took:?}");
     let source = stage.release(&Recipe::good("release-2"))?;
     let push = stage.push_at(witness, &source, Some(policy())).await??;
     // A host that is away when a release is pushed is out, and that is all the budget; it is back, and the rollout goes on.

@@ -57,7 +57,6 @@ async fn an_agent_whose_raft_file_is_damaged_names_it_and_joins_as_a_new_node_wh
         let last = log.lines().last().unwrap_or_default();
         let remedy = format!("`deployinator hosts remove {name} --reason WHY`, delete identity.json");
         ensure!(last.contains(&file.display().to_string()) && last.contains(&remedy), "{what}: {log}");
-        ensure!(!log.contains("panicked"), "{what}: {log}");
     }
     let agent = &stage.fleet.agents[number];
     assert_eq!((keeper_of(agent)?, service_pid(agent)?), processes, "its service ran on");

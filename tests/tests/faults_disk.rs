@@ -31,7 +31,6 @@ async fn ends_naming(stage: &mut Stage, number: usize, why: &str) -> Result<()> 
     assert!(last.contains(why), "{why:?} is not in: {last}");
     let state = agent.state.display().to_string();
     assert!(last.contains(&state), "no file of {state} is named: {last}");
-    assert!(!log.contains("panicked"), "{log}");
     Ok(())
 }
 

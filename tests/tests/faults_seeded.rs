@@ -96,7 +96,10 @@ async fn revive_all(stage: &mut Stage) -> Result<()> {
         if well == stage.fleet.agents.len() {
             return Ok(());
         }
-        ensure!(Instant::now() < until, "waited {PATIENCE:?} until all agents answer again");
+        ensure!(
+            Instant::now() < until,
+            demo::failure::missed_deadline("waited until all agents answer again")
+        );
     }
 }
 

@@ -17,6 +17,7 @@ mod faults_network;
 mod faults_seeded;
 mod faults_stop;
 mod forming;
+mod harness;
 mod held_socket;
 mod instances;
 mod kept_releases;

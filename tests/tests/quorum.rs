@@ -20,7 +20,7 @@ async fn without_a_majority_a_push_fails_soon_names_who_is_missing_and_services_
         let began = Instant::now();
         let refusal = stage.push_at(1, &source, Some(policy())).await?.expect_err("there is no majority");
         let took = began.elapsed();
-        assert!(took < Duration::from_secs(5), "told after {took:?}: {refusal:?}");
+        assert!(took < Duration::from_secs(5), "deadline has elapsed: told after {took:?}: {refusal:?}");
         assert_eq!(exit_of(&refusal), Some(69), "{refusal:?}");
         for missing in ["h1", "h3"] {
             assert!(refusal.message().contains(missing), "{missing} is missing: {refusal:?}");

@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Context, Result, bail, ensure};
 use api::v1::{self, agent_client::AgentClient};
-use demo::{programs::released_agent, releases::Recipe, trust};
+use demo::{programs::Released, releases::Recipe, trust};
 use serde_json::json;
 use tests::{Stage, Wires, host, show, within};
 use tonic::{Code, transport::Channel};
@@ -181,9 +181,9 @@ async fn hosts_call_the_leader_themselves_where_it_takes_nothing_that_is_relayed
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn agents_of_the_last_release_lead_and_follow_in_a_fleet_that_relays() -> Result<()> {
+async fn agents_of_the_first_release_lead_and_follow_in_a_fleet_that_relays() -> Result<()> {
     let mut stage = Stage::plaintext(4).await?;
-    let released = Some(released_agent()?);
+    let released = Some(Released::FIRST.agent()?);
     stage.fleet.agents.iter_mut().for_each(|agent| agent.program.clone_from(&released));
     stage.fleet.start_all()?;
     stage.fleet.formed().await?;

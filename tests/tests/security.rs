@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use api::v1::{
     self, agent_client::AgentClient, deployinator_client::DeployinatorClient, peer_client::PeerClient,
 };
-use demo::{programs::released_agent, releases::Recipe, trust};
+use demo::{programs::Released, releases::Recipe, trust};
 use serde_json::json;
 use tests::{PATIENCE, Stage, done, ends_with, policy, typed, within};
 use tonic::{Code, Streaming, codegen::tokio_stream::iter, transport::Endpoint};
@@ -175,9 +175,9 @@ async fn goes_over(stage: &mut Stage, number: usize) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_fleet_of_the_last_release_goes_over_to_tls_in_the_middle_of_a_rollout() -> Result<()> {
+async fn a_fleet_of_the_first_release_goes_over_to_tls_in_the_middle_of_a_rollout() -> Result<()> {
     let mut stage = Stage::plaintext(4).await?;
-    let old = released_agent()?;
+    let old = Released::FIRST.agent()?;
     stage.fleet.agents.iter_mut().for_each(|agent| agent.program = Some(old.clone()));
     stage.fleet.start_all()?;
     stage.fleet.formed().await?;

@@ -14,7 +14,8 @@ fn stage() -> Result<Option<Stage>> {
         let mut command = Command::new("ssh-keygen");
         match command.args(["-q", "-t", "ed25519", "-N", "", "-f", key]).current_dir(stage.dir()).status() {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                return skipped("this machine has no ssh-keygen").map(|()| None);
+                skipped("this machine has no ssh-keygen");
+                return Ok(None);
             }
             ended => ensure!(ended?.success(), "make a key"),
         }

@@ -1,6 +1,6 @@
 //! The fleet's own agents are replaced by those of a newer release, one after the other, while they work, and by the older ones again.
 //!
-//! The older ones are the programs of the last release, built from its own commit. A newer one that brings a fleet level of its own is today's
+//! The older ones are the programs of a release, built from its own commit. A newer one that brings a fleet level of its own is today's
 //! with a switch that only debug builds have: at that level an enrolment is told in each service too.
 
 use std::fs;
@@ -9,17 +9,20 @@ use anyhow::{Context, Result, ensure};
 use api::v1;
 use demo::{
     fleet::{Agent, SERVICE},
-    programs::released_agent,
+    programs::Released,
     releases::Recipe,
 };
+use model::fleet::SUPPORTED_LEVEL;
 use rustix::process::Pid;
-use tests::{Stage, by, client, host, keeper_of, phase_of, policy, service_pid, within};
+use tests::{
+    Stage, by, client, done, for_each_release, host, keeper_of, phase_of, policy, service_pid, within,
+};
 
 /// Which agent a host runs.
 #[derive(Clone, Copy)]
 enum Kind {
-    /// The last release's.
-    Released,
+    /// An earlier release's.
+    Released(Released),
     /// Today's.
     Today,
     /// One that supports a fleet level more.
@@ -29,15 +32,15 @@ enum Kind {
 impl Kind {
     fn level(self) -> u32 {
         match self {
-            Self::Released => 1,
-            Self::Today => 2,
-            Self::Next => 3,
+            Self::Released(release) => release.level,
+            Self::Today => SUPPORTED_LEVEL,
+            Self::Next => SUPPORTED_LEVEL + 1,
         }
     }
 
     fn install(self, agent: &mut Agent) -> Result<()> {
         agent.program = match self {
-            Self::Released => Some(released_agent()?),
+            Self::Released(release) => Some(release.agent()?),
             Self::Today | Self::Next => None,
         };
         let next = matches!(self, Self::Next).then(|| ("DEPLOYINATOR_NEXT_LEVEL".to_owned(), "1".to_owned()));
@@ -51,14 +54,21 @@ async fn show(stage: &Stage, number: usize) -> Result<v1::ClusterShowResponse> {
     Ok(client.cluster_show(v1::ClusterShowRequest {}).await?.into_inner())
 }
 
-/// A fleet of the last release's agents that runs release 1 everywhere.
-async fn released(hosts: usize) -> Result<(Stage, v1::PushResponse)> {
-    let mut stage = Stage::plaintext(hosts).await?;
-    stage.fleet.agents.iter_mut().try_for_each(|agent| Kind::Released.install(agent))?;
+/// A fleet of an earlier release's agents that runs release 1 everywhere, with TLS if they have it.
+async fn released(release: Released, hosts: usize) -> Result<(Stage, v1::PushResponse)> {
+    let mut stage =
+        if release.level < 2 { Stage::plaintext(hosts).await? } else { Stage::set(hosts).await? };
+    stage.fleet.agents.iter_mut().try_for_each(|agent| Kind::Released(release).install(agent))?;
     stage.fleet.start_all()?;
     stage.fleet.formed().await?;
     let first = stage.serve(&Recipe::good("release-1")).await?;
+    reaches_level(&stage, release.level).await?;
     Ok((stage, first))
+}
+
+async fn reaches_level(stage: &Stage, level: u32) -> Result<()> {
+    let raised = |shown: &v1::ClusterShowResponse| shown.fleet_level == level;
+    within("the level is raised", async || show(stage, 0).await.ok().filter(raised)).await.map(drop)
 }
 
 /// Stops an agent, and starts another one in its place, as the system would. Waits until the fleet knows.
@@ -117,20 +127,20 @@ async fn drained_and_upgraded(stage: &mut Stage, number: usize) -> Result<()> {
 }
 
 /// Starts the older agent on a host, and waits until it has ended by itself. Returns what it wrote.
-async fn old_one_ends(stage: &mut Stage, number: usize) -> Result<String> {
+async fn old_one_ends(stage: &mut Stage, number: usize, release: Released) -> Result<String> {
     let log = stage.fleet.agents[number].log.clone();
     let before = std::fs::read_to_string(&log).unwrap_or_default().len();
-    Kind::Released.install(&mut stage.fleet.agents[number])?;
+    Kind::Released(release).install(&mut stage.fleet.agents[number])?;
     stage.fleet.start(number)?;
     let status = within("the older agent ends", async || stage.fleet.take_ended(number)).await?;
     ensure!(!status.success(), "it ended with {status}");
     Ok(std::fs::read_to_string(&log)?.split_off(before))
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn agents_of_two_releases_work_together_and_the_newer_behaviour_begins_once_all_know_it() -> Result<()>
-{
-    let (mut stage, _) = released(5).await?;
+async fn agents_of_two_releases_work_together_and_the_newer_behaviour_begins_once_all_know_it(
+    release: Released,
+) -> Result<()> {
+    let (mut stage, _) = released(release, 5).await?;
     let load = stage.load()?;
     let before = processes(&stage)?;
     replace(&mut stage, 0, Kind::Next).await?;
@@ -153,12 +163,11 @@ async fn agents_of_two_releases_work_together_and_the_newer_behaviour_begins_onc
     drained_and_upgraded(&mut stage, other).await?;
     let before = processes(&stage)?;
     for number in 0..5 {
-        assert_eq!(show(&stage, number).await?.fleet_level, 1, "{last} does not know more yet");
+        assert_eq!(show(&stage, number).await?.fleet_level, release.level, "{last} does not know more yet");
         assert_eq!(told_in_service(&stage, number).await?, 0, "the newer behaviour is off");
     }
     replace(&mut stage, last, Kind::Next).await?;
-    let raised = |shown: &v1::ClusterShowResponse| shown.fleet_level == 3;
-    within("the level is raised", async || show(&stage, 0).await.ok().filter(raised)).await?;
+    reaches_level(&stage, Kind::Next.level()).await?;
     stage.fleet.stop(last).await?;
     stage.fleet.start(last)?;
     within("the newer behaviour is on", async || (told_in_service(&stage, 0).await.ok()? == 1).then_some(()))
@@ -186,11 +195,12 @@ async fn pushed_through(stage: &mut Stage, agents: &[usize]) -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_fleet_of_both_releases_takes_pushes_through_each_and_goes_back_to_the_older() -> Result<()> {
-    let (mut stage, _) = released(3).await?;
+async fn a_fleet_of_both_releases_takes_pushes_through_each_and_goes_back_to_the_older(
+    release: Released,
+) -> Result<()> {
+    let (mut stage, _) = released(release, 3).await?;
     let load = stage.load()?;
-    for with in [Kind::Today, Kind::Released] {
+    for with in [Kind::Today, Kind::Released(release)] {
         // One that stays keeps the way back open.
         for number in 0..2 {
             let before = processes(&stage)?;
@@ -201,7 +211,7 @@ async fn a_fleet_of_both_releases_takes_pushes_through_each_and_goes_back_to_the
             }
         }
         pushed_through(&mut stage, &[2]).await?;
-        assert_eq!(show(&stage, 0).await?.fleet_level, 1, "there is a way back");
+        assert_eq!(show(&stage, 0).await?.fleet_level, release.level, "there is a way back");
     }
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
@@ -210,27 +220,28 @@ async fn a_fleet_of_both_releases_takes_pushes_through_each_and_goes_back_to_the
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn an_older_agent_ends_with_what_to_do_and_disturbs_nothing_once_the_fleet_has_moved_on() -> Result<()>
-{
-    let (mut stage, first) = released(3).await?;
+async fn an_older_agent_ends_with_what_to_do_and_disturbs_nothing_once_the_fleet_has_moved_on(
+    release: Released,
+) -> Result<()> {
+    let (mut stage, first) = released(release, 3).await?;
     let before = processes(&stage)?;
     for number in 0..3 {
         replace(&mut stage, number, Kind::Next).await?;
     }
-    let raised = |shown: &v1::ClusterShowResponse| shown.fleet_level == 3;
-    within("the level is raised", async || show(&stage, 0).await.ok().filter(raised)).await?;
+    reaches_level(&stage, Kind::Next.level()).await?;
 
-    let words = "this agent knows fleet level 1, the cluster is at 3: install the release of deployinatord";
+    let (knows, at) = (release.level, Kind::Next.level());
+    let words =
+        format!("this agent knows fleet level {knows}, the cluster is at {at}: install the release of");
     stage.fleet.stop(0).await?;
     for _ in 0..2 {
-        let log = old_one_ends(&mut stage, 0).await?;
-        ensure!(log.contains(words) && !log.contains("panicked"), "{log}");
+        let log = old_one_ends(&mut stage, 0, release).await?;
+        ensure!(log.contains(&words), "{log}");
     }
     assert_eq!(processes(&stage)?, before, "the service runs on");
     let joiner = stage.fleet.add()?;
-    let log = old_one_ends(&mut stage, joiner).await?;
-    ensure!(log.contains(words) && !log.contains("panicked"), "a newcomer: {log}");
+    let log = old_one_ends(&mut stage, joiner, release).await?;
+    ensure!(log.contains(&words), "a newcomer: {log}");
 
     for number in [0, joiner] {
         Kind::Next.install(&mut stage.fleet.agents[number])?;
@@ -246,6 +257,28 @@ async fn an_older_agent_ends_with_what_to_do_and_disturbs_nothing_once_the_fleet
     same.await?;
     Ok(())
 }
+
+async fn older_agents_go_back_as_often_as_todays_command_line_asks(release: Released) -> Result<()> {
+    let (mut stage, first) = released(release, 1).await?;
+    let mut ids = vec![first.release.context("a release")?.id];
+    for name in ["release-2", "release-3"] {
+        ids.push(stage.serve(&Recipe::good(name)).await?.release.context("a release")?.id);
+    }
+    let to_the_last = format!("rollback --to {} --wait", ids[2]);
+    for (command, id) in [("rollback --wait", &ids[1]), ("rollback --wait", &ids[0]), (&to_the_last, &ids[2])]
+    {
+        done(&stage, &[0], command).await?;
+        stage.all_on(id).await?;
+    }
+    Ok(())
+}
+
+for_each_release!(
+    agents_of_two_releases_work_together_and_the_newer_behaviour_begins_once_all_know_it,
+    a_fleet_of_both_releases_takes_pushes_through_each_and_goes_back_to_the_older,
+    an_older_agent_ends_with_what_to_do_and_disturbs_nothing_once_the_fleet_has_moved_on,
+    older_agents_go_back_as_often_as_todays_command_line_asks
+);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_whose_file_is_gone_starts_a_keeper_of_itself() -> Result<()> {

@@ -90,7 +90,7 @@ impl World {
             }
             assert!(
                 Instant::now() < deadline,
-                "waited {PATIENCE:?} until {count} of {release} said: {lines:?}"
+                "deadline has elapsed: waited {PATIENCE:?} until {count} of {release} said: {lines:?}"
             );
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -116,6 +116,11 @@ impl Drop for World {
             self.processes().into_iter().for_each(|pid| {
                 let _ = kill_process(pid, Signal::KILL);
             });
+        }
+        for log in
+            (0..).map_while(|number| fs::read_to_string(dir_of(self.path(), number).join("keeper.log")).ok())
+        {
+            assert!(std::thread::panicking() || !log.contains(" panicked at "), "{log}");
         }
     }
 }
@@ -189,7 +194,10 @@ async fn one_that_dies_is_told_of_and_kept_running_alone() {
     let mut seen = agent.keep_running(fence(1), true).await.unwrap();
     let deadline = Instant::now() + PATIENCE;
     while !runs(&seen) {
-        assert!(Instant::now() < deadline, "waited {PATIENCE:?} until it runs again: {seen:?}");
+        assert!(
+            Instant::now() < deadline,
+            "deadline has elapsed: waited {PATIENCE:?} until it runs again: {seen:?}"
+        );
         seen = agent.changed(seen.change).await.unwrap();
     }
     assert!(matches!(seen.process, Process::Running { restarts: 1, .. }), "{seen:?}");

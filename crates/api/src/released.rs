@@ -1,12 +1,12 @@
-//! The API of the last release is a part of today's: what a client was generated from goes on to mean the same.
+//! The API of each release is a part of today's: what a client was generated from goes on to mean the same.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
 use prost::Message as _;
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet, ServiceDescriptorProto};
 
-/// What the proto files of the last release say, without their comments. For the next one, `RECORD_DESCRIPTORS=COMMIT cargo test -p api released`.
-const RELEASE: &str = "3e30d76";
+/// The releases whose proto files are recorded, without comments. To add one: `RECORD_DESCRIPTORS=COMMIT cargo test -p api released`.
+const RELEASES: [&str; 2] = ["3e30d76", "bce44f1"];
 
 /// Everything that somebody can rely on, by its place.
 type Facts = BTreeMap<String, String>;
@@ -63,16 +63,18 @@ fn today() -> FileDescriptorSet {
 }
 
 #[test]
-fn no_field_call_or_word_of_the_last_release_is_gone_or_changed() {
+fn no_field_call_or_word_of_a_release_is_gone_or_changed() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released");
     if let Ok(release) = std::env::var("RECORD_DESCRIPTORS") {
         fs::write(folder.join(release).join("descriptors.bin"), today().encode_to_vec()).unwrap();
     }
-    let old = fs::read(folder.join(RELEASE).join("descriptors.bin")).unwrap();
-    let old = facts(&FileDescriptorSet::decode(&*old).unwrap());
-    assert!(400 < old.len(), "{} are few", old.len());
-    let broken = broken(&old, &facts(&today()));
-    assert!(broken.is_empty(), "clients of {RELEASE} break:\n{}", broken.join("\n"));
+    for release in RELEASES {
+        let old = fs::read(folder.join(release).join("descriptors.bin")).unwrap();
+        let old = facts(&FileDescriptorSet::decode(&*old).unwrap());
+        assert!(400 < old.len(), "{} are few", old.len());
+        let broken = broken(&old, &facts(&today()));
+        assert!(broken.is_empty(), "clients of {release} break:\n{}", broken.join("\n"));
+    }
 }
 
 #[test]

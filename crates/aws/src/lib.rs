@@ -15,8 +15,7 @@
 //!
 //! # Building
 //!
-//! Use `cargo build-aws` and `cargo test-aws` only. Tests have a feature of tokio that programs lack, so other sets of
-//! features compile the clients twice. `aws/one-build` prevents that, and is for development only.
+//! Use `cargo build-aws` and `cargo test-aws`. A build without the crate `features` compiles the clients a second time.
 //!
 //! # Limits
 //!

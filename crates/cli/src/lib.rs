@@ -16,14 +16,15 @@ mod shown;
 
 use std::process::ExitCode;
 
-use clap::Parser as _;
+use clap::{CommandFactory as _, FromArgMatches as _};
 
 use self::args::Arguments;
 
 /// Runs the command line of this process.
 #[must_use]
-pub fn main() -> ExitCode {
-    let arguments = match Arguments::try_parse() {
+pub fn main(version: &'static str) -> ExitCode {
+    let matches = Arguments::command().version(version).try_get_matches();
+    let arguments = match matches.and_then(|matches| Arguments::from_arg_matches(&matches)) {
         Ok(arguments) => arguments,
         Err(error) => {
             let error = args::explain(error);

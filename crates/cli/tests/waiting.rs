@@ -174,7 +174,7 @@ async fn no_agent_at_all_is_said_within_five_seconds() {
     let push = ["push", dir.path().to_str().unwrap(), "--service", "web", "--wait"];
     let said = ended(command(std::slice::from_ref(&nobody), &push).spawn().unwrap()).await;
     assert_eq!(said.code, Some(69), "{}", said.err);
-    assert!(began.elapsed() < Duration::from_secs(5), "took {:?}", began.elapsed());
+    assert!(began.elapsed() < Duration::from_secs(5), "deadline has elapsed: took {:?}", began.elapsed());
     assert!(said.err.contains(&nobody) && said.err.contains("next: "), "{}", said.err);
 }
 

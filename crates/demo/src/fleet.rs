@@ -24,6 +24,7 @@ pub use self::agent::Agent;
 pub use crate::programs::Programs;
 use crate::{
     cloud::{self, Account},
+    failure::{self, missed_deadline},
     trust,
 };
 
@@ -208,11 +209,13 @@ impl Fleet {
     /// Ends a host for good: its agent, its keeper, its service and its disk.
     ///
     /// # Errors
-    /// Its agent does not run, or its files stay.
+    /// Its agent does not run, its logs have a panic, or its files stay.
     pub fn lose(&mut self, number: usize) -> Result<()> {
         self.kill(number)?;
-        let state = &self.agents[number].state;
+        let Agent { state, log, .. } = &self.agents[number];
         crate::reaper::kill_of(state);
+        let panics = failure::panics(log, state);
+        ensure!(panics.is_empty(), "{}", panics.join("\n"));
         fs::remove_dir_all(state).with_context(|| format!("remove {}", state.display()))
     }
 
@@ -255,7 +258,10 @@ impl Fleet {
                 agent.child = None;
                 return Ok(status);
             }
-            ensure!(Instant::now() < deadline, "the agent of {} did not stop within 15 s", agent.host);
+            ensure!(
+                Instant::now() < deadline,
+                missed_deadline(format!("waited 15 s until the agent of {} stopped", agent.host))
+            );
             sleep(Duration::from_millis(20)).await;
         }
     }
@@ -310,10 +316,12 @@ impl Fleet {
             match status {
                 Ok(status) if holds(&status) => return Ok(status),
                 Ok(status) if deadline < Instant::now() => {
-                    bail!("waited {within:?} until {what}; the status is {status:#?}")
+                    bail!(missed_deadline(format!(
+                        "waited {within:?} until {what}; the status is {status:#?}"
+                    )))
                 }
                 Err(error) if deadline < Instant::now() => {
-                    return Err(error.context(format!("waited {within:?} until {what}")));
+                    bail!(missed_deadline(format!("waited {within:?} until {what}: {error:#}")))
                 }
                 Ok(_) | Err(_) => sleep(Duration::from_millis(50)).await,
             }

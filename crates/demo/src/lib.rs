@@ -6,6 +6,7 @@
 //! Absent on purpose: anything that a fleet needs in production.
 
 pub mod cloud;
+pub mod failure;
 pub mod fleet;
 pub mod load;
 mod pieces;

@@ -21,6 +21,8 @@ mod caller;
 
 use caller::{Asked, Caller, Ended};
 
+use crate::failure;
+
 /// Most distinct reasons that are kept; others are only counted.
 pub const REASONS_LIMIT: usize = 20;
 
@@ -89,6 +91,7 @@ pub struct Load {
     totals: Arc<Mutex<Totals>>,
     stop: CancellationToken,
     workers: JoinSet<()>,
+    is_of_a_test: bool,
 }
 
 impl Load {
@@ -102,7 +105,15 @@ impl Load {
         for kind in all.into_iter().flat_map(|(kind, workers)| std::iter::repeat_n(kind, workers)) {
             workers.spawn(work(options.clone(), kind, Arc::clone(&totals), stop.clone()));
         }
-        Self { totals, stop, workers }
+        Self { totals, stop, workers, is_of_a_test: false }
+    }
+
+    /// Starts the load for a test, which is [not retried](failure::forbid_retry) if a request fails.
+    #[must_use]
+    pub fn start_for_test(options: LoadOptions) -> Self {
+        let mut load = Self::start(options);
+        load.is_of_a_test = true;
+        load
     }
 
     /// What became of the requests that ended so far.
@@ -118,6 +129,15 @@ impl Load {
             ended.expect("a worker does not panic");
         }
         self.snapshot()
+    }
+}
+
+impl Drop for Load {
+    fn drop(&mut self) {
+        let Totals { failed, reasons, .. } = self.snapshot();
+        if self.is_of_a_test && 0 < failed {
+            failure::forbid_retry(format!("{failed} requests failed: {reasons:?}"));
+        }
     }
 }
 

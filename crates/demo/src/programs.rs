@@ -1,13 +1,19 @@
 //! The programs of a fleet on loopback.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
 use crate::service;
 
-/// The commit of the last release.
-const RELEASE: &str = "3e30d76";
+/// A release that fleets can be upgraded from.
+#[derive(Debug, Clone, Copy)]
+pub struct Released {
+    /// Its commit.
+    pub commit: &'static str,
+    /// The fleet level that it supports.
+    pub level: u32,
+}
 
 /// Where the programs are.
 #[derive(Debug, Clone)]
@@ -38,18 +44,23 @@ impl Programs {
     }
 }
 
-/// The agent of the last release, with its keeper and its command line beside it. For tests in which older programs meet newer ones.
-///
-/// # Errors
-/// It was not built.
-pub fn released_agent() -> Result<PathBuf> {
-    let me = std::env::current_exe().context("find this program")?;
-    let agents =
-        me.ancestors().skip(1).map(|dir| dir.join("released").join(RELEASE).join("debug/deployinatord"));
-    let found = agents.into_iter().find(|path| path.is_file());
-    found.with_context(|| {
-        format!("find the programs of {RELEASE}: build them first with `cargo xtask released`")
-    })
+impl Released {
+    /// 0.1.0, which has no TLS. Only `cargo verify --all` builds it, so name its tests under `full` in `tests/tiers.toml`.
+    pub const FIRST: Self = Self { commit: "3e30d76", level: 1 };
+    /// 0.2.0.
+    pub const LAST: Self = Self { commit: "bce44f1", level: 2 };
+
+    /// Its agent, with its keeper and its command line beside it.
+    ///
+    /// # Errors
+    /// It was not built.
+    pub fn agent(self) -> Result<PathBuf> {
+        let me = std::env::current_exe().context("find this program")?;
+        let below = |dir: &Path| dir.join("released").join(self.commit).join("debug/deployinatord");
+        me.ancestors().skip(1).map(below).find(|path| path.is_file()).with_context(|| {
+            format!("find the programs of {}: build them first with `cargo xtask released`", self.commit)
+        })
+    }
 }
 
 /// The program of this name beside the running one, or one folder up.

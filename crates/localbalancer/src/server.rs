@@ -80,12 +80,6 @@ impl Server {
         self.data
     }
 
-    /// Where the admin API listens.
-    #[must_use]
-    pub fn admin_address(&self) -> SocketAddr {
-        self.admin
-    }
-
     /// What a [`Client`](crate::Client) takes.
     #[must_use]
     pub fn admin_url(&self) -> String {

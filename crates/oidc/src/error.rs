@@ -56,13 +56,6 @@ pub enum Error {
     Github(String),
 }
 
-impl Error {
-    /// Whether the same call may succeed shortly.
-    pub fn is_transient(&self) -> bool {
-        matches!(self, Self::UnknownKey(_) | Self::Unavailable { .. } | Self::Github(_))
-    }
-}
-
 /// As much of a stranger's text as belongs in a log.
 pub(crate) fn excerpt(text: &str) -> String {
     text.chars().take(160).collect()

@@ -227,7 +227,7 @@ mod tests {
         parts.take(&of(1, "a", 9), 0, b"one").unwrap();
         let deadline = Instant::now() + LONG / 60;
         while parts.place().arrived.is_some() {
-            assert!(Instant::now() < deadline, "it is still there");
+            assert!(Instant::now() < deadline, "deadline has elapsed: it is still there");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         assert_eq!(parts.take(&of(1, "a", 9), 3, b"two"), Ok(0), "and is begun again by whoever wants it");

@@ -13,7 +13,10 @@ async fn until_part(group: &Group, what: &str, wanted: &[&NodeId]) {
         if part == wanted {
             return;
         }
-        assert!(Instant::now() < deadline, "not within {PATIENCE:?}: {what}; these take part: {part:?}");
+        assert!(
+            Instant::now() < deadline,
+            "deadline has elapsed: not within {PATIENCE:?}: {what}; these take part: {part:?}"
+        );
         sleep(group.timers.heartbeat).await;
     }
 }

@@ -107,10 +107,14 @@ async fn a_leader_that_is_cut_off_says_so_in_time() {
     let (within, slack) = (Duration::from_millis(300), Duration::from_secs(2));
     let deadline = Instant::now() + PATIENCE;
     loop {
-        assert!(Instant::now() < deadline, "{old} did not notice that it was cut off");
+        assert!(Instant::now() < deadline, "deadline has elapsed: {old} did not notice that it was cut off");
         let asked = Instant::now();
         let refused = group.hosts[&old].node.propose(Order::Add(1000), within).await.unwrap_err();
-        assert!(asked.elapsed() < within + slack, "an answer took {:?}", asked.elapsed());
+        assert!(
+            asked.elapsed() < within + slack,
+            "deadline has elapsed: an answer took {:?}",
+            asked.elapsed()
+        );
         match refused {
             ProposeError::NoQuorum => break,
             ProposeError::Unknown { .. } => {}
@@ -119,7 +123,7 @@ async fn a_leader_that_is_cut_off_says_so_in_time() {
     }
     let asked = Instant::now();
     assert!(!group.hosts[&old].node.confirm_leader(within).await);
-    assert!(asked.elapsed() < within + slack);
+    assert!(asked.elapsed() < within + slack, "deadline has elapsed");
 
     let new = group.leader().await;
     assert_ne!(new, old);

@@ -110,7 +110,10 @@ async fn parts_of_a_snapshot_are_taken_by_right_within_bounds_and_as_they_were_s
     // Whoever ends in the middle leaves nothing behind.
     let deadline = tokio::time::Instant::now() + PATIENCE;
     while !taken(&group, part(NEWER, 4, b"")).await.contains(r#""held_bytes":0"#) {
-        assert!(tokio::time::Instant::now() < deadline, "the first half is still there");
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "deadline has elapsed: the first half is still there"
+        );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 

@@ -1,30 +1,33 @@
-//! The checks of `cargo verify --all` that compile the clients of AWS: minutes and 9 GB of memory, once.
+//! The step `aws`. It compiles the clients of AWS: minutes and 9 GB of memory, once.
+
+use std::process::Command;
 
 use anyhow::Result;
 
-use crate::{build::WITH_AWS, programs, shell::Shell, verify::StepResult};
+use crate::{
+    build::WITH_AWS,
+    features,
+    shell::Shell,
+    testing::{self, Suite},
+    verify::{Run, StepResult},
+};
 
-/// The tests: of the clients against fakeaws, and of agents with them.
-const TESTS: [&str; 6] = ["--test", "sdk", "--test", "aws", "--test", "tls"];
-
-/// Compiles the clients while earlier tests wait. No binary is built, as those tests start the ones that are there.
-pub(crate) fn prepare(shell: &Shell) {
-    shell.build_ahead(&shell.strict_cargo([
-        "build",
-        "--locked",
-        "--workspace",
-        "--test",
-        "sdk",
-        "--features",
-        WITH_AWS,
-    ]));
+/// Compiles the clients while earlier tests wait.
+pub(crate) fn compile_ahead(shell: &Shell) {
+    shell.build_ahead(&clients(shell));
 }
 
-/// All tests pass, and nothing that is compiled only with them has a warning, the lab included.
-pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
-    // Our binaries first, which the tests start; with the lab, so that it finds all of this built.
-    let mut build =
-        shell.strict_cargo(["build", "--quiet", "--locked", "--workspace", "--bins", "--test", "lab"]);
-    build.args(TESTS).args(["--features", WITH_AWS]);
-    programs::check(shell, build, |_| ())
+/// Tests the clients against fakeaws, and agents with them.
+pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
+    let mut agents = shell.strict_cargo(["build", "--locked", "--workspace", "--bins"]);
+    agents.args(["--test", "aws", "--test", "tls", "--features", WITH_AWS]);
+    testing::check_suite(shell, run, Suite::Aws, vec![clients(shell), agents])
+}
+
+/// Builds the tests of the crate `aws`, and no binary: running tests may be using those.
+fn clients(shell: &Shell) -> Command {
+    let mut command =
+        shell.strict_cargo(["build", "--locked", "--tests", "-p", "aws", "-p", features::CRATE]);
+    command.args(["--features", WITH_AWS]);
+    command
 }

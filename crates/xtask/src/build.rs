@@ -35,17 +35,12 @@ pub(crate) fn executable_with_aws(shell: &Shell, release: bool, name: &str) -> R
     built(shell, command, name)
 }
 
-/// What a build with the clients of AWS and all that is tested with them has: always the same, so that they are compiled once.
-pub(crate) const WITH_AWS: &str = "agent/aws,aws/one-build,cli/aws,tests/aws,tests/lab";
+/// The features of a build with the clients of AWS.
+pub(crate) const WITH_AWS: &str = "agent/aws,cli/aws";
 
 /// Builds all binaries of the workspace, as its tests are built, so that nothing is compiled twice.
 pub(crate) fn executable_of_workspace(shell: &Shell, name: &str) -> Result<Option<PathBuf>> {
-    // With one test among them, dependencies have the features that tests ask for.
-    built(
-        shell,
-        shell.strict_cargo(["build", "--quiet", "--locked", "--workspace", "--bins", "--test", "nodes"]),
-        name,
-    )
+    built(shell, shell.strict_cargo(["build", "--quiet", "--locked", "--workspace", "--bins"]), name)
 }
 
 /// Runs a build, and says where the binary of this name came out of it; nothing when cargo has already said why it did not.

@@ -14,13 +14,13 @@ mod words;
 
 use anyhow::Result;
 
-use self::tree::Tree;
+pub(crate) use self::tree::Tree;
 use crate::{metadata::Metadata, shell::Shell, verify::StepResult};
 
 /// Checks the tree against every rule.
 pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let metadata = Metadata::of_workspace(shell)?;
-    let tree = Tree::read(shell.root(), &metadata.target_directory)?;
+    let tree = Tree::read(shell.root())?;
     let rules = [lengths::check, words::check, links::check, protos::check];
     let mut problems = crates::check(&metadata, &tree);
     problems.extend(rules.iter().flat_map(|rule| rule(&tree)));

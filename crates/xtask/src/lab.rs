@@ -6,33 +6,50 @@
 mod cgroups;
 
 use std::{
-    ffi::OsStr,
     num::NonZeroUsize,
-    path::{Path, PathBuf},
-    process::{Command, ExitCode, Stdio},
-    sync::{Mutex, PoisonError},
-    thread,
-    time::{Duration, Instant},
+    process::{Command, ExitCode},
+    time::Duration,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use clap::Args;
 
 use self::cgroups::Cgroups;
-use crate::{build, setup, shell::Shell, terraform, verify::StepResult};
+use crate::{
+    build, setup,
+    shell::Shell,
+    terraform,
+    testing::{
+        self, Attempt, Runner, Suite, Test,
+        programs::{self, Program},
+    },
+    verify::{LAB_SHARES, Run, StepResult, Tier, seconds},
+};
 
-/// The test binary with the scenarios.
-const SCENARIOS: &str = "lab";
 /// Scenarios whose hosts boot from what Terraform has made.
 const USERDATA: &str = "userdata::";
+/// The scenario in which requests must fail. Without it, the others prove nothing.
+const CONTROL: &str = "control::";
 /// Longest time of a scenario; four times that with `--full`.
 const LIMIT: Duration = Duration::from_secs(15 * 60);
-/// So many lines of what a scenario said are shown when it failed.
-const TAIL_LINES: usize = 300;
 /// So many scenarios at the same time: most of their time passes in waiting, and two cores bear three.
 const JOBS: NonZeroUsize = NonZeroUsize::new(3).unwrap();
 /// What a line of figures begins with.
 const FIGURES: &str = "figures: ";
+/// Gives a scenario its own namespaces.
+const UNSHARE: [&str; 11] = [
+    "unshare",
+    "--net",
+    "--mount",
+    "--propagation",
+    "private",
+    "--ipc",
+    "--pid",
+    "--fork",
+    "--kill-child",
+    "--mount-proc",
+    "--",
+];
 
 /// Which scenarios are run.
 #[derive(Debug, Args)]
@@ -55,7 +72,7 @@ pub(crate) struct Options {
     /// Optimise all that runs, for figures; that takes another ten minutes to build.
     #[arg(long)]
     optimised: bool,
-    /// Show what the scenarios say while they run.
+    /// Show the output of the build.
     #[arg(long, short)]
     pub(crate) verbose: bool,
 }
@@ -66,39 +83,21 @@ pub(crate) fn lab(shell: &Shell, options: &Options) -> Result<ExitCode> {
         prepare()?;
     }
     eprintln!("lab: building with the clients of AWS; the first time takes ten minutes and 9 GB of memory");
-    let Some(binary) = build(shell, options.optimised)? else { return Ok(ExitCode::FAILURE) };
-    let names: Vec<String> = scenarios(&binary)?;
-    let asked = |name: &String| {
-        options.only.is_empty() || options.only.iter().any(|part| name.contains(part.as_str()))
-    };
-    let mut names: Vec<String> = names.into_iter().filter(asked).collect();
-    ensure!(!names.is_empty(), "no scenario has {} in its name", options.only.join(" or "));
+    let programs = build(shell, options.optimised)?;
+    let mut scenarios = programs::list(&programs);
+    scenarios.retain(|it| options.only.is_empty() || options.only.iter().any(|part| it.name.contains(part)));
+    ensure!(!scenarios.is_empty(), "no scenario has {} in its name", options.only.join(" or "));
     if options.list {
-        names.iter().for_each(|name| println!("{name}"));
+        scenarios.iter().for_each(|scenario| println!("{}", scenario.name));
         return Ok(ExitCode::SUCCESS);
     }
-    // These take longest, and would run alone at the end.
-    names.sort_by_key(|name| !(name.contains(USERDATA) || name.contains("_an_nlb_")));
-    let path = match names.iter().any(|name| name.contains(USERDATA)) {
-        true => terraform::path(shell)?,
-        false => std::env::var_os("PATH").unwrap_or_default(),
-    };
-    let began = Instant::now();
-    let _cgroups = Cgroups;
-    for _ in 0..options.times {
-        let failed = run_all(shell, &binary, &names, &path, options)?;
-        if let Some(name) = failed.first() {
-            let more = [(options.full, " --full"), (options.optimised, " --optimised")];
-            let more: String = more.into_iter().filter(|(given, _)| *given).map(|(_, word)| word).collect();
-            println!(
-                "lab: FAILED in {}; this runs it again: cargo lab --only {name}{more}",
-                failed.join(", ")
-            );
-            return Ok(ExitCode::FAILURE);
-        }
+    let mut runner = Runner { jobs: options.jobs.get(), ..runner(true) };
+    if options.full {
+        runner.time_limit *= 4;
+        runner.environment.push(("LAB_FULL", "1".into()));
     }
-    println!("lab: ok, {} scenarios in {}", names.len() * options.times as usize, seconds(began.elapsed()));
-    Ok(ExitCode::SUCCESS)
+    let scenarios = (0..options.times).flat_map(|_| scenarios.iter().copied()).collect();
+    Ok(play(shell, runner, scenarios)?.print())
 }
 
 /// Sees to what a lab needs.
@@ -107,113 +106,67 @@ pub(crate) fn prepare() -> Result<()> {
     setup::ensure("lab")
 }
 
-/// The same as a check of `cargo verify --all`: all scenarios, once.
-pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
-    let options = Options {
-        only: Vec::new(),
-        list: false,
-        times: 1,
-        jobs: JOBS,
-        full: false,
-        optimised: false,
-        verbose: false,
-    };
-    println!();
-    let passed = lab(shell, &options)? == ExitCode::SUCCESS;
-    Ok(match passed {
-        true => StepResult::Passed { notes: Vec::new() },
-        false => StepResult::Failed { report: "which scenario, and why, is above".to_owned() },
-    })
-}
-
-/// Runs all, some at a time, and returns those that failed.
-fn run_all(
-    shell: &Shell,
-    binary: &Path,
-    names: &[String],
-    path: &OsStr,
-    options: &Options,
-) -> Result<Vec<String>> {
-    let (left, failed) = (Mutex::new(names.iter()), Mutex::new(Vec::new()));
-    let next = || left.lock().unwrap_or_else(PoisonError::into_inner).next();
-    let work = || -> Result<()> {
-        while let Some(name) = next() {
-            if !run(shell, binary, name, path, options.full)? {
-                failed.lock().unwrap_or_else(PoisonError::into_inner).push(name.clone());
-            }
+/// The step `lab`: all scenarios once, or those of a landing's share.
+pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
+    let programs = build(shell, false)?;
+    let problems = testing::not_built(shell.root(), Suite::Lab, &programs, &Tier::All)?;
+    if !problems.is_empty() {
+        return Ok(StepResult::from_problems(problems));
+    }
+    let (mut scenarios, mut left_out) = (Vec::new(), Vec::new());
+    for (number, scenario) in programs::list(&programs).into_iter().enumerate() {
+        let is_divided = matches!(run.tier, Tier::Landing(_)) && !scenario.name.contains(CONTROL);
+        match is_divided && !run.tier.has_part(LAB_SHARES, number) {
+            true => left_out.push(format!("left out: {}", scenario.name)),
+            false => scenarios.push(scenario),
         }
-        Ok(())
-    };
-    thread::scope(|scope| {
-        let workers: Vec<_> = (0..options.jobs.get()).map(|_| scope.spawn(work)).collect();
-        workers.into_iter().try_for_each(|worker| worker.join().expect("a worker does not panic"))
-    })?;
-    Ok(failed.into_inner().unwrap_or_else(PoisonError::into_inner))
+    }
+    println!();
+    Ok(play(shell, runner(run.keep_going), scenarios)?.with_notes(left_out))
 }
 
-fn run(shell: &Shell, binary: &Path, name: &str, path: &OsStr, full: bool) -> Result<bool> {
-    let began = Instant::now();
-    // One that hangs is ended, with all that it has started, and says what it said until then. In the foreground, so that Ctrl-C reaches it.
-    let limit = if full { LIMIT * 4 } else { LIMIT }.as_secs().to_string();
-    let mut command = Command::new("timeout");
-    command.args(["--foreground", "--kill-after=10", &limit, "unshare"]);
-    command.args([
-        "--net",
-        "--mount",
-        "--propagation",
-        "private",
-        "--ipc",
-        "--pid",
-        "--fork",
-        "--kill-child",
-    ]);
-    command.args(["--mount-proc", "--"]).arg(binary).args(["--exact", name, "--nocapture"]);
-    command.env("RUST_BACKTRACE", "0").env("LAB_CGROUPS", Cgroups::name()).env("PATH", path);
-    command.current_dir(shell.root()).stdin(Stdio::null());
-    if full {
-        command.env("LAB_FULL", "1");
+/// Scenarios are not retried: one that ends early has not yet checked its requests and migrations.
+fn runner(keep_going: bool) -> Runner {
+    Runner {
+        jobs: JOBS.get(),
+        time_limit: LIMIT,
+        wrapper: &UNSHARE,
+        environment: vec![("LAB_CGROUPS", Cgroups::name().into())],
+        retries: false,
+        progress: print_result,
+        ..Runner::new(keep_going)
     }
-    let ran = shell.run(command)?;
-    let (verdict, took) = (if ran.succeeded { "ok" } else { "FAILED" }, seconds(began.elapsed()));
-    let figures: Vec<&str> = ran.output.lines().filter_map(|line| line.strip_prefix(FIGURES)).collect();
-    // In one piece: another scenario may end at the same time.
-    let mut text = String::new();
-    if !ran.succeeded {
-        let lines: Vec<&str> = ran.unseen.lines().collect();
-        text.push_str(&lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n"));
-        text.push('\n');
-    }
-    text.push_str(&format!("{name} … {verdict} ({took})\n"));
-    figures.iter().for_each(|line| text.push_str(&format!("    {line}\n")));
-    print!("{text}");
-    Ok(ran.succeeded)
 }
 
-/// Builds the agent with AWS in it, and what the scenarios start, in one go with them, so that nothing is built twice; nothing when cargo
-/// has already said why not.
-fn build(shell: &Shell, optimised: bool) -> Result<Option<PathBuf>> {
-    let mut command =
-        shell.strict_cargo(["build", "--quiet", "--locked", "--workspace", "--bins", "--test", SCENARIOS]);
+fn play(shell: &Shell, mut runner: Runner, mut scenarios: Vec<Test>) -> Result<StepResult> {
+    // These take longest, and would run alone at the end.
+    scenarios.sort_by_key(|scenario| !scenario.name.contains(USERDATA));
+    if scenarios.iter().any(|scenario| scenario.name.contains(USERDATA)) {
+        runner.environment.push(("PATH", terraform::path(shell)?));
+    }
+    let _cgroups = Cgroups;
+    runner.run(shell, scenarios, Vec::new())
+}
+
+fn print_result(attempt: &Attempt) {
+    let verdict = if attempt.passed { "ok" } else { "FAILED" };
+    let figures = attempt.output.lines().filter_map(|line| line.strip_prefix(FIGURES));
+    let figures: String = figures.map(|line| format!("\n    {line}")).collect();
+    println!("{} … {verdict} ({}){figures}", attempt.test.name, seconds(attempt.took));
+}
+
+/// Builds the scenarios, and the programs that they start with AWS in them.
+fn build(shell: &Shell, optimised: bool) -> Result<Vec<Program>> {
+    let mut command = shell.strict_cargo(["build", "--locked", "--workspace", "--bins", "--test", "lab"]);
     command.args(["--features", build::WITH_AWS]);
     if optimised {
         command.args(["--profile", "lab"]);
     }
-    build::built(shell, command, SCENARIOS)
-}
-
-fn scenarios(binary: &PathBuf) -> Result<Vec<String>> {
-    let output = Command::new(binary).args(["--list", "--format", "terse"]).output();
-    let output = output.with_context(|| format!("start {}", binary.display()))?;
-    let listed = String::from_utf8_lossy(&output.stdout);
-    Ok(listed.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
+    programs::build(shell, command)
 }
 
 /// Whether this runs as root.
 pub(crate) fn is_root() -> bool {
     let said = Command::new("id").arg("-u").output();
     said.is_ok_and(|said| said.stdout.trim_ascii() == b"0")
-}
-
-fn seconds(time: Duration) -> String {
-    format!("{:.1} s", time.as_secs_f64())
 }

@@ -6,11 +6,11 @@
 #[cfg(test)]
 mod tests;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::Result;
 
 use crate::{
     metadata::{Dependency, Metadata, Package},
-    shell::{Shell, describe},
+    shell::Shell,
     verify::{Problem, StepResult},
 };
 
@@ -47,14 +47,17 @@ const ARROWS: &[(&str, &[&str])] = &[
             "raft",
             "supervisor",
             "tls",
+            "version",
         ],
     ),
-    ("cli", &["api", "aws", "config", "directory", "model", "oidc", "ports", "tls"]),
+    ("cli", &["api", "aws", "config", "directory", "model", "oidc", "ports", "tls", "version"]),
     ("fakeaws", &["localbalancer", "ports"]),
     ("demo", &["api", "fakeaws", "localbalancer", "model", "ports", "tls"]),
     ("bench", &["api", "demo", "localbalancer", "model", "raft"]),
     ("tests", &["api", "demo", "fakeaws", "localbalancer", "model", "oidc", "ports", "tls"]),
     ("sim", &["model"]),
+    ("version", &[]),
+    ("features", &["agent", "api", "aws", "cli", "tests"]),
     ("xtask", &[]),
     ("base2histogram", &[]),
 ];
@@ -91,10 +94,7 @@ fn default_build(shell: &Shell) -> Result<String> {
     let mut command =
         shell.cargo(["tree", "--workspace", "--edges", "all", "--prefix", "none", "--format", "{p}"]);
     command.arg("--locked");
-    let what = describe(&command);
-    let output = command.output().with_context(|| format!("start {what}"))?;
-    ensure!(output.status.success(), "{what}: {}", String::from_utf8_lossy(&output.stderr).trim_end());
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    shell.read(command)
 }
 
 fn uninvited(tree: &str) -> Option<Problem> {

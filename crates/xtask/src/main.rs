@@ -2,7 +2,7 @@
 //! is its writing twin, `cargo demo` builds the demo and becomes it, `cargo xtask bench` the benchmarks, `cargo xtask soak` and
 //! `cargo xtask sim` look for bugs for as long as they are given.
 //!
-//! Promise: what CI runs is what a developer runs: `cargo verify`, with Rust and a full clone; and with `--all` what needs more.
+//! Promise: what CI runs is what a developer runs: `cargo verify`, with Rust and a full clone; `--landing` and `--all` add what needs more.
 //! Absent on purpose: async and every heavy dependency, because this is compiled before anything else.
 
 mod aws;
@@ -11,6 +11,7 @@ mod build;
 mod conformance;
 mod demo;
 mod dependencies;
+mod features;
 mod fix;
 mod house;
 mod installed;
@@ -20,15 +21,16 @@ mod metadata;
 mod mutants;
 mod nix;
 mod package;
-mod programs;
 mod python;
 mod released;
+mod scripts;
 mod setup;
 mod shell;
 mod sim;
 mod soak;
 mod survivors;
 mod terraform;
+mod testing;
 mod verify;
 
 use std::{ffi::OsString, process::ExitCode};
@@ -117,9 +119,8 @@ fn main() -> ExitCode {
         Task::Mutants(options) => Shell::new(true).and_then(|shell| mutants::mutants(&shell, &options)),
         Task::Survivors(options) => Shell::new(true).and_then(|shell| survivors::survivors(&shell, &options)),
         Task::Nix => Shell::new(true).and_then(|shell| nix::nix(&shell)),
-        Task::Released => {
-            Shell::new(true).and_then(|shell| released::build(&shell).map(|()| ExitCode::SUCCESS))
-        }
+        Task::Released => Shell::new(true)
+            .and_then(|shell| released::build(&shell, &released::RELEASES).map(|()| ExitCode::SUCCESS)),
         Task::Package(options) => Shell::new(true).and_then(|shell| package::package(&shell, &options)),
         Task::Terraform(options) => {
             Shell::new(options.verbose).and_then(|shell| terraform::terraform(&shell, &options))

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, path::PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use serde::Deserialize;
 
 use crate::shell::{Shell, describe};
@@ -70,9 +70,7 @@ impl Metadata {
         let mut command = shell.cargo(["metadata", "--format-version", "1"]);
         command.args(args);
         let what = describe(&command);
-        let output = command.output().with_context(|| format!("start {what}"))?;
-        ensure!(output.status.success(), "{what}: {}", String::from_utf8_lossy(&output.stderr).trim_end());
-        serde_json::from_slice(&output.stdout).with_context(|| format!("read the answer of {what}"))
+        serde_json::from_str(&shell.read(command)?).with_context(|| format!("read the answer of {what}"))
     }
 
     /// The crates of the workspace.

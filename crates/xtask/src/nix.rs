@@ -4,7 +4,12 @@ use std::process::ExitCode;
 
 use anyhow::{Result, bail};
 
-use crate::{programs, setup, shell::Shell, verify::StepResult};
+use crate::{
+    setup,
+    shell::Shell,
+    testing::{self, Suite},
+    verify::{Run, StepResult, Tier},
+};
 
 /// The tests, by the names of their binaries: of the crate, and of agents with it.
 const TESTS: [&str; 4] = ["--test", "real", "--test", "nix"];
@@ -18,18 +23,12 @@ pub(crate) fn nix(shell: &Shell) -> Result<ExitCode> {
             missing.join(", ")
         );
     }
-    Ok(match check(shell)? {
-        StepResult::Passed { .. } => ExitCode::SUCCESS,
-        StepResult::Failed { .. } => ExitCode::FAILURE,
-    })
+    Ok(check(shell, &Run { tier: Tier::All, keep_going: true })?.print())
 }
 
-/// The same as a check. All is built as `cargo verify` does, so that nothing is compiled again.
-pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
-    let mut build = shell.strict_cargo(["build", "--quiet", "--locked", "--workspace", "--bins"]);
+/// The same as a step of `cargo verify`.
+pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
+    let mut build = shell.strict_cargo(["build", "--locked", "--workspace", "--bins"]);
     build.args(TESTS);
-    programs::check(shell, build, |test| {
-        // What this machine says about its own Nix is nothing to these tests.
-        test.env("NIX_CONF_DIR", "/nonexistent").env_remove("NIX_REMOTE").env_remove("NIX_CONFIG");
-    })
+    testing::check_suite(shell, run, Suite::Nix, vec![build])
 }

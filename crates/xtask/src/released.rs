@@ -13,29 +13,36 @@ use anyhow::{Context, Result, ensure};
 use toml::{Table, Value};
 
 use crate::{
+    features,
     metadata::Metadata,
     setup,
     shell::{Shell, describe},
+    verify::Tier,
 };
 
-/// The commits of the releases that a fleet can be upgraded from. `demo::programs::released` finds what was built of the last one.
-const RELEASES: [&str; 1] = ["3e30d76"];
+/// The commits of the releases that a fleet can be upgraded from, oldest first. `demo::programs::Released` finds their programs.
+pub(crate) const RELEASES: [&str; 2] = ["3e30d76", "bce44f1"];
 /// What is built of each.
 const PROGRAMS: [&str; 3] = ["deployinatord", "deployinatord-keeper", "deployinator"];
 /// What of the repository is needed for that.
-const PARTS: [&str; 5] = ["Cargo.toml", "Cargo.lock", "crates", "proto", "tests"];
+const PARTS: [&str; 6] = ["Cargo.toml", "Cargo.lock", "crates", "docs", "proto", "tests"];
 /// Takes the place of a crate of others, which is why it has to stay where it is: all that depends on it would be compiled again.
 const PATCH: &str = "crates/base2histogram";
-/// A crate with one empty test. With a test among what is built, dependencies have the features that tests ask for, as in any other build.
-const FEATURES: &str = "features";
+/// The crate that gives the dependencies of a release the features that they have today.
+const FEATURES: &str = "todays-features";
 
-/// Finds out at once whether [`build`] can do its work.
-pub(crate) fn prepare(shell: &Shell) -> Result<()> {
-    can_be_built(shell.root(), &Metadata::of_workspace(shell)?.target_directory)
+/// The releases whose programs the tests of a tier start.
+pub(crate) fn needed_by(tier: &Tier) -> &'static [&'static str] {
+    if matches!(tier, Tier::All) { &RELEASES } else { &RELEASES[RELEASES.len() - 1..] }
 }
 
-fn can_be_built(root: &Path, target: &Path) -> Result<()> {
-    for release in RELEASES.into_iter().filter(|release| !is_built(&place(target, release))) {
+/// Finds out at once whether [`build`] can do its work.
+pub(crate) fn prepare(shell: &Shell, releases: &[&str]) -> Result<()> {
+    can_be_built(shell.root(), &Metadata::of_workspace(shell)?.target_directory, releases)
+}
+
+fn can_be_built(root: &Path, target: &Path, releases: &[&str]) -> Result<()> {
+    for release in releases.iter().filter(|release| !is_built(&place(target, release))) {
         let missing = setup::missing(&["git", "tar"]);
         ensure!(missing.is_empty(), "{} not found\n{}", missing.join(" and "), advice(release));
         let mut look = Command::new("git");
@@ -54,9 +61,9 @@ fn is_built(place: &Path) -> bool {
 }
 
 /// Builds what is not there yet.
-pub(crate) fn build(shell: &Shell) -> Result<()> {
+pub(crate) fn build(shell: &Shell, releases: &[&str]) -> Result<()> {
     let target = Metadata::of_workspace(shell)?.target_directory;
-    for release in RELEASES {
+    for release in releases {
         let to = place(&target, release);
         if is_built(&to) {
             continue;
@@ -68,7 +75,7 @@ pub(crate) fn build(shell: &Shell) -> Result<()> {
         }
         unpack(shell, release, &source.join(release))?;
         lay_out(shell.root(), &source, release)?;
-        let mut command = shell.cargo(["build", "--workspace", "--test", FEATURES]);
+        let mut command = shell.cargo(["build", "--workspace"]);
         command.args(PROGRAMS.iter().flat_map(|program| ["--bin", program])).current_dir(&source);
         // What is shared is in the one, the programs come into the other: today's have the same names.
         command.env("CARGO_BUILD_BUILD_DIR", &target).env("CARGO_TARGET_DIR", &to);
@@ -121,18 +128,15 @@ fn lay_out(root: &Path, source: &Path, release: &str) -> Result<()> {
     let made = deeper(manifest(old.join("Cargo.toml"))?, &manifest(root.join("Cargo.toml"))?, release)?;
     let made = toml::to_string(&made).context("write a Cargo.toml")?;
     let (features, crates) = (source.join(FEATURES), source.join("crates"));
-    for folder in [&crates, &features] {
+    for folder in [&crates, &features.join("src")] {
         fs::create_dir_all(folder).with_context(|| format!("make {}", folder.display()))?;
     }
-    let about = format!(
-        "[package]\nname = \"{FEATURES}\"\nversion = \"0.0.0\"\nedition = \"2024\"\n\n[lib]\npath = \"lib.rs\"\n\n\
-         [[test]]\nname = \"{FEATURES}\"\npath = \"test.rs\"\n"
-    );
+    let unifying = toml::to_string(&foreign_features(manifest(root.join(features::MANIFEST))?))?;
     let files = [
         (source.join("Cargo.toml"), made),
-        (features.join("Cargo.toml"), about),
-        (features.join("lib.rs"), String::new()),
-        (features.join("test.rs"), String::new()),
+        (features.join("Cargo.toml"), unifying),
+        (features.join("src/lib.rs"), String::new()),
+        (features.join("build.rs"), "fn main() {}".to_owned()),
     ];
     for (path, text) in files {
         fs::write(&path, text).with_context(|| format!("write {}", path.display()))?;
@@ -141,6 +145,17 @@ fn lay_out(root: &Path, source: &Path, release: &str) -> Result<()> {
         fs::rename(old.join(from), source.join(to)).with_context(|| format!("move {from}"))?;
     }
     fs::remove_file(old.join("Cargo.toml")).context("remove the release's own manifest")
+}
+
+/// Today's crate `features`, without its dependencies on today's crates. A release may have a crate of that name itself.
+fn foreign_features(mut manifest: Table) -> Table {
+    let package = [("name", FEATURES), ("version", "0.0.0"), ("edition", "2024")];
+    manifest
+        .insert("package".to_owned(), Table::from_iter(package.map(|(k, v)| (k.into(), v.into()))).into());
+    if let Some(dependencies) = manifest.get_mut("dependencies").and_then(Value::as_table_mut) {
+        dependencies.retain(|_, dependency| dependency.get("version").is_some());
+    }
+    manifest
 }
 
 /// The release's manifest with its members in `folder`. Dependencies get the profile and the features that they have today: more than a program asks for
@@ -189,14 +204,14 @@ mod tests {
     #[test]
     fn without_history_only_what_is_built_already_is_there() {
         let folder = std::env::temp_dir().join(format!("deployinator-released-{}", std::process::id()));
-        let error = can_be_built(&std::env::temp_dir(), &folder).expect_err("it has no history");
+        let error = can_be_built(&std::env::temp_dir(), &folder, &RELEASES).expect_err("it has no history");
         assert!(error.to_string().contains("`git fetch --unshallow`"), "{error}");
         for release in RELEASES {
             let programs = place(&folder, release).join("debug");
             fs::create_dir_all(&programs).unwrap();
             PROGRAMS.iter().for_each(|program| fs::write(programs.join(program), "").unwrap());
         }
-        let built = can_be_built(&std::env::temp_dir(), &folder);
+        let built = can_be_built(&std::env::temp_dir(), &folder, &RELEASES);
         fs::remove_dir_all(&folder).unwrap();
         built.unwrap();
     }
@@ -209,7 +224,7 @@ mod tests {
                      tokio = { version = \"2\", features = [\"net\", \"time\"] }\n\
                      [profile.dev.package]\nmodel.opt-level = 1\nsha2.opt-level = 3\n";
         let made = deeper(toml::from_str(old).unwrap(), &toml::from_str(today).unwrap(), "1a2b").unwrap();
-        let wanted = "[workspace]\nmembers = [\"1a2b/crates/*\", \"1a2b/tests\", \"crates/base2histogram\", \"features\"]\n\
+        let wanted = "[workspace]\nmembers = [\"1a2b/crates/*\", \"1a2b/tests\", \"crates/base2histogram\", \"todays-features\"]\n\
                       [workspace.dependencies]\nmodel = { path = \"1a2b/crates/model\" }\nbytes = { version = \"1.1\", features = [] }\n\
                       tokio = { version = \"1.5\", features = [\"fs\", \"net\", \"time\"] }\n[profile.dev.package]\nsha2.opt-level = 3\n";
         assert_eq!(made, toml::from_str(wanted).unwrap());

@@ -1,5 +1,5 @@
 //! `cargo xtask setup`: installs what some tests and packages need besides Rust, by name, and says what it installs. Nothing else is installed by any other
-//! command, and these are the only ones that do it: `cargo xtask setup`, `package` and `terraform`, `cargo lab` and `cargo verify --all`.
+//! command, and these are the only ones that do it: `cargo xtask setup`, `package` and `terraform`, `cargo lab` and `cargo verify` with `--landing` or `--all`.
 
 use std::{
     fs,
@@ -39,7 +39,14 @@ struct Part {
     works: &'static [&'static str],
 }
 
-const PARTS: [Part; 6] = [
+const PARTS: [Part; 7] = [
+    Part {
+        name: "scripts",
+        about: "ShellCheck, for the shell scripts",
+        packages: &["shellcheck"],
+        programs: &["shellcheck"],
+        works: &[],
+    },
     Part {
         name: "conformance",
         about: "Python with venv and pip, for the comparison of fakeaws with moto (`cargo xtask conformance`)",
@@ -211,6 +218,6 @@ mod tests {
     fn a_part_that_is_not_known_is_refused_with_those_that_are() {
         let options = Options { part: Some("nox".into()), list: true };
         let error = setup(&options).expect_err("it was set up");
-        assert!(error.to_string().contains("there are conformance, ssh, nix"), "{error}");
+        assert!(error.to_string().contains("there are scripts, conformance, ssh, nix"), "{error}");
     }
 }

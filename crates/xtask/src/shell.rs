@@ -4,9 +4,10 @@
 
 use std::{
     ffi::OsStr,
+    fs::{self, File},
     io::{self, BufRead, BufReader, Write},
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::{Command, ExitStatus, Stdio},
     sync::{
         Mutex, PoisonError,
         atomic::{AtomicU64, Ordering},
@@ -14,7 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 /// Where commands are run, and whether their output is shown while they run.
 pub(crate) struct Shell {
@@ -134,6 +135,21 @@ impl Shell {
         Ok(Ran { succeeded: status.success(), unseen, output })
     }
 
+    /// Runs a command that must succeed, and returns its standard output.
+    pub(crate) fn read(&self, mut command: Command) -> Result<String> {
+        let what = describe(&command);
+        let output = command.output().with_context(|| format!("start {what}"))?;
+        ensure!(output.status.success(), "{what}: {}", String::from_utf8_lossy(&output.stderr).trim_end());
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    }
+
+    /// The output of a git command in the repository.
+    pub(crate) fn git<const N: usize>(&self, args: [&str; N]) -> Result<String> {
+        let mut command = Command::new("git");
+        command.args(args).current_dir(&self.root);
+        self.read(command)
+    }
+
     fn collect(&self, reader: io::PipeReader) -> io::Result<String> {
         let mut reader = BufReader::new(reader);
         let mut output = Vec::new();
@@ -149,6 +165,18 @@ impl Shell {
             }
         }
     }
+}
+
+/// Runs a command and returns all its output. With a pipe, a process that the command leaves behind would keep us waiting.
+pub(crate) fn run_to_file(mut command: Command) -> Result<(ExitStatus, String)> {
+    let what = describe(&command);
+    let mut run = || -> io::Result<_> {
+        let file = tempfile::NamedTempFile::new()?;
+        let writer = File::options().append(true).open(&file)?;
+        let status = command.stdout(writer.try_clone()?).stderr(writer).status()?;
+        Ok((status, String::from_utf8_lossy(&fs::read(&file)?).into_owned()))
+    };
+    run().with_context(|| format!("run {what}"))
 }
 
 fn is_about_this_crate(name: &str) -> bool {

@@ -52,16 +52,7 @@ pub(crate) fn terraform(shell: &Shell, options: &Options) -> Result<ExitCode> {
         }
         false => check(shell)?,
     };
-    Ok(match verdict {
-        StepResult::Passed { notes } => {
-            notes.iter().for_each(|note| println!("{note}"));
-            ExitCode::SUCCESS
-        }
-        StepResult::Failed { report } => {
-            println!("{report}");
-            ExitCode::FAILURE
-        }
-    })
+    Ok(verdict.print())
 }
 
 /// Sees to Terraform, the provider, and Python for moto.

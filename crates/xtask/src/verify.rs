@@ -1,7 +1,9 @@
 //! `cargo verify`: every check in order, one line each. What failed shows its output, what passed does not.
 
+mod changes;
 mod report;
 mod steps;
+mod tier;
 
 use std::{
     io::{self, Write},
@@ -12,91 +14,127 @@ use std::{
 use anyhow::{Context, Result, bail};
 use clap::Args;
 
-pub(crate) use self::report::{Problem, StepResult};
-use self::steps::{BY_NAME, MORE, STEPS, Step};
+use self::{
+    changes::Changes,
+    steps::{STEPS, Step},
+};
+pub(crate) use self::{
+    report::{Problem, StepResult},
+    tier::{LAB_SHARES, SLOW_TEST_SHARES, Share, Tier},
+};
 use crate::shell::Shell;
 
 /// Which steps are run, and how.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
+    /// Check only formatting, lints and the tests of the crates that have changed.
+    #[arg(long, group = "tier")]
+    quick: bool,
+    /// With --quick: the commit to compare with.
+    #[arg(long, value_name = "COMMIT", default_value = "HEAD", requires = "quick")]
+    since: String,
+    /// Check as CI does: add one share of the slow steps, chosen by the commit. Installs what they need.
+    #[arg(long, group = "tier")]
+    landing: bool,
+    /// With --landing: run this share instead of the commit's.
+    #[arg(long, value_name = "N", requires = "landing")]
+    share: Option<Share>,
+    /// Check everything. Needs root, and installs Nix, Python packages and other tools.
+    #[arg(long, group = "tier")]
+    all: bool,
     /// Run only this step; can be given more than once.
     #[arg(long, value_name = "STEP")]
     only: Vec<String>,
-    /// Run also what needs more than Rust: root, Nix, Python, and minutes for the clients of AWS. Says what it installs.
-    #[arg(long)]
-    all: bool,
     /// List the steps and run none.
     #[arg(long)]
     list: bool,
-    /// Go on after a step that failed.
+    /// Go on after a test or a step that failed.
     #[arg(long)]
     keep_going: bool,
-    /// Show the output of every command while it runs.
+    /// Show the output of commands while they run, and the time of each test.
     #[arg(long, short)]
     pub(crate) verbose: bool,
+}
+
+/// What a step needs to know of the run that it is part of.
+pub(crate) struct Run {
+    pub(crate) tier: Tier,
+    pub(crate) keep_going: bool,
 }
 
 /// Runs the steps asked for and says how each went.
 pub(crate) fn verify(shell: &Shell, options: &Options) -> Result<ExitCode> {
     if options.list {
-        for (of, steps) in [("", &STEPS[..]), (" (--all)", &MORE), (" (--only)", &BY_NAME)] {
-            steps.iter().for_each(|step| println!("{:<14}{}{of}", step.name, step.about));
-        }
+        STEPS.iter().for_each(|step| println!("{:<14}{:<13}{}", step.name, step.when.label(), step.about));
         return Ok(ExitCode::SUCCESS);
     }
-    let steps = select(&options.only, options.all)?;
-    if options.all {
-        // Without it the tests of signatures are skipped.
-        crate::setup::ensure("ssh")?;
-    }
+    let run = Run { tier: tier(shell, options)?, keep_going: options.keep_going };
+    let steps = select(&options.only, &run.tier)?;
     for step in &steps {
-        step.prepare(shell).with_context(|| format!("prepare the step {}", step.name))?;
+        step.prepare(shell, &run.tier).with_context(|| format!("prepare the step {}", step.name))?;
     }
     let started = Instant::now();
-    let mut failed = Vec::new();
-    let mut ran = 0;
-    for step in &steps {
-        ran += 1;
-        if !run(shell, step)? {
+    let (mut ran, mut failed) = (Vec::new(), Vec::new());
+    for step in steps {
+        ran.push(step.name);
+        if !run_step(shell, step, &run)? {
             failed.push(step.name);
-            if !options.keep_going {
+            if !run.keep_going {
                 break;
             }
         }
     }
+    let left_out: Vec<&str> = STEPS.iter().map(|step| step.name).filter(|name| !ran.contains(name)).collect();
+    if !left_out.is_empty() {
+        println!("steps left out: {}", left_out.join(", "));
+    }
     let total = seconds(started.elapsed());
     if failed.is_empty() {
-        println!("verify: ok, {ran} of {} steps in {total}", STEPS.len() + MORE.len());
+        println!("verify: ok, {} steps in {total}", ran.len());
         return Ok(ExitCode::SUCCESS);
     }
-    let left = steps.len() - ran;
-    println!("verify: FAILED in {}, {left} steps not run, {total}", failed.join(", "));
+    println!("verify: FAILED in {}, {total}", failed.join(", "));
     Ok(ExitCode::FAILURE)
 }
 
-fn select(only: &[String], all: bool) -> Result<Vec<&'static Step>> {
-    let every = || STEPS.iter().chain(&MORE).chain(&BY_NAME);
-    for name in only {
-        if !every().any(|step| step.name == name) {
-            let names: Vec<_> = every().map(|step| step.name).collect();
-            bail!("no step named {name:?}; there are {}", names.join(", "));
-        }
+fn tier(shell: &Shell, options: &Options) -> Result<Tier> {
+    if options.quick {
+        let changes = Changes::since(shell, &options.since)?;
+        let names = changes.packages().collect::<Vec<_>>().join(", ");
+        println!(
+            "crates changed since {}: {}",
+            options.since,
+            if names.is_empty() { "none" } else { &names }
+        );
+        return Ok(Tier::Quick(changes));
     }
-    let more: &[Step] = if all { &MORE } else { &[] };
-    Ok(match only.is_empty() {
-        true => STEPS.iter().chain(more).collect(),
-        false => every().filter(|step| only.iter().any(|name| name == step.name)).collect(),
-    })
+    if options.landing {
+        let share = options.share.map_or_else(|| Share::of_head(shell), Ok)?;
+        println!("landing: {share}");
+        return Ok(Tier::Landing(share));
+    }
+    Ok(if options.all { Tier::All } else { Tier::Default })
 }
 
-fn run(shell: &Shell, step: &Step) -> Result<bool> {
+fn select(only: &[String], tier: &Tier) -> Result<Vec<&'static Step>> {
+    if let Some(name) = only.iter().find(|name| !STEPS.iter().any(|step| step.name == *name)) {
+        bail!("no step named {name:?}; there are {}", STEPS.map(|step| step.name).join(", "));
+    }
+    let is_selected = |step: &&Step| match only.is_empty() {
+        true => step.is_in(tier),
+        false => only.iter().any(|name| name == step.name),
+    };
+    Ok(STEPS.iter().filter(is_selected).collect())
+}
+
+fn run_step(shell: &Shell, step: &Step, run: &Run) -> Result<bool> {
     print!("{} … ", step.name);
     if shell.verbose() {
         println!();
     }
     io::stdout().flush()?;
     let started = Instant::now();
-    let verdict = (step.run)(shell);
+    let verdict = (step.run)(shell, run);
     let (whole, compiled) = (started.elapsed(), shell.take_compiled());
     let took = match compiled.is_zero() {
         true => seconds(whole),
@@ -124,35 +162,39 @@ fn run(shell: &Shell, step: &Step) -> Result<bool> {
     }
 }
 
-fn seconds(time: Duration) -> String {
+pub(crate) fn seconds(time: Duration) -> String {
     format!("{:.1} s", time.as_secs_f64())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
-    fn names(only: &[&str]) -> Vec<&'static str> {
+    fn names(only: &[&str], tier: &Tier) -> Vec<&'static str> {
         let only: Vec<_> = only.iter().map(|&name| name.to_owned()).collect();
-        select(&only, false).unwrap().iter().map(|step| step.name).collect()
+        select(&only, tier).unwrap().iter().map(|step| step.name).collect()
     }
 
     #[test]
-    fn steps_are_run_in_their_own_order_whatever_the_order_asked_for() {
-        assert_eq!(names(&["test", "fmt"]), ["fmt", "test"]);
-        assert_eq!(names(&["lab", "nix"]), ["nix", "lab"]);
+    fn named_steps_run_in_their_own_order_whatever_their_tier() {
+        assert_eq!(names(&["survivors", "lab", "fmt"], &Tier::Default), ["fmt", "lab", "survivors"]);
     }
 
     #[test]
-    fn what_needs_more_than_rust_is_run_only_when_all_is_asked_for() {
-        assert_eq!(names(&[]).len(), STEPS.len());
-        assert_eq!(select(&[], true).unwrap().len(), STEPS.len() + MORE.len());
-        assert_eq!(names(&["survivors"]), ["survivors"]);
+    fn every_landing_has_the_default_steps_and_the_shares_together_have_all() {
+        let default = names(&[], &Tier::Default);
+        assert_eq!(default, ["fmt", "layers", "house", "dependencies", "features", "build", "sim", "test"]);
+        let landings: Vec<_> = Share::all().map(|share| names(&[], &Tier::Landing(share))).collect();
+        assert!(landings.iter().all(|steps| default.iter().all(|step| steps.contains(step))), "{landings:?}");
+        let together: BTreeSet<_> = landings.into_iter().flatten().collect();
+        assert_eq!(together, names(&[], &Tier::All).into_iter().collect());
     }
 
     #[test]
-    fn a_step_that_is_not_there_is_refused_with_those_that_are() {
-        let error = select(&["tests".to_owned()], false).err().expect("it was found").to_string();
-        assert!(error.contains("\"tests\"") && error.contains("build, sim, mutants, test"), "{error}");
+    fn an_unknown_step_is_refused_with_the_known_ones() {
+        let error = select(&["tests".to_owned()], &Tier::Default).err().expect("it was found").to_string();
+        assert!(error.contains("\"tests\"") && error.contains("build, sim, test"), "{error}");
     }
 }

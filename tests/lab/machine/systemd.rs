@@ -13,7 +13,7 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use demo::{cloud, programs::Programs};
 
-use super::{FirstBoot, Machine, Power, children, inside};
+use super::{FirstBoot, Machine, Power, children, foreign, inside};
 use crate::net;
 
 /// Longest wait until it is up, or down.
@@ -122,6 +122,7 @@ impl Machine {
         ];
         let own = own.map(|(folder, place)| format!("--bind={}:{place}", self.disk.join(folder).display()));
         words.extend(own);
+        words.extend(foreign::hidden()?);
         // Releases name the demo's service and the lab's files by their paths. Without what is mounted below: this host's root is.
         words.push(format!("--bind={lab}:{lab}:norbind", lab = lab.display()));
         words.push(format!("--bind-ro={}", built.display()));

@@ -24,7 +24,7 @@ mod userdata;
 use std::{cell::Cell, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use demo::releases::Recipe;
+use demo::{failure::panics, releases::Recipe};
 use serde_json::Value;
 
 use crate::{
@@ -65,6 +65,8 @@ async fn play_from_nothing(layout: Layout, scenario: impl AsyncFnOnce(&mut Lab) 
     if outcome.is_err() {
         eprintln!("{}", lab.logs());
     }
+    let panics: Vec<_> = lab.hosts.iter().flat_map(|it| panics(&it.log(), &it.disk.join("state"))).collect();
+    ensure!(panics.is_empty(), "{}", panics.join("\n"));
     outcome
 }
 

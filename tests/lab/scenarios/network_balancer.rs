@@ -15,7 +15,7 @@ use crate::{
 
 /// So long new connections come after a host has left: longer than its drain lasts by the API, and than its change takes after that.
 const LAG: Duration = Duration::from_secs(10);
-/// Two of three hosts at once: each of them takes two minutes.
+/// Two of three hosts at once: each of them drains for longer than the lag.
 const POLICY: &str = "max_unavailable = 2\ncanary = 2\nsoak = \"1s\"\n[deadlines]\nhealthy = \"10s\"\n";
 const SLOTS: usize = 2;
 

@@ -26,7 +26,7 @@ pub(super) async fn belongs_to_group(cloud: &Cloud, host: &str, options: &Scalin
 async fn taken_away(cloud: &Cloud, stage: &mut Stage, number: usize) -> Result<Totals> {
     // So many that each host has some in flight at any time, and so long that they are when it is switched off.
     let options = LoadOptions { long_workers: 24, long_ms: 2_000..=3_000, ..LoadOptions::new(cloud.front) };
-    let load = Load::start(LoadOptions { think: tests::THINK, ..options });
+    let load = Load::start_for_test(LoadOptions { think: tests::THINK, ..options });
     let taken = stage.fleet.agents[number].host.clone();
     within("it to have requests in flight", async || {
         let targets = cloud.control.targets(SERVICE).await.ok()?;

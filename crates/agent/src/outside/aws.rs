@@ -80,8 +80,18 @@ impl Aws {
             port: *port,
         };
         let groups = groups.iter().map(of).collect();
-        self.session.target_groups(region, groups, first_port).recalling(before)
+        let groups = self.session.target_groups(region, groups, first_port).recalling(before);
+        match nlb_drain_for_tests() {
+            Some(drain) => groups.with_network_drain(drain),
+            None => groups,
+        }
     }
+}
+
+/// Shortens the two minutes that a target of an NLB drains. Release builds ignore the variable.
+fn nlb_drain_for_tests() -> Option<std::time::Duration> {
+    let secs = cfg!(debug_assertions).then(|| std::env::var("DEPLOYINATOR_NLB_DRAIN_SECS").ok())??;
+    secs.parse().ok().map(std::time::Duration::from_secs)
 }
 
 /// A target group by its ARN, with the region that this names.

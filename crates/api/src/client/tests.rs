@@ -59,7 +59,7 @@ async fn when_nobody_answers_every_try_is_named() {
     let (one, two) = (nobody().await, nobody().await);
     let began = Instant::now();
     let error = client(&[&one, &two]).push(push()).await.unwrap_err();
-    assert!(began.elapsed() < Duration::from_secs(5), "took {:?}", began.elapsed());
+    assert!(began.elapsed() < Duration::from_secs(5), "deadline has elapsed: took {:?}", began.elapsed());
     assert_eq!(error.exit(), Exit::Unavailable);
     let text = error.to_string();
     assert!(text.starts_with("push /srv/web to web: no agent answers: "), "{text}");
@@ -74,7 +74,7 @@ async fn an_agent_that_takes_connections_and_says_nothing_costs_less_than_five_s
     let there = FakeAgent::start(Script { status: Some(Ok(status(3, None))), ..Script::default() }).await;
     let began = Instant::now();
     let answer = client(&[&address, there.address()]).status(None).await.unwrap();
-    assert!(began.elapsed() < Duration::from_secs(5), "took {:?}", began.elapsed());
+    assert!(began.elapsed() < Duration::from_secs(5), "deadline has elapsed: took {:?}", began.elapsed());
     assert_eq!(answer.revision, 3);
 }
 

@@ -66,7 +66,7 @@ impl TargetGroups {
         Self { client, api, instance, groups, left_before, first_port, network_drain: NETWORK_DRAIN }
     }
 
-    /// With another shortest drain behind an NLB: where all of AWS is a stand-in whose clocks are fast.
+    /// Overrides the shortest drain behind an NLB, for tests.
     #[must_use]
     pub fn with_network_drain(self, network_drain: Duration) -> Self {
         Self { network_drain, ..self }

@@ -127,5 +127,5 @@ async fn nobody_at_the_other_end_is_transient() {
     let fault = balancer.standing(&target).await.expect_err("nobody is there");
     assert_eq!(fault.kind, FaultKind::Transient);
     assert!(fault.source.to_string().contains("refused"), "{}", Chain(&fault));
-    assert!(began.elapsed() < Duration::from_secs(10), "in bounded time");
+    assert!(began.elapsed() < Duration::from_secs(10), "deadline has elapsed: in bounded time");
 }

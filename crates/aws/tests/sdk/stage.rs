@@ -167,7 +167,7 @@ pub(crate) fn fresh() -> Ipv4Addr {
 pub(crate) async fn wait_for(what: &str, mut so: impl AsyncFnMut() -> bool) {
     let until = Instant::now() + DEADLINE;
     while !so().await {
-        assert!(Instant::now() < until, "waited {DEADLINE:?} for {what}");
+        assert!(Instant::now() < until, "deadline has elapsed: waited {DEADLINE:?} for {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

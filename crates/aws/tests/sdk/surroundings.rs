@@ -146,7 +146,7 @@ async fn behind_an_nlb_a_target_drains_for_longer_than_its_group_says() {
     assert_eq!(balancer.leave(&target).await.expect("leave"), Some(drain));
     let is_gone = async || stage.control.targets("web").await.expect("targets").is_empty();
     wait_for("its group to forget it", is_gone).await;
-    assert!(began.elapsed() < drain, "too slow a machine to see a difference");
+    assert!(began.elapsed() < drain, "deadline has elapsed: too slow a machine to see a difference");
     assert_eq!(standing().await, TargetHealth::Draining, "it may still get connections");
     wait_for("its drain to end", async || standing().await == TargetHealth::Absent).await;
     assert!(drain <= began.elapsed(), "{:?}", began.elapsed());

@@ -16,6 +16,6 @@ pub(crate) async fn wait_for<T, F: Future<Output = Option<T>>>(what: &str, look:
     };
     match tokio::time::timeout(DEADLINE, poll).await {
         Ok(found) => found,
-        Err(_) => panic!("waited {DEADLINE:?} for {what}"),
+        Err(_) => panic!("deadline has elapsed: waited {DEADLINE:?} for {what}"),
     }
 }

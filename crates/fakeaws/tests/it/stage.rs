@@ -205,7 +205,7 @@ pub(crate) async fn get(address: SocketAddr, path: &str) -> Result<Raw, String> 
 pub(crate) async fn wait_for<F: Future<Output = bool>>(what: &str, mut is_so: impl FnMut() -> F) {
     let began = Instant::now();
     while !is_so().await {
-        assert!(began.elapsed() < DEADLINE, "waited {DEADLINE:?} for {what}");
+        assert!(began.elapsed() < DEADLINE, "deadline has elapsed: waited {DEADLINE:?} for {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

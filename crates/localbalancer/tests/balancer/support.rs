@@ -42,7 +42,10 @@ pub(crate) async fn wait_for<F: Future<Output = bool>>(what: &str, done: impl Fn
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    assert!(tokio::time::timeout(DEADLINE, poll).await.is_ok(), "waited {DEADLINE:?} for {what}");
+    assert!(
+        tokio::time::timeout(DEADLINE, poll).await.is_ok(),
+        "deadline has elapsed: waited {DEADLINE:?} for {what}"
+    );
 }
 
 /// A balancer whose checks take little time.

@@ -204,7 +204,11 @@ async fn a_slow_or_missing_admin_api_is_transient() {
     let begun = std::time::Instant::now();
     let fault = client.join(&backend.target).await.unwrap_err();
     assert_eq!(fault.kind, FaultKind::Transient, "{fault}: {}", fault.source);
-    assert!(begun.elapsed() < Duration::from_secs(10), "the call waited {:?}", begun.elapsed());
+    assert!(
+        begun.elapsed() < Duration::from_secs(10),
+        "deadline has elapsed: the call waited {:?}",
+        begun.elapsed()
+    );
     server.set_faults(Faults::default());
     server.shutdown().await;
     let fault = client.join(&backend.target).await.unwrap_err();

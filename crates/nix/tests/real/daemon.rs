@@ -37,7 +37,7 @@ fn through_daemon(nixery: &Nixery, trusted: &str) -> (Daemon, Options) {
     let daemon = Daemon(daemon.stdin(Stdio::null()).stderr(Stdio::null()).spawn().expect("nix-daemon"));
     let deadline = Instant::now() + Duration::from_secs(30);
     while !socket.exists() {
-        assert!(Instant::now() < deadline, "waited 30 s for the daemon's socket");
+        assert!(Instant::now() < deadline, "deadline has elapsed: waited 30 s for the daemon's socket");
         std::thread::sleep(Duration::from_millis(10));
     }
     let bin = nixery.path("bin");

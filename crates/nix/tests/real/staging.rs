@@ -123,7 +123,10 @@ async fn an_attempt_that_is_killed_in_the_middle_is_no_harm() {
     });
     let deadline = Instant::now() + Duration::from_secs(60);
     while !Path::new(&path).join("pad").exists() && !attempt.is_finished() {
-        assert!(Instant::now() < deadline, "waited a minute until a part of {path} was there");
+        assert!(
+            Instant::now() < deadline,
+            "deadline has elapsed: waited a minute until a part of {path} was there"
+        );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert!(!attempt.is_finished(), "it was over before it could be cut short");

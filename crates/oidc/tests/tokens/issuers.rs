@@ -85,9 +85,9 @@ async fn a_silent_issuer_is_not_awaited_for_long() {
     tokio::time::pause();
     let began = Instant::now();
     stage.after(600, Ec).await.unwrap();
-    assert!(began.elapsed() < Duration::from_secs(3));
+    assert!(began.elapsed() < Duration::from_secs(3), "deadline has elapsed");
     refused(stage.after(602, Rsa).await, "no answer within 5 s");
-    assert!(began.elapsed() < Duration::from_secs(6));
+    assert!(began.elapsed() < Duration::from_secs(6), "deadline has elapsed");
 }
 
 #[tokio::test]

@@ -79,7 +79,7 @@ async fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
         if let Some(found) = look() {
             return found;
         }
-        assert!(time::Instant::now() < deadline, "waited {PATIENCE:?} until {what}");
+        assert!(time::Instant::now() < deadline, "deadline has elapsed: waited {PATIENCE:?} until {what}");
         time::sleep(Duration::from_millis(5)).await;
     }
 }

@@ -44,7 +44,9 @@ async fn listen_again(address: SocketAddr) {
         let socket = TcpSocket::new_v4().expect("a socket");
         match socket.bind(address).and_then(|()| socket.listen(1)) {
             Ok(_) => return,
-            Err(error) => assert!(time::Instant::now() < deadline, "{address}: {error}"),
+            Err(error) => {
+                assert!(time::Instant::now() < deadline, "deadline has elapsed: {address}: {error}");
+            }
         }
         time::sleep(Duration::from_millis(5)).await;
     }

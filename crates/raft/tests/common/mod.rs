@@ -67,7 +67,7 @@ pub async fn until<T: Clone>(mut watched: watch::Receiver<T>, what: &str, wanted
     match tokio::time::timeout(PATIENCE, watched.wait_for(wanted)).await {
         Ok(Ok(value)) => value.clone(),
         Ok(Err(_)) => panic!("the node ended before {what}"),
-        Err(_) => panic!("not within {PATIENCE:?}: {what}"),
+        Err(_) => panic!("deadline has elapsed: not within {PATIENCE:?}: {what}"),
     }
 }
 

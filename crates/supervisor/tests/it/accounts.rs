@@ -1,14 +1,15 @@
 //! As whom a service runs, and what it finds in its environment.
 
-use std::{fs, os::unix::fs::PermissionsExt, path::Path};
+use std::{ffi::OsString, fs, os::unix::fs::PermissionsExt, path::Path};
 
 use ports::{
     FaultKind, Supervisor,
     fault::Chain,
     supervisor::{Account, EnvironmentFile, Exit, Launch, Process, SupervisorError},
 };
+use supervisor::KeeperClient;
 
-use crate::world::{GRACE, World, fence, pid, skipped};
+use crate::world::{GRACE, World, fence, options, pid, skipped};
 
 /// Nobody's number on any system.
 const STRANGER: u32 = 3_999_999;
@@ -20,7 +21,7 @@ fn stranger() -> Account {
 fn is_root() -> bool {
     let root = rustix::process::geteuid().is_root();
     if !root {
-        skipped("only root can run a service as somebody else", false);
+        skipped("only root can run a service as somebody else");
     }
     root
 }
@@ -91,13 +92,18 @@ async fn what_another_user_cannot_reach_is_named_and_is_not_the_releases_fault()
 
 #[tokio::test]
 async fn only_root_runs_a_service_as_somebody_else() {
-    if rustix::process::geteuid().is_root() {
-        return skipped("root can run a service as anybody", false);
-    }
     let world = World::new();
+    let mut options = options(&world.dir());
+    if rustix::process::geteuid().is_root() {
+        // Another user's keeper, which can still reach this program and the world's files.
+        let user = format!("--reuid={}", STRANGER - 1);
+        let words =
+            ["setpriv", &user, "--inh-caps=+dac_override,+fowner", "--ambient-caps=+dac_override,+fowner"];
+        options.keeper_command.splice(0..0, words.map(OsString::from));
+    }
     let mut launch = world.launch(5, "a", &world.script("serve", "exit 0"));
     launch.manner.account = Some(stranger());
-    let said = of_surroundings(&world.client.start(&launch).await.unwrap_err());
+    let said = of_surroundings(&KeeperClient::new(options).start(&launch).await.unwrap_err());
     assert!(said.contains("only an agent that runs as root"), "{said}");
 }
 

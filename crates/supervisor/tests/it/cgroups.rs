@@ -17,15 +17,14 @@ impl Below {
             mounts.lines().find(|line| line.contains(" - cgroup2 ")).and_then(|line| line.split(' ').nth(4));
         let name = world.root().file_name().unwrap().to_str().unwrap();
         let Some(mount) = mount else {
-            skipped("this system has no cgroups of version 2", false);
+            skipped("this system has no cgroups of version 2");
             return None;
         };
         let dir = PathBuf::from(mount).join(format!("deployinator-test-{name}"));
         match fs::create_dir(&dir) {
             Ok(()) => Some(Self(dir)),
             Err(error) => {
-                let could = rustix::process::geteuid().is_root();
-                skipped(&format!("make {}: {error}", dir.display()), could);
+                skipped(&format!("make {}: {error}", dir.display()));
                 None
             }
         }
@@ -93,11 +92,11 @@ async fn a_limit_that_the_cgroup_cannot_keep_is_said_before_anything_runs() {
     let world = World::new();
     let Some(below) = Below::new(&world) else { return };
     let mut launch = world.launch(5, "a", &world.script("serve", "exec sleep 1000"));
-    launch.manner.cgroup = Some(below.0.clone());
+    // The parent passes no controller on, whichever the system has.
+    let without_controllers = Below(below.0.join("inner"));
+    fs::create_dir(&without_controllers.0).unwrap();
+    launch.manner.cgroup = Some(without_controllers.0.clone());
     launch.manner.limits.memory_bytes = Some(1 << 30);
-    if fs::read_to_string(below.0.join("cgroup.controllers")).unwrap().contains("memory") {
-        return skipped("this system has the memory controller, so that the limit can be kept", false);
-    }
     let refused = world.client.start(&launch).await.unwrap_err();
     let said = ports::fault::Chain(&refused).to_string();
     assert!(said.contains("memory.max"), "{said}");

@@ -41,7 +41,7 @@ fn check(pid: u32) {
     if rustix::process::geteuid().is_root() {
         assert_eq!(nice(pid), "0");
     } else {
-        world::skipped("only root takes back a nice value", false);
+        world::skipped("only root takes back a nice value");
     }
 }
 

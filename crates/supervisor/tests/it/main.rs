@@ -27,7 +27,8 @@ fn keeper_process() {
     if let Some(dir) = std::env::var_os(world::KEEPER_DIR)
         && let Err(error) = supervisor::keeper::run(dir.as_ref())
     {
-        panic!("{}", ports::fault::Chain(&error));
+        eprintln!("{}", ports::fault::Chain(&error));
+        std::process::exit(1);
     }
 }
 

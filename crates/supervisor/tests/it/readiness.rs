@@ -239,7 +239,10 @@ async fn what_may_have_been_said_to_nobody_is_told_as_such() {
         if said(&ready).0 {
             return assert!(!unheard(&ready));
         }
-        assert!(std::time::Instant::now() < deadline, "waited until the keeper has the name again");
+        assert!(
+            std::time::Instant::now() < deadline,
+            "deadline has elapsed: waited until the keeper has the name again"
+        );
         n += 1;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

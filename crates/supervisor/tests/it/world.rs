@@ -3,7 +3,6 @@
 use std::{
     ffi::OsString,
     fs,
-    io::Write as _,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     time::{Duration, Instant},
@@ -82,7 +81,7 @@ impl World {
             }
         };
         let waited = tokio::time::timeout(LIMIT, wait).await;
-        assert!(waited.is_ok(), "waited {LIMIT:?} for {what}; last seen: {now:?}");
+        assert!(waited.is_ok(), "deadline has elapsed: waited {LIMIT:?} for {what}; last seen: {now:?}");
         now
     }
 
@@ -145,15 +144,14 @@ impl Drop for World {
             left.into_iter().for_each(|pid| kill(pid, Signal::KILL));
             std::thread::sleep(Duration::from_millis(5));
         }
+        let log = fs::read_to_string(self.dir().join("keeper.log")).unwrap_or_default();
+        assert!(std::thread::panicking() || !log.contains(" panicked at "), "{log}");
     }
 }
 
-/// Says that a test does nothing here, and why, past whatever captures a test's output. With `CI=true` that is a failure where this machine `could`.
-pub(crate) fn skipped(why: &str, could: bool) {
-    let must = could && std::env::var("CI").is_ok_and(|ci| ci == "true");
-    assert!(!must, "skipped with CI=true: {why}");
-    let of = std::thread::current().name().unwrap_or("a test").to_owned();
-    let _ = writeln!(std::io::stderr(), "skipped: {of}: {why}");
+/// Says that a test cannot run on this machine. With `CI=true`, `cargo verify` counts that as a failure.
+pub(crate) fn skipped(why: &str) {
+    eprintln!("skipped: {why}");
 }
 
 pub(crate) fn fence(revision: u64) -> Fence {
@@ -212,7 +210,7 @@ pub(crate) async fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) ->
         if let Some(found) = look() {
             return found;
         }
-        assert!(Instant::now() < deadline, "waited {LIMIT:?} for {what}");
+        assert!(Instant::now() < deadline, "deadline has elapsed: waited {LIMIT:?} for {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

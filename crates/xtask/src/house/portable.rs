@@ -1,12 +1,9 @@
 //! The command line is for macOS too, which nothing here can compile for. So at least nothing that it is built from needs Linux.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::Result;
 
 use super::tree::Tree;
-use crate::{
-    shell::{Shell, describe},
-    verify::Problem,
-};
+use crate::{shell::Shell, verify::Problem};
 
 /// What has to work there.
 const PACKAGE: &str = "cli";
@@ -33,10 +30,7 @@ pub(super) fn check(shell: &Shell, tree: &Tree) -> Result<Vec<Problem>> {
     let mut command =
         shell.cargo(["tree", "--locked", "--edges", "normal,no-proc-macro", "--prefix", "none"]);
     command.args(["--format", "{p}", "--package", PACKAGE, "--target", ELSEWHERE]);
-    let what = describe(&command);
-    let output = command.output().with_context(|| format!("start {what}"))?;
-    ensure!(output.status.success(), "{what}: {}", String::from_utf8_lossy(&output.stderr).trim_end());
-    Ok(problems(&String::from_utf8_lossy(&output.stdout), tree))
+    Ok(problems(&shell.read(command)?, tree))
 }
 
 /// `listed` has a crate on each line: `api v0.1.0 (/repo/crates/api)`.

@@ -16,20 +16,20 @@ const DOTTED: [&str; 3] = [".cargo", ".ci", ".config"];
 
 /// What is in the repository, by paths from its root.
 #[derive(Debug, Default)]
-pub(super) struct Tree {
+pub(crate) struct Tree {
     texts: BTreeMap<PathBuf, String>,
     paths: BTreeSet<PathBuf>,
 }
 
 impl Tree {
     /// Reads the tree, without what was built.
-    pub(super) fn read(root: &Path, built: &Path) -> Result<Self> {
+    pub(crate) fn read(root: &Path) -> Result<Self> {
         let mut tree = Self::default();
-        tree.descend(root, Path::new(""), built)?;
+        tree.descend(root, Path::new(""))?;
         Ok(tree)
     }
 
-    fn descend(&mut self, root: &Path, folder: &Path, built: &Path) -> Result<()> {
+    fn descend(&mut self, root: &Path, folder: &Path) -> Result<()> {
         let full = root.join(folder);
         self.paths.insert(folder.to_owned());
         for entry in fs::read_dir(&full).with_context(|| format!("list {}", full.display()))? {
@@ -40,8 +40,10 @@ impl Tree {
             if kind.is_dir() {
                 let name = name.to_string_lossy();
                 let is_of_a_tool = name.starts_with('.') && !DOTTED.contains(&&*name);
-                if !is_of_a_tool && name != "target" && entry.path() != built {
-                    self.descend(root, &path, built)?;
+                // Cargo tags its target directory, whatever that is called.
+                let is_built = name == "target" || entry.path().join("CACHEDIR.TAG").exists();
+                if !is_of_a_tool && !is_built {
+                    self.descend(root, &path)?;
                 }
             } else if kind.is_file() {
                 let is_read = path.extension().is_some_and(|end| READ.iter().any(|read| end == *read));
@@ -62,13 +64,18 @@ impl Tree {
     }
 
     /// All files that are read and end in `.extension`.
-    pub(super) fn with_extension(&self, extension: &str) -> impl Iterator<Item = (&Path, &str)> {
+    pub(crate) fn with_extension(&self, extension: &str) -> impl Iterator<Item = (&Path, &str)> {
         self.texts().filter(move |(path, _)| path.extension().is_some_and(|end| end == extension))
     }
 
     /// All files that are read.
     pub(super) fn texts(&self) -> impl Iterator<Item = (&Path, &str)> {
         self.texts.iter().map(|(path, text)| (path.as_path(), text.as_str()))
+    }
+
+    /// All files and folders.
+    pub(crate) fn paths(&self) -> impl Iterator<Item = &Path> {
+        self.paths.iter().map(PathBuf::as_path)
     }
 
     /// Whether there is such a file or folder.

@@ -19,8 +19,8 @@ const WORDS: [Word; 4] = [
     Word {
         halves: ("#[ign", "ore"),
         advice: "mend the test or delete it; only a process that other tests start may be left out, and its reason \
-                 says that it is a `child of` or `run by` them",
-        unless: &["child of", "run by"],
+                 says that it is a `child of` or `run by other tests`",
+        unless: &["child of", "run by other tests"],
     },
     Word { halves: ("FIX", "ME"), advice: "mend it, or write down why it is right as it is", unless: &[] },
 ];
@@ -72,5 +72,6 @@ mod tests {
         assert_eq!(found("the child of the test below"), 0);
         assert_eq!(found("is run by other tests, as their keeper"), 0);
         assert_eq!(found("flaky"), 1);
+        assert_eq!(found("run by hand"), 1);
     }
 }

@@ -1,6 +1,8 @@
 //! What a check found.
 
-use std::{fmt, path::PathBuf};
+use std::{fmt, path::PathBuf, process::ExitCode};
+
+use crate::shell::Ran;
 
 /// How a step ended.
 pub(crate) enum StepResult {
@@ -53,7 +55,35 @@ impl fmt::Display for Problem {
     }
 }
 
+impl From<Ran> for StepResult {
+    fn from(ran: Ran) -> Self {
+        if ran.succeeded { Self::Passed { notes: Vec::new() } } else { Self::Failed { report: ran.unseen } }
+    }
+}
+
 impl StepResult {
+    /// Puts more notes in front of those of a step that passed.
+    pub(crate) fn with_notes(self, more: Vec<String>) -> Self {
+        match self {
+            Self::Passed { notes } => Self::Passed { notes: more.into_iter().chain(notes).collect() },
+            failed @ Self::Failed { .. } => failed,
+        }
+    }
+
+    /// Prints it, for a command that runs one step by itself.
+    pub(crate) fn print(self) -> ExitCode {
+        match self {
+            Self::Passed { notes } => {
+                notes.iter().for_each(|note| println!("{note}"));
+                ExitCode::SUCCESS
+            }
+            Self::Failed { report } => {
+                println!("{report}");
+                ExitCode::FAILURE
+            }
+        }
+    }
+
     /// Passed unless one of the problems is more than a warning.
     pub(crate) fn from_problems(mut problems: Vec<Problem>) -> Self {
         problems.sort();

@@ -4,118 +4,188 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use super::report::StepResult;
+use super::{LAB_SHARES, Run, Tier, report::StepResult};
 use crate::{
-    aws, conformance, dependencies, house, lab, layers, mutants, nix, package, programs, released, setup,
-    shell::Shell, sim, survivors, terraform,
+    aws, conformance, dependencies, features, house, lab, layers, mutants, nix, package, released, scripts,
+    setup, shell::Shell, sim, survivors, terraform, testing,
 };
 
 /// One check.
 pub(super) struct Step {
     pub(super) name: &'static str,
     pub(super) about: &'static str,
-    pub(super) run: fn(&Shell) -> Result<StepResult>,
+    pub(super) when: When,
+    pub(super) run: fn(&Shell, &Run) -> Result<StepResult>,
+}
+
+/// The smallest tier that has a step.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum When {
+    Quick,
+    Default,
+    /// Every landing. It needs more than Rust.
+    Landing,
+    /// Landings of these shares.
+    Shares(&'static [u8]),
+    /// Only with `--only`.
+    OnRequest,
 }
 
 /// All checks, in the order in which they are run.
-pub(super) const STEPS: [Step; 8] = [
-    Step { name: "fmt", about: "the formatting is rustfmt's", run: fmt },
-    Step { name: "layers", about: "crates depend on each other only as the design says", run: layers::check },
-    Step { name: "house", about: "lengths, docs, words, links, protos", run: house::check },
+pub(super) const STEPS: [Step; 17] = [
+    Step { name: "fmt", about: "the formatting is rustfmt's", when: When::Quick, run: fmt },
+    Step {
+        name: "layers",
+        about: "crates depend on each other only as the design says",
+        when: When::Quick,
+        run: |shell, _| layers::check(shell),
+    },
+    Step {
+        name: "house",
+        about: "lengths, docs, words, links, protos",
+        when: When::Quick,
+        run: |shell, _| house::check(shell),
+    },
     Step {
         name: "dependencies",
         about: "licences and sources of everything we build from",
-        run: dependencies::check,
+        when: When::Default,
+        run: |shell, _| dependencies::check(shell),
+    },
+    Step {
+        name: "features",
+        about: "all builds give dependencies the same features",
+        when: When::Default,
+        run: |shell, _| features::check(shell),
+    },
+    Step {
+        name: "scripts",
+        about: "shell scripts pass ShellCheck; installs it",
+        when: When::Landing,
+        run: |shell, _| scripts::check(shell),
     },
     Step {
         name: "build",
         about: "everything compiles without a warning of rustc, clippy or rustdoc",
-        run: build,
+        when: When::Quick,
+        run: |shell, run| compile(shell, testing::programs::build_command(shell, &run.tier)),
     },
-    Step { name: "sim", about: "no promise is broken in 2000 simulated fleets", run: sim::check },
+    Step {
+        name: "sim",
+        about: "no promise is broken in 2000 simulated fleets",
+        when: When::Default,
+        run: |shell, _| sim::check(shell),
+    },
+    Step { name: "test", about: "the tests that need only Rust", when: When::Quick, run: testing::check },
     Step {
         name: "mutants",
         about: "never two groups form, and the simulator finds every planted bug",
-        run: mutants::check,
+        when: When::Shares(&[1]),
+        run: |shell, _| mutants::check(shell),
     },
-    Step { name: "test", about: "all tests, and the slowest of them", run: test },
-];
-
-/// Checks that need more than Rust, or compile the clients of AWS: only `--all` runs them, or their names.
-pub(super) const MORE: [Step; 5] = [
-    Step { name: "nix", about: "stores, keys and caches of Nix itself; installs Nix", run: nix::check },
+    Step {
+        name: "nix",
+        about: "stores, keys and caches of Nix itself; installs Nix",
+        when: When::Shares(&[2]),
+        run: nix::check,
+    },
     Step {
         name: "conformance",
         about: "fakeaws says what moto says, or is right about it; needs Python",
-        run: conformance::check,
+        when: When::Shares(&[3]),
+        run: |shell, _| conformance::check(shell),
     },
     Step {
         name: "terraform",
         about: "modules for AWS, tested and applied to moto; needs Python, and installs Terraform",
-        run: terraform::check,
+        when: When::Shares(&[4]),
+        run: |shell, _| terraform::check(shell),
     },
-    Step { name: "aws", about: "AWS's clients, and agents with them, on fakeaws", run: aws::check },
+    Step {
+        name: "aws",
+        about: "AWS's clients, and agents with them, on fakeaws",
+        when: When::Shares(&[5]),
+        run: aws::check,
+    },
     Step {
         name: "lab",
         about: "fleets of separate hosts under load; needs root, installs tools",
+        when: When::Shares(LAB_SHARES),
         run: lab::check,
     },
-];
-
-/// Checks that take long and rarely fail: they are run when they are named.
-pub(super) const BY_NAME: [Step; 2] = [
     Step {
         name: "survivors",
         about: "no place of what has changed in `model` can be changed unnoticed",
-        run: survivors::check,
+        when: When::OnRequest,
+        run: |shell, _| survivors::check(shell),
     },
     Step {
         name: "package",
         about: "a clean Debian takes the package, its upgrade and its removal; needs root, installs tools",
-        run: package::check,
+        when: When::OnRequest,
+        run: |shell, _| package::check(shell),
     },
 ];
 
+impl When {
+    /// The label in `--list`.
+    pub(super) fn label(self) -> String {
+        match self {
+            Self::Quick => "--quick".to_owned(),
+            Self::Default => "default".to_owned(),
+            Self::Landing => "--landing".to_owned(),
+            Self::Shares(shares) => {
+                format!("share {}", shares.iter().map(u8::to_string).collect::<Vec<_>>().join(","))
+            }
+            Self::OnRequest => "--only".to_owned(),
+        }
+    }
+}
+
 impl Step {
-    /// Sees to what it needs besides Rust, so that it is not found out after an hour that it cannot be run.
-    pub(super) fn prepare(&self, shell: &Shell) -> Result<()> {
+    pub(super) fn is_in(&self, tier: &Tier) -> bool {
+        match (self.when, tier) {
+            (When::Quick, Tier::Quick(changes)) => {
+                !matches!(self.name, "build" | "test") || changes.packages().next().is_some()
+            }
+            (When::OnRequest, _) | (_, Tier::Quick(_)) => false,
+            (When::Quick | When::Default, _) | (_, Tier::All) | (When::Landing, Tier::Landing(_)) => true,
+            (When::Shares(shares), Tier::Landing(share)) => shares.contains(&share.0),
+            (_, Tier::Default) => false,
+        }
+    }
+
+    /// Installs what it needs besides Rust, so that a missing tool is reported before the long steps.
+    pub(super) fn prepare(&self, shell: &Shell, tier: &Tier) -> Result<()> {
         match self.name {
-            "nix" => setup::ensure(self.name),
+            "nix" | "scripts" => setup::ensure(self.name),
             "conformance" => conformance::prepare(shell),
             "aws" => {
-                aws::prepare(shell);
+                aws::compile_ahead(shell);
                 Ok(())
             }
-            "lab" => lab::prepare(),
+            "lab" => {
+                aws::compile_ahead(shell);
+                lab::prepare()
+            }
             "terraform" => terraform::prepare(shell),
             "package" => package::prepare(),
-            "test" => released::prepare(shell),
+            "test" => {
+                if matches!(tier, Tier::Landing(_) | Tier::All) {
+                    // Without it the tests of signatures skip themselves.
+                    setup::ensure("ssh")?;
+                }
+                released::prepare(shell, released::needed_by(tier))
+            }
             _ => Ok(()),
         }
     }
 }
 
-fn fmt(shell: &Shell) -> Result<StepResult> {
-    quiet(shell, shell.cargo(["fmt", "--all", "--check", "--", "--color", "never"]))
+fn fmt(shell: &Shell, _: &Run) -> Result<StepResult> {
+    Ok(shell.run(shell.cargo(["fmt", "--all", "--check", "--", "--color", "never"]))?.into())
 }
 
-fn build(shell: &Shell) -> Result<StepResult> {
-    quiet(shell, shell.strict_cargo(["build", "--locked", "--workspace", "--bins", "--tests", "--examples"]))
-}
-
-/// The cluster tests start our binaries, which no test depends on: they are built in one go with the tests, because two builds would choose
-/// two sets of features and compile many crates twice. Some of them start the last release's, too.
-fn test(shell: &Shell) -> Result<StepResult> {
-    released::build(shell)?;
-    let build = shell.strict_cargo(["build", "--locked", "--workspace", "--bins", "--tests"]);
-    programs::check(shell, build, |_| ())
-}
-
-fn quiet(shell: &Shell, command: Command) -> Result<StepResult> {
-    let ran = shell.compile(command)?;
-    Ok(if ran.succeeded {
-        StepResult::Passed { notes: Vec::new() }
-    } else {
-        StepResult::Failed { report: ran.unseen }
-    })
+fn compile(shell: &Shell, command: Command) -> Result<StepResult> {
+    Ok(shell.compile(command)?.into())
 }

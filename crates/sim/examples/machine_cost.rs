@@ -1,5 +1,4 @@
-//! What one plan and one log entry cost in a large fleet, in time on a processor. It measures, asserts no time, and is run by hand:
-//! `cargo test --profile sim -p sim --test cost -- --ignored --nocapture`.
+//! Measures the processor time of one plan and one log entry in a large fleet: `cargo run --profile sim -p sim --example machine_cost`.
 
 use std::{fs, sync::Arc, time::Duration};
 
@@ -194,9 +193,7 @@ fn ms(time: Duration) -> String {
     format!("{:.3}", time.as_secs_f64() * 1e3)
 }
 
-#[test]
-#[ignore = "measures, and decides nothing; run by hand"]
-fn a_plan_and_an_entry() {
+fn main() {
     println!("| hosts | services | plan, at rest | plan, one rolls | plan, all roll | one entry | state |");
     println!("|---|---|---|---|---|---|---|");
     for (hosts, services) in [10, 100, 1000].into_iter().flat_map(|hosts| [1, 10, 50].map(|n| (hosts, n))) {

@@ -2,12 +2,9 @@
 
 mod at_rest;
 mod buckets;
-#[path = "aws/keys.rs"]
 mod keys;
 mod registrations;
-#[path = "aws/scaling.rs"]
 mod scaling;
-#[path = "aws/secrets.rs"]
 mod secrets;
 
 use std::time::Instant;
@@ -42,7 +39,11 @@ async fn serving_behind(group: &GroupOptions) -> Result<(Cloud, Stage, v1::PushR
 }
 
 fn load(cloud: &Cloud) -> Load {
-    Load::start(LoadOptions { long_ms: 100..=600, think: tests::THINK, ..LoadOptions::new(cloud.front) })
+    Load::start_for_test(LoadOptions {
+        long_ms: 100..=600,
+        think: tests::THINK,
+        ..LoadOptions::new(cloud.front)
+    })
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,0 +1,3 @@
+//! Cargo considers build dependencies only for a crate with a build script.
+
+fn main() {}

@@ -1,0 +1,57 @@
+//! Checks that all builds give dependencies the same features.
+//!
+//! Cargo picks features by the packages of one command. Where they differ, it compiles the dependency again, and all that depends on it.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+
+use crate::{
+    build::WITH_AWS,
+    shell::Shell,
+    verify::{Problem, StepResult},
+};
+
+/// The crate that asks for all features.
+pub(crate) const CRATE: &str = "features";
+pub(crate) const MANIFEST: &str = "crates/features/Cargo.toml";
+
+/// The smallest build, of [`CRATE`] alone, has the same features as the largest.
+pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
+    let tree = |packages: &[&str]| {
+        let mut command = shell.cargo(["tree", "--locked", "--prefix", "none", "--format", "{p}|{f}"]);
+        command.args(packages);
+        shell.read(command)
+    };
+    let (smallest, largest) = (tree(&["-p", CRATE])?, tree(&["--workspace", "--features", WITH_AWS])?);
+    Ok(StepResult::from_problems(differences(&smallest, &largest)))
+}
+
+fn differences(smallest: &str, largest: &str) -> Vec<Problem> {
+    let (smallest, largest) = (dependencies(smallest), dependencies(largest));
+    let is_shared = |name| smallest.iter().any(|(known, _)| *known == name);
+    let differing = largest.difference(&smallest).filter(|(name, _)| is_shared(*name));
+    let problem = |(name, features): &(&str, &str)| {
+        Problem::of(MANIFEST, format!("some builds give {name} the features {features}: ask for them here"))
+    };
+    differing.map(problem).collect()
+}
+
+/// The crates of others in the output of `cargo tree`, with their features. Ours have a path.
+fn dependencies(tree: &str) -> BTreeSet<(&str, &str)> {
+    let crates = tree.lines().filter_map(|line| line.trim_end_matches(" (*)").split_once('|'));
+    crates.filter(|(name, _)| !name.contains(" (/")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_shared_dependency_with_other_features_is_named() {
+        let smallest = "agent v1 (/r/agent)|\ntime v1|std\nsyn v3|full\nsyn v3|full (*)\n";
+        let largest = "agent v1 (/r/agent)|aws\ntime v1|parsing,std (*)\nsyn v3|full\naws-config v1|rt\n";
+        let found: Vec<String> = differences(smallest, largest).into_iter().map(|it| it.text).collect();
+        assert_eq!(found, ["some builds give time v1 the features parsing,std: ask for them here"]);
+    }
+}

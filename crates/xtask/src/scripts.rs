@@ -1,0 +1,57 @@
+//! Runs ShellCheck on the shell scripts.
+
+use std::{fs, path::Path, process::Command};
+
+use anyhow::Result;
+
+use crate::{house::Tree, shell::Shell, verify::StepResult};
+
+/// Scripts from before this check. The list only gets shorter.
+const EXEMPT: [&str; 6] = [
+    "nixos/publish.sh",
+    "nixos/tests/runner.sh",
+    "terraform/fleet/userdata/common.sh",
+    "crates/bench/src/peers/ctl",
+    "crates/xtask/rustc",
+    "packaging/trial/inside.sh",
+];
+
+pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
+    let tree = Tree::read(shell.root())?;
+    let scripts = tree.paths().filter(|path| {
+        let text = || fs::read_to_string(shell.root().join(path)).unwrap_or_default();
+        is_script(path, text) && !EXEMPT.iter().any(|exempt| path == exempt)
+    });
+    let mut command = Command::new("shellcheck");
+    command.args(["--external-sources", "--source-path=SCRIPTDIR", "--color=never"]).args(scripts);
+    command.current_dir(shell.root());
+    Ok(shell.run(command)?.into())
+}
+
+/// Whether a file ends in `.sh`, or has no extension and names a shell in its first line.
+fn is_script(path: &Path, text: impl FnOnce() -> String) -> bool {
+    let names_shell = |line: &str| {
+        let mut words = line.split([' ', '/']);
+        line.starts_with("#!") && words.any(|word| matches!(word, "sh" | "bash" | "dash"))
+    };
+    match path.extension() {
+        Some(extension) => extension == "sh",
+        None => text().lines().next().is_some_and(names_shell),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scripts_are_found_by_extension_or_first_line() {
+        let is = |path: &str, text: &str| is_script(path.as_ref(), || text.to_owned());
+        assert!(
+            is("a.sh", "") && is("bin/serve", "#!/bin/sh -e\n") && is(".ci/run", "#!/usr/bin/env bash\n")
+        );
+        assert!(
+            !is("a.sh.tftpl", "#!/bin/sh\n") && !is("tool", "#!/usr/bin/python3\n") && !is("LICENSE", "sh")
+        );
+    }
+}

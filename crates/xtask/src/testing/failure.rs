@@ -1,0 +1,93 @@
+//! Reads a failed test's output, to decide whether it may be tried again.
+//!
+//! A busy machine can make a test miss a deadline. It cannot excuse a failed request or a second migration: races show up on busy machines first.
+
+/// The root cause of an error, or the start of a panic's message, that marks a missed deadline. Tokio's timeouts say the same.
+const DEADLINE: &str = "deadline has elapsed";
+/// Starts a line by which a test reports a broken promise that it had no time to assert.
+const NO_RETRY: &str = "no retry: ";
+/// The longest summary of a failure, in words.
+const SUMMARY_WORDS: usize = 60;
+
+/// Whether a missed deadline is all that went wrong.
+pub(super) fn is_missed_deadline(output: &str) -> bool {
+    let lines: Vec<&str> = output.lines().collect();
+    let mut panics = lines.windows(2).filter(|pair| is_panic(pair[0])).map(|pair| pair[1]).peekable();
+    let has_panicked = panics.peek().is_some();
+    if !panics.all(|message| message.starts_with(DEADLINE)) || lines.iter().any(|it| it.starts_with(NO_RETRY))
+    {
+        return false;
+    }
+    // A test that runs itself in a namespace reports twice; the first report has the cause.
+    let mut report = lines.iter().skip_while(|line| !is_error(line));
+    match report.next() {
+        None => has_panicked,
+        Some(first) => {
+            let mut causes = report.take_while(|line| !is_error(line));
+            first.strip_prefix("Error: ") == Some(DEADLINE) || causes.any(|line| cause(line) == DEADLINE)
+        }
+    }
+}
+
+/// The start of the test's own error or panic, in one line. Logs of its agents may come before it.
+pub(super) fn summary(output: &str) -> String {
+    let report = output.lines().skip_while(|line| !is_error(line) && !is_panic(line));
+    report.flat_map(str::split_whitespace).take(SUMMARY_WORDS).collect::<Vec<_>>().join(" ")
+}
+
+fn is_panic(line: &str) -> bool {
+    line.contains("thread '") && line.contains(" panicked at ")
+}
+
+fn is_error(line: &str) -> bool {
+    line.starts_with("Error: ")
+}
+
+/// A line below `Caused by:`, without its number.
+fn cause(line: &str) -> &str {
+    line.trim_start().trim_start_matches(|c: char| c.is_ascii_digit()).trim_start_matches(": ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WAITED: &str =
+        "--- h1 ---\na log\nError: waited 45s until it leads\n\nCaused by:\n    deadline has elapsed\n";
+    const PANIC: &str = "\nthread 'a' (7) panicked at a.rs:1:1:\n";
+
+    #[test]
+    fn a_missed_deadline_may_be_retried() {
+        for output in [
+            WAITED,
+            "Error: deadline has elapsed\n",
+            "Error: the status\n\nCaused by:\n    0: waited\n    1: deadline has elapsed\n",
+            &format!("{PANIC}deadline has elapsed: waited 30s for the keeper\n"),
+            &format!("{WAITED}Error: in its own namespace the test ended with 101\n"),
+        ] {
+            assert!(is_missed_deadline(output), "{output}");
+        }
+    }
+
+    #[test]
+    fn no_other_failure_may() {
+        for output in [
+            "",
+            "Error: the migration was run 2 times\n",
+            "Error: requests failed: deadline has elapsed\n",
+            "deadline has elapsed\nError: 1 is not 2\n",
+            &format!("Error: 1 is not 2\n{WAITED}"),
+            &format!("{PANIC}assertion failed: deadline has elapsed\n"),
+            &format!("{PANIC}deadline has elapsed\nError: 1 is not 2\n"),
+            &format!("{PANIC}a task has failed\n{WAITED}"),
+            &format!("no retry: 3 requests failed\n{WAITED}"),
+        ] {
+            assert!(!is_missed_deadline(output), "{output}");
+        }
+    }
+
+    #[test]
+    fn the_summary_leaves_out_the_logs() {
+        assert_eq!(summary(WAITED), "Error: waited 45s until it leads Caused by: deadline has elapsed");
+    }
+}

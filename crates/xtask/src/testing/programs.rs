@@ -1,0 +1,142 @@
+//! Builds test programs and lists their tests.
+
+use std::{
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+};
+
+use anyhow::{Context, Result, ensure};
+use serde::Deserialize;
+
+use super::Test;
+use crate::{
+    features,
+    shell::{Shell, describe},
+    verify::Tier,
+};
+
+/// The program with the clusters of real processes.
+pub(crate) const CLUSTER: &str = "tests/cluster";
+/// Crates whose tests start the binaries of other crates.
+const START_BINARIES: [&str; 2] = ["bench", "tests"];
+
+/// A compiled test program.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Program {
+    /// The crate's folder, and the target if it has another name: `model`, `tests/cluster`.
+    pub(crate) name: String,
+    pub(crate) executable: PathBuf,
+    /// The crate's folder, in which the program runs.
+    pub(crate) folder: PathBuf,
+    /// The tests that run.
+    pub(crate) tests: Vec<String>,
+    /// Helper processes that other tests start.
+    pub(crate) ignored: Vec<String>,
+}
+
+/// The command that compiles and lints a tier's crates. It includes the tests of steps that may not run, so that these are always linted.
+pub(crate) fn build_command(shell: &Shell, tier: &Tier) -> Command {
+    let mut command = shell.strict_cargo(["build", "--locked", "--bins", "--tests", "--examples"]);
+    match tier {
+        Tier::Quick(changes) if !changes.packages().any(|name| START_BINARIES.contains(&name)) => {
+            command.args(changes.packages().chain([features::CRATE]).flat_map(|name| ["-p", name]))
+        }
+        _ => command.args(["--workspace", "--test", "*"]),
+    };
+    command
+}
+
+/// Runs a build, and returns the test programs in it.
+pub(crate) fn build(shell: &Shell, mut build: Command) -> Result<Vec<Program>> {
+    let errors = if shell.verbose() { Stdio::inherit() } else { Stdio::piped() };
+    build.arg("--message-format=json-render-diagnostics").stderr(errors);
+    let what = describe(&build);
+    let output = shell.compiling(|| build.output()).with_context(|| format!("start {what}"))?;
+    ensure!(output.status.success(), "{what}\n{}", String::from_utf8_lossy(&output.stderr));
+    let mut programs = parse(&String::from_utf8_lossy(&output.stdout));
+    for program in &mut programs {
+        program.ignored = names(&program.executable, &["--ignored"])?;
+        program.tests = names(&program.executable, &[])?;
+        program.tests.retain(|name| !program.ignored.contains(name));
+    }
+    Ok(programs)
+}
+
+/// The tests of these programs. Clusters come first: they take longest, and the short tests fill the gaps at the end.
+pub(crate) fn list(programs: &[Program]) -> Vec<Test<'_>> {
+    let tests = programs.iter().flat_map(|program| program.tests.iter().map(|name| Test { program, name }));
+    let mut tests: Vec<Test> = tests.collect();
+    tests.sort_by_key(|test| (test.program.name != CLUSTER, test.id()));
+    tests
+}
+
+fn names(executable: &Path, filter: &[&str]) -> Result<Vec<String>> {
+    let mut command = Command::new(executable);
+    command.args(["--list", "--format", "terse"]).args(filter).stdin(Stdio::null());
+    let output = command.output().with_context(|| format!("start {}", executable.display()))?;
+    ensure!(output.status.success(), "{} ended with {}", describe(&command), output.status);
+    let listed = String::from_utf8_lossy(&output.stdout);
+    Ok(listed.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
+}
+
+/// One line of cargo's JSON output.
+#[derive(Deserialize)]
+struct Message {
+    target: Option<Target>,
+    profile: Option<Profile>,
+    manifest_path: Option<PathBuf>,
+    executable: Option<PathBuf>,
+}
+
+#[derive(Deserialize)]
+struct Target {
+    name: String,
+}
+
+#[derive(Deserialize)]
+struct Profile {
+    test: bool,
+}
+
+fn parse(messages: &str) -> Vec<Program> {
+    let messages = messages.lines().filter_map(|line| serde_json::from_str::<Message>(line).ok());
+    let program = |message: Message| {
+        message.profile.filter(|profile| profile.test)?;
+        let target = message.target?.name;
+        let folder = message.manifest_path?.parent()?.to_owned();
+        let of = folder.file_name()?.to_string_lossy().into_owned();
+        let name = if of == target { of } else { format!("{of}/{target}") };
+        Some(Program { name, executable: message.executable?, folder, tests: vec![], ignored: vec![] })
+    };
+    messages.filter_map(program).collect()
+}
+
+#[cfg(test)]
+impl Program {
+    /// A program that was never built.
+    pub(crate) fn of(name: &str, folder: &Path, tests: &[&str]) -> Self {
+        let tests = tests.iter().map(|&test| test.to_owned()).collect();
+        Self { name: name.into(), executable: PathBuf::new(), folder: folder.into(), tests, ignored: vec![] }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn test_programs_are_found_where_cargo_says_they_are() {
+        let messages = r#"
+            {"reason":"compiler-artifact","manifest_path":"/r/crates/agent/Cargo.toml","target":{"name":"deployinatord"},"profile":{"test":false},"executable":"/t/deployinatord"}
+            {"reason":"compiler-artifact","manifest_path":"/r/crates/agent/Cargo.toml","target":{"name":"agent"},"profile":{"test":true},"executable":"/t/deps/agent-1"}
+            {"reason":"compiler-artifact","manifest_path":"/r/crates/raft/Cargo.toml","target":{"name":"nodes"},"profile":{"test":true},"executable":"/t/deps/nodes-1"}
+            {"reason":"build-finished","success":true}"#;
+        let found = parse(messages);
+        let names: Vec<&str> = found.iter().map(|found| found.name.as_str()).collect();
+        assert_eq!(names, ["agent", "raft/nodes"]);
+        assert_eq!(
+            (&*found[1].executable, &*found[1].folder),
+            ("/t/deps/nodes-1".as_ref(), "/r/crates/raft".as_ref())
+        );
+    }
+}

@@ -1,0 +1,127 @@
+//! Finds the tests in the source files, to compare them with those that were built.
+//!
+//! A test behind a feature, or in a file that no `mod` names, is otherwise never run and never missed.
+
+use std::{collections::BTreeMap, path::Path};
+
+use anyhow::Result;
+
+use super::programs::Program;
+use crate::{
+    house::Tree,
+    verify::{Problem, Tier},
+};
+
+/// The tests that one step runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Suite {
+    /// All that no other suite has: they need only Rust.
+    Default,
+    Nix,
+    Aws,
+    Lab,
+}
+
+/// The other suites, with their programs and the beginnings of their sources' paths.
+const SUITES: [(Suite, &[&str], &[&str]); 3] = [
+    (Suite::Nix, &["nix/real", "tests/nix"], &["crates/nix/tests/real/", "tests/tests/nix"]),
+    (
+        Suite::Aws,
+        &["aws/sdk", "tests/aws", "tests/tls"],
+        &["crates/aws/src/sdk", "crates/aws/tests/sdk/", "tests/tests/aws", "tests/tests/tls.rs"],
+    ),
+    (Suite::Lab, &["tests/lab"], &["tests/lab/"]),
+];
+
+impl Suite {
+    pub(super) fn of_program(name: &str) -> Self {
+        SUITES.iter().find(|(_, programs, _)| programs.contains(&name)).map_or(Self::Default, |it| it.0)
+    }
+
+    fn of_source(path: &Path) -> Self {
+        let has = |sources: &[&str]| sources.iter().any(|start| path.to_string_lossy().starts_with(start));
+        SUITES.iter().find(|(_, _, sources)| has(sources)).map_or(Self::Default, |it| it.0)
+    }
+}
+
+/// The tests of a suite that are in none of these programs.
+pub(crate) fn not_built(
+    root: &Path,
+    suite: Suite,
+    programs: &[Program],
+    tier: &Tier,
+) -> Result<Vec<Problem>> {
+    let tree = Tree::read(root)?;
+    let sources = tree.with_extension("rs").filter(|(path, _)| match tier {
+        Tier::Quick(changes) => changes.has_crate_of(path),
+        _ => true,
+    });
+    Ok(missing(root, sources.filter(|(path, _)| Suite::of_source(path) == suite), programs))
+}
+
+fn missing<'t>(
+    root: &Path,
+    sources: impl Iterator<Item = (&'t Path, &'t str)>,
+    programs: &[Program],
+) -> Vec<Problem> {
+    // Modules of one crate can have tests of the same name, so each built test accounts for one in the sources.
+    let mut built: BTreeMap<&str, Vec<&Path>> = BTreeMap::new();
+    for program in programs {
+        for name in program.tests.iter().chain(&program.ignored) {
+            built.entry(name.rsplit("::").next().unwrap_or(name)).or_default().push(&program.folder);
+        }
+    }
+    let mut problems = Vec::new();
+    for (path, text) in sources {
+        for (line, name) in tests_in(text) {
+            let folders = built.entry(name).or_default();
+            match folders.iter().position(|folder| root.join(path).starts_with(folder)) {
+                Some(index) => drop(folders.swap_remove(index)),
+                None => {
+                    let advice = "declare its module, or name its file in SUITES of crates/xtask/src/testing/sources.rs";
+                    problems.push(Problem::at(
+                        path,
+                        line,
+                        format!("the test {name} was not built: {advice}"),
+                    ));
+                }
+            }
+        }
+    }
+    problems
+}
+
+/// The functions that have a test attribute, with their lines.
+fn tests_in(text: &str) -> Vec<(usize, &str)> {
+    let (mut tests, mut is_test) = (Vec::new(), false);
+    for (number, line) in (1..).zip(text.lines().map(str::trim_start)) {
+        is_test |= line == "#[test]" || line.starts_with("#[tokio::test");
+        let function = line.trim_start_matches("async ").strip_prefix("fn ");
+        if let Some((name, _)) = function.and_then(|rest| rest.split_once('(')).filter(|_| is_test) {
+            is_test = false;
+            // The names of a macro's tests are not in its source.
+            if !name.starts_with('$') {
+                tests.push((number, name));
+            }
+        }
+    }
+    tests
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_test_that_no_program_has_is_named() {
+        let text = "#[test]\nfn one() {}\nfn helper() {}\n  #[tokio::test]\n  #[should_panic]\n  async fn two() {}\n";
+        let sources = [(Path::new("crates/a/src/x.rs"), text), (Path::new("crates/a/src/y.rs"), text)];
+        let programs = [
+            Program::of("a", "/r/crates/a".as_ref(), &["x::one", "x::two", "y::one"]),
+            Program::of("b", "/r/crates/b".as_ref(), &["y::two"]),
+        ];
+        let found = missing("/r".as_ref(), sources.into_iter(), &programs);
+        let [only] = &found[..] else { panic!("{found:?}") };
+        assert!(only.to_string().starts_with("crates/a/src/y.rs:6: the test two was not built"), "{only}");
+    }
+}

@@ -1,0 +1,97 @@
+//! The crates that `cargo verify --quick` checks.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context, Result};
+
+use crate::{
+    metadata::Metadata,
+    shell::Shell,
+    testing::{Test, programs::CLUSTER},
+};
+
+/// Sources outside of the folder of the crate that compiles them.
+const OUTSIDE: [(&str, &str); 1] = [("proto", "crates/api")];
+const CLUSTER_TESTS: &str = "tests/tests";
+
+/// What differs from a commit, untracked files included.
+#[derive(Debug)]
+pub(crate) struct Changes {
+    root: PathBuf,
+    files: Vec<PathBuf>,
+    /// The changed crates, with their folders below the root.
+    crates: BTreeMap<String, PathBuf>,
+}
+
+impl Changes {
+    pub(super) fn since(shell: &Shell, commit: &str) -> Result<Self> {
+        let changed = shell.git(["diff", "--name-only", "--no-renames", commit, "--"]);
+        let changed = changed.with_context(|| format!("list the changes since {commit}"))?;
+        let new = shell.git(["ls-files", "--others", "--exclude-standard"])?;
+        let metadata = Metadata::of_workspace(shell)?;
+        let folders = metadata.members().filter_map(|package| {
+            Some((package.name.clone(), metadata.relative(package.manifest_path.parent()?).to_owned()))
+        });
+        Ok(Self::new(shell.root(), changed.lines().chain(new.lines()), folders.collect()))
+    }
+
+    fn new<'f>(
+        root: &Path,
+        files: impl Iterator<Item = &'f str>,
+        mut crates: BTreeMap<String, PathBuf>,
+    ) -> Self {
+        let files: Vec<PathBuf> = files.map(PathBuf::from).collect();
+        let has = |folder: &Path| files.iter().any(|file| file.starts_with(folder));
+        crates.retain(|_, folder| {
+            has(folder)
+                || OUTSIDE.iter().any(|(outside, of)| folder == Path::new(of) && has(outside.as_ref()))
+        });
+        Self { root: root.to_owned(), files, crates }
+    }
+
+    pub(crate) fn packages(&self) -> impl Iterator<Item = &str> {
+        self.crates.keys().map(String::as_str)
+    }
+
+    /// Whether this file, by its path below the root, is in a changed crate.
+    pub(crate) fn has_crate_of(&self, path: &Path) -> bool {
+        self.crates.values().any(|folder| path.starts_with(folder))
+    }
+
+    /// Whether a test is of a changed crate. Cluster tests take minutes together, so only those of changed files count.
+    pub(crate) fn selects(&self, test: &Test) -> bool {
+        if test.program.name != CLUSTER {
+            return test
+                .program
+                .folder
+                .strip_prefix(&self.root)
+                .is_ok_and(|folder| self.has_crate_of(folder));
+        }
+        let module = Path::new(CLUSTER_TESTS).join(test.name.split("::").next().unwrap_or_default());
+        self.files.iter().any(|file| file.with_extension("").starts_with(&module))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::programs::Program;
+
+    #[test]
+    fn the_tests_of_changed_crates_and_of_changed_cluster_files_are_selected() {
+        let crates =
+            [("api", "crates/api"), ("nixstore", "crates/nix"), ("cli", "crates/cli"), ("tests", "tests")];
+        let crates = crates.map(|(name, folder)| (name.to_owned(), PathBuf::from(folder))).into();
+        let files = ["README.md", "proto/a.proto", "crates/nix/src/lib.rs", "tests/tests/logs.rs"];
+        let changes = Changes::new("/r".as_ref(), files.into_iter(), crates);
+        assert_eq!(changes.packages().collect::<Vec<_>>(), ["api", "nixstore", "tests"]);
+        let selects = |program, folder: &str, name| {
+            changes.selects(&Test { program: &Program::of(program, folder.as_ref(), &[]), name })
+        };
+        assert!(selects("api", "/r/crates/api", "a") && !selects("cli/it", "/r/crates/cli", "a"));
+        assert!(selects(CLUSTER, "/r/tests", "logs::a") && !selects(CLUSTER, "/r/tests", "rollout::a"));
+    }
+}

@@ -1,0 +1,85 @@
+//! The tiers of `cargo verify`, and the shares into which landings divide the slow steps.
+
+use std::{fmt, str::FromStr};
+
+use anyhow::{Context, Result};
+
+use super::changes::Changes;
+use crate::shell::Shell;
+
+const SHARE_COUNT: u8 = 8;
+/// The shares among which the slow tests of `tests/tiers.toml` are divided.
+pub(crate) const SLOW_TEST_SHARES: &[u8] = &[1, 2, 3, 4];
+/// The shares among which the lab's scenarios are divided.
+pub(crate) const LAB_SHARES: &[u8] = &[6, 7, 8];
+
+/// How much is checked.
+#[derive(Debug)]
+pub(crate) enum Tier {
+    /// Formatting, lints and the tests of the changed crates.
+    Quick(Changes),
+    /// What needs only Rust, without the slow tests.
+    Default,
+    /// The default, and one share of the rest.
+    Landing(Share),
+    All,
+}
+
+impl Tier {
+    /// Whether this is a landing that runs item `number` of a list which is dealt out among `shares`.
+    pub(crate) fn has_part(&self, shares: &[u8], number: usize) -> bool {
+        matches!(self, Self::Landing(Share(own)) if shares[number % shares.len()] == *own)
+    }
+}
+
+/// One part of the slow steps, counted from 1.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Share(pub(super) u8);
+
+impl Share {
+    /// The share of the commit that is checked out. CI's clone knows no base to compare with, and this way a run can be repeated.
+    pub(super) fn of_head(shell: &Shell) -> Result<Self> {
+        let commit =
+            shell.git(["rev-parse", "HEAD"]).context("find the commit; without one, give --share")?;
+        Self::of_commit(&commit)
+    }
+
+    fn of_commit(commit: &str) -> Result<Self> {
+        let byte = commit.get(..2).and_then(|digits| u8::from_str_radix(digits, 16).ok());
+        Ok(Self(byte.with_context(|| format!("{commit:?} is not a commit"))? % SHARE_COUNT + 1))
+    }
+
+    #[cfg(test)]
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        (1..=SHARE_COUNT).map(Self)
+    }
+}
+
+impl FromStr for Share {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let number = text.parse().ok().filter(|number| (1..=SHARE_COUNT).contains(number));
+        number.map(Self).ok_or_else(|| format!("must be a number from 1 to {SHARE_COUNT}"))
+    }
+}
+
+impl fmt::Display for Share {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "share {} of {SHARE_COUNT}", self.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commits_fall_evenly_on_the_shares() {
+        let shares: Vec<Share> =
+            (0..=255).map(|byte| Share::of_commit(&format!("{byte:02x}f1")).unwrap()).collect();
+        for share in Share::all() {
+            assert_eq!(shares.iter().filter(|it| **it == share).count(), 256 / usize::from(SHARE_COUNT));
+        }
+    }
+}

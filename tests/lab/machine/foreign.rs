@@ -1,0 +1,34 @@
+//! Hides from a host with systemd what other packages of this machine would set up in it, as its root is this machine's.
+//!
+//! Debian's `nix-setup-systemd`, for one, creates the folder of Nix's socket with mode 770.
+
+use std::{collections::BTreeSet, fs, path::PathBuf};
+
+use anyhow::Result;
+
+use crate::net;
+
+/// Folders whose files take effect at a boot, or in each run of Nix.
+const FOLDERS: [&str; 8] = [
+    "/etc/cloud/cloud.cfg.d",
+    "/etc/environment.d",
+    "/etc/nix",
+    "/etc/sysusers.d",
+    "/etc/tmpfiles.d",
+    "/usr/lib/environment.d",
+    "/usr/lib/sysusers.d",
+    "/usr/lib/tmpfiles.d",
+];
+/// The packages whose files in these folders a host keeps.
+const KEPT: [&str; 2] = ["systemd", "cloud-init"];
+
+/// The arguments of `systemd-nspawn` that make the other files empty.
+pub(super) fn hidden() -> Result<Vec<String>> {
+    let listed = net::run(&[&["dpkg-query", "--listfiles"][..], &KEPT].concat())?;
+    let kept: BTreeSet<PathBuf> = listed.lines().filter_map(|file| fs::canonicalize(file).ok()).collect();
+    let entries = FOLDERS.iter().flat_map(|folder| fs::read_dir(folder).into_iter().flatten().flatten());
+    // A mount on a link would hide its target, which may be used for more.
+    let files = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
+    let foreign = files.map(|entry| entry.path()).filter(|file| !kept.contains(file));
+    Ok(foreign.map(|file| format!("--bind-ro=/dev/null:{}", file.display())).collect())
+}

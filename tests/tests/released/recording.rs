@@ -1,0 +1,39 @@
+//! Unpacks a recorded fleet.
+
+use std::{fs, net::SocketAddr, path::Path, process::Command};
+
+use anyhow::{Context, Result, ensure};
+use demo::fleet::Agent;
+use tests::{Stage, within};
+use tokio::net::TcpListener;
+
+/// The folder that the recorded files name.
+const RECORDED_AT: &str = "/tmp/deployinator-released";
+
+/// Puts the recorded hosts in the place of the stage's own, as after a boot. No agent is started.
+///
+/// Their addresses are stored in their state, so tests of one recording take turns. The returned listener is the turn: drop it after the stage.
+pub(super) async fn restore(stage: &mut Stage, archive: &Path) -> Result<TcpListener> {
+    let dir = stage.dir().to_owned();
+    let unpacked = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(&dir).status();
+    ensure!(unpacked.context("start tar")?.success(), "{} cannot be unpacked", archive.display());
+    let service = stage.agent_program().with_file_name("demo-service");
+    fs::write(dir.join("environment"), format!("DEMO_SERVICE={}\n", service.display()))?;
+    for agent in &mut stage.fleet.agents {
+        let Agent { config, address, advertised, environment, .. } = agent;
+        let text = relocate(config, &dir)?;
+        let listen = text.split_once("listen = \"").and_then(|(_, rest)| rest.split('"').next());
+        *address = listen.context("agent.listen")?.parse()?;
+        *advertised = *address;
+        environment.push(("DEPLOYINATOR_BOOT_ID".into(), "boot of a test".into()));
+    }
+    let turn = SocketAddr::new(stage.fleet.agents[0].address.ip(), 7099);
+    within("no other test uses the recorded fleet", async || TcpListener::bind(turn).await.ok()).await
+}
+
+/// Makes the paths in a recorded file point below `dir`, and returns its new text.
+pub(super) fn relocate(file: &Path, dir: &Path) -> Result<String> {
+    let text = fs::read_to_string(file)?.replace(RECORDED_AT, &dir.display().to_string());
+    fs::write(file, &text)?;
+    Ok(text)
+}

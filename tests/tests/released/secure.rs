@@ -1,0 +1,140 @@
+//! The fleet of `record-secure.sh`: TLS keys, signatures, a held socket, and a rollout in the middle of an overlap.
+
+use std::{fs, process::Stdio};
+
+use anyhow::{Context, Result, ensure};
+use demo::{
+    fleet::{BESIDE_PORT, SERVICE_PORT},
+    programs::Released,
+};
+use serde_json::Value;
+use tests::{PATIENCE, Stage, answer_at, skipped, within};
+use tls::{Book, Credentials, Kind, Name, OwnKey, Sources};
+use tokio::{net::TcpListener, process::Command, time::timeout};
+
+use super::{
+    recorded,
+    recording::{relocate, restore},
+};
+
+const CLUSTER: &str = "released";
+const HELD_PORT: u16 = 8200;
+
+fn instance(number: usize) -> String {
+    format!("i-{:017x}", number + 1)
+}
+
+/// The recorded fleet, with a list of hosts and the local balancer in the place of AWS.
+async fn restored() -> Result<(TcpListener, Stage)> {
+    let mut stage = Stage::plaintext(3).await?;
+    let turn = restore(&mut stage, &recorded(Released::LAST, "secure.tar.gz")).await?;
+    let (dir, agents) = (stage.dir(), &stage.fleet.agents);
+    relocate(&dir.join("config/deployinator/fleets/released.json"), dir)?;
+    let host =
+        |number| format!("{{ host = '{}', address = '{}' }}", instance(number), agents[number].address);
+    let hosts = [0, 1, 2].map(host).join(", ");
+    let balancer = stage.balancer.as_ref().context("a balancer")?.admin_url();
+    for (number, agent) in agents.iter().enumerate() {
+        let (tls, recorded) = (dir.join(instance(number)), fs::read_to_string(&agent.config)?);
+        let text = format!(
+            "transport.tls = {tls:?}\ninventory = {{ kind = 'static', hosts = [{hosts}] }}\n\
+             service.web.balancer = {{ kind = 'local', url = '{balancer}' }}\n{recorded}"
+        );
+        fs::write(&agent.config, text)?;
+    }
+    Ok((turn, stage))
+}
+
+/// Runs the command line, which finds agents and certificate by the saved fleet alone.
+async fn run(stage: &Stage, arguments: &str) -> Result<String> {
+    let mut cli = Command::new(stage.agent_program().with_file_name("deployinator"));
+    cli.env_clear().env("XDG_CONFIG_HOME", stage.dir().join("config")).env("USER", "ann");
+    cli.args(arguments.split(' ')).current_dir(stage.dir()).stdin(Stdio::null()).kill_on_drop(true);
+    let output =
+        timeout(PATIENCE, cli.output()).await.with_context(|| format!("waited for `{arguments}`"))??;
+    ensure!(output.status.success(), "`{arguments}`: {output:?}");
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+async fn json(stage: &Stage, arguments: &str) -> Result<Value> {
+    Ok(serde_json::from_str(&run(stage, &format!("{arguments} --output json")).await?)?)
+}
+
+/// The number of hosts that the agents know for the service `web`.
+async fn hosts(stage: &Stage) -> Option<usize> {
+    let status = json(stage, "status web").await.ok().filter(|status| status["stale"].is_null())?;
+    Some(status["services"][0]["hosts"].as_array()?.len())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_signed_overlap_is_finished_over_tls_and_the_held_socket_is_back() -> Result<()> {
+    if Command::new("ssh-keygen").arg("-?").output().await.is_err() {
+        skipped("this machine has no ssh-keygen");
+        return Ok(());
+    }
+    let (_turn, mut stage) = restored().await?;
+    let file = |number: usize, name: &str| stage.fleet.agents[number].state.join("services").join(name);
+    for number in [0, 1] {
+        ensure!(fs::read_to_string(file(number, "web/ledger.json"))?.contains("\"v2\""), "side B is in use");
+    }
+    // The third host now needs the signatures that the fleet has stored.
+    fs::remove_file(file(2, "web/signed.json"))?;
+    stage.fleet.start_all()?;
+    within("the agents answer", async || hosts(&stage).await).await?;
+    run(&stage, "watch web").await?;
+
+    let status = json(&stage, "status").await?;
+    for agent in &stage.fleet.agents {
+        let ip = agent.address.ip();
+        let held = within("the held socket answers", async || answer_at(ip, HELD_PORT).await.ok()).await?;
+        assert_eq!(held, status["services"][0]["completed"]);
+        assert_eq!(answer_at(ip, BESIDE_PORT).await?, status["services"][1]["completed"]);
+        let is_gone = async || answer_at(ip, SERVICE_PORT).await.is_err().then_some(());
+        within("the old release has stopped", is_gone).await?;
+    }
+    assert_ne!(status["services"][0]["completed"], status["services"][1]["completed"]);
+    ensure!(!stage.dir().join("runs").exists(), "the migration was run again");
+
+    // The CA still issues certificates that the fleet takes.
+    run(&stage, "ca person bob").await?;
+    assert_eq!(json(&stage, "whoami --tls bob").await?["role"], "viewer");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_with_keys_and_signatures_brings_its_fleet_back() -> Result<()> {
+    let (_turn, mut stage) = restored().await?;
+    stage.fleet.agents.iter().try_for_each(|agent| fs::remove_dir_all(&agent.state))?;
+    stage.fleet.start_all()?;
+    within("a new cluster has formed", async || hosts(&stage).await.filter(|hosts| *hosts == 3)).await?;
+    let lost = [0, 1, 2].map(instance).join(" ");
+    run(&stage, &format!("cluster recover --from fleet.backup --lost {lost} --reason fire --yes")).await?;
+    let history = async || json(&stage, "history web").await.ok()?["rollouts"].as_array().map(Vec::len);
+    within("the history is back", async || history().await.filter(|rollouts| *rollouts == 2)).await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_that_aws_has_proven_are_still_known() -> Result<()> {
+    let (_turn, stage) = restored().await?;
+    let books =
+        stage.fleet.agents.iter().map(|agent| Book::open(&agent.state.join("tls/keys.json"), CLUSTER));
+    let books: Vec<Book> = books.collect();
+    for (number, agent) in stage.fleet.agents.iter().enumerate() {
+        let name = Name { fleet: CLUSTER.into(), kind: Kind::Host, own: instance(number) };
+        let own = OwnKey { file: agent.state.join("tls/tls.key"), name, ca: None };
+        let key = Credentials::new(Sources { own: Some(own), ..Sources::default() })?.own_key();
+        let key = key.context("its own key")?;
+        for book in &books {
+            let entry = book.get(key, agent.address.ip()).context("the key is in each book")?;
+            assert_eq!(entry.verified.owner.host().map(ToString::to_string), Some(instance(number)));
+            assert!(book.is_tls_only());
+        }
+        if number == 0 {
+            let renewal: tls::Renewal =
+                serde_json::from_slice(&fs::read(agent.state.join("tls/tls.renewal"))?)?;
+            assert_eq!(renewal.keys().map(|[_, new]| new), Some(key));
+        }
+    }
+    Ok(())
+}
