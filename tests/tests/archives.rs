@@ -80,7 +80,8 @@ async fn who_pushes_an_archive_of_what_is_stuck_as_a_directory_is_told_to_abort_
     let refused = stage.push_at(leader, &address, None).await?.expect_err("nobody would fetch it from there");
     assert_eq!(exit_of(&refused), Some(5), "{refused:?}");
     ensure!(next_of(&refused).is_some_and(|next| next.contains("abort")), "{refused:?}");
-    let abort = v1::AbortRequest { service: SERVICE.into(), by: by("it is stuck"), leave: false };
+    let abort =
+        v1::AbortRequest { service: SERVICE.into(), by: by("it is stuck"), leave: false, basis: None };
     client(stage.fleet.agents[leader].address).await?.abort(abort).await?;
     let push = stage.push_at(leader, &address, None).await??;
     ensure!(!push.joined && push.rollout != stuck.rollout, "{push:?}");
@@ -118,10 +119,10 @@ fn free_port() -> Result<u16> {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_release_of_the_terraform_example_is_packed_and_answers() -> Result<()> {
     let python = Command::new("python3").arg("--version").output();
-    ensure!(
-        python.is_ok_and(|said| said.status.success()),
-        "the example serves by python3, which is not here: apt-get install python3"
-    );
+    if !python.is_ok_and(|said| said.status.success()) {
+        tests::skipped("the example needs python3");
+        return Ok(());
+    }
     let (mut stage, port) = (Stage::headless(1, "")?, free_port()?);
     let agent = &stage.fleet.agents[0];
     let (ip, text) = (agent.address.ip(), fs::read_to_string(&agent.config)?);

@@ -180,10 +180,11 @@ async fn hosts_call_the_leader_themselves_where_it_takes_nothing_that_is_relayed
     is_seen(&stage, &roles).await
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn agents_of_the_first_release_lead_and_follow_in_a_fleet_that_relays() -> Result<()> {
+tests::for_each_release!(older_agents_lead_and_follow_in_a_fleet_that_relays);
+
+async fn older_agents_lead_and_follow_in_a_fleet_that_relays(release: Released) -> Result<()> {
     let mut stage = Stage::plaintext(4).await?;
-    let released = Some(Released::FIRST.agent()?);
+    let released = Some(release.agent()?);
     stage.fleet.agents.iter_mut().for_each(|agent| agent.program.clone_from(&released));
     stage.fleet.start_all()?;
     stage.fleet.formed().await?;

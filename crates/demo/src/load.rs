@@ -91,7 +91,7 @@ pub struct Load {
     totals: Arc<Mutex<Totals>>,
     stop: CancellationToken,
     workers: JoinSet<()>,
-    is_of_a_test: bool,
+    forbids_retry: bool,
 }
 
 impl Load {
@@ -105,14 +105,14 @@ impl Load {
         for kind in all.into_iter().flat_map(|(kind, workers)| std::iter::repeat_n(kind, workers)) {
             workers.spawn(work(options.clone(), kind, Arc::clone(&totals), stop.clone()));
         }
-        Self { totals, stop, workers, is_of_a_test: false }
+        Self { totals, stop, workers, forbids_retry: false }
     }
 
     /// Starts the load for a test, which is [not retried](failure::forbid_retry) if a request fails.
     #[must_use]
     pub fn start_for_test(options: LoadOptions) -> Self {
         let mut load = Self::start(options);
-        load.is_of_a_test = true;
+        load.forbids_retry = true;
         load
     }
 
@@ -135,7 +135,7 @@ impl Load {
 impl Drop for Load {
     fn drop(&mut self) {
         let Totals { failed, reasons, .. } = self.snapshot();
-        if self.is_of_a_test && 0 < failed {
+        if self.forbids_retry && 0 < failed {
             failure::forbid_retry(format!("{failed} requests failed: {reasons:?}"));
         }
     }

@@ -12,7 +12,7 @@ use crate::{
     verify::{Run, StepResult},
 };
 
-/// Compiles the clients while earlier tests wait.
+/// Compiles the clients in the background, during the step `test`.
 pub(crate) fn compile_ahead(shell: &Shell) {
     shell.build_ahead(&clients(shell));
 }

@@ -1,4 +1,4 @@
-//! The project's own tools: `cargo verify` checks everything and writes nothing to the tree, `cargo xtask fix`
+//! The project's own tools: `cargo verify` runs the checks and writes nothing to the tree, `cargo xtask fix`
 //! is its writing twin, `cargo demo` builds the demo and becomes it, `cargo xtask bench` the benchmarks, `cargo xtask soak` and
 //! `cargo xtask sim` look for bugs for as long as they are given.
 //!
@@ -49,7 +49,7 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Task {
-    /// Check everything, in order; never writes to the tree.
+    /// Run the checks of a tier, in order; never writes to the tree.
     Verify(verify::Options),
     /// Format, and let clippy mend what it can.
     Fix,

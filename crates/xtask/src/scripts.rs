@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use crate::{house::Tree, shell::Shell, verify::StepResult};
 
-/// Scripts from before this check. The list only gets shorter.
+/// Scripts that do not pass. Do not add any.
 const EXEMPT: [&str; 6] = [
     "nixos/publish.sh",
     "nixos/tests/runner.sh",

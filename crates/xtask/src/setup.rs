@@ -55,10 +55,10 @@ const PARTS: [Part; 7] = [
         works: &["python3", "-c", PYTHON_WORKS],
     },
     Part {
-        name: "ssh",
-        about: "OpenSSH's client and curl, for the tests of signatures and of the benchmarks",
-        packages: &["openssh-client", "curl"],
-        programs: &["ssh-keygen", "curl"],
+        name: "test",
+        about: "OpenSSH's client, curl, Python and zstd, for the tests of signatures, userdata, examples and benchmarks",
+        packages: &["openssh-client", "curl", "python3", "zstd"],
+        programs: &["ssh-keygen", "curl", "python3", "zstd"],
         works: &[],
     },
     Part {

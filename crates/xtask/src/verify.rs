@@ -14,11 +14,9 @@ use std::{
 use anyhow::{Context, Result, bail};
 use clap::Args;
 
-use self::{
-    changes::Changes,
-    steps::{STEPS, Step},
-};
+use self::steps::{STEPS, Step};
 pub(crate) use self::{
+    changes::Changes,
     report::{Problem, StepResult},
     tier::{LAB_SHARES, SLOW_TEST_SHARES, Share, Tier},
 };

@@ -43,7 +43,7 @@ async fn a_private_file_is_for_the_services_that_use_the_release_and_nobody_else
         [0o400, 0o500, 0o500, 0o444]
     );
     if !rustix::process::geteuid().is_root() {
-        return;
+        return eprintln!("skipped: it needs root");
     }
     let check = |readers: &[u32], when: &str| {
         for user in [WWW, API, STRANGER] {
@@ -85,7 +85,7 @@ async fn what_is_put_back_is_as_private_as_it_was() {
 #[tokio::test]
 async fn file_capabilities_are_kept() {
     if !rustix::process::geteuid().is_root() {
-        return;
+        return eprintln!("skipped: it needs root");
     }
     let around = Around::new().await;
     let root = around.release();

@@ -4,6 +4,8 @@
 
 /// The root cause of an error, or the start of a panic's message, that marks a missed deadline. Tokio's timeouts say the same.
 const DEADLINE: &str = "deadline has elapsed";
+/// The end of the message when a Tokio timeout is unwrapped.
+const ELAPSED: &str = ": Elapsed(())";
 /// Starts a line by which a test reports a broken promise that it had no time to assert.
 const NO_RETRY: &str = "no retry: ";
 /// The longest summary of a failure, in words.
@@ -14,7 +16,8 @@ pub(super) fn is_missed_deadline(output: &str) -> bool {
     let lines: Vec<&str> = output.lines().collect();
     let mut panics = lines.windows(2).filter(|pair| is_panic(pair[0])).map(|pair| pair[1]).peekable();
     let has_panicked = panics.peek().is_some();
-    if !panics.all(|message| message.starts_with(DEADLINE)) || lines.iter().any(|it| it.starts_with(NO_RETRY))
+    if !panics.all(|message| message.starts_with(DEADLINE) || message.ends_with(ELAPSED))
+        || lines.iter().any(|it| it.starts_with(NO_RETRY))
     {
         return false;
     }
@@ -63,6 +66,7 @@ mod tests {
             "Error: deadline has elapsed\n",
             "Error: the status\n\nCaused by:\n    0: waited\n    1: deadline has elapsed\n",
             &format!("{PANIC}deadline has elapsed: waited 30s for the keeper\n"),
+            &format!("{PANIC}a leader: Elapsed(())\n"),
             &format!("{WAITED}Error: in its own namespace the test ended with 101\n"),
         ] {
             assert!(is_missed_deadline(output), "{output}");

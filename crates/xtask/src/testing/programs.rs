@@ -12,13 +12,16 @@ use super::Test;
 use crate::{
     features,
     shell::{Shell, describe},
-    verify::Tier,
+    verify::{Changes, Tier},
 };
 
 /// The program with the clusters of real processes.
 pub(crate) const CLUSTER: &str = "tests/cluster";
 /// Crates whose tests start the binaries of other crates.
 const START_BINARIES: [&str; 2] = ["bench", "tests"];
+
+/// Test targets with `test = false`.
+const OF_SLOW_STEPS: [&str; 5] = ["aws", "lab", "nix", "real", "tls"];
 
 /// A compiled test program.
 #[derive(Debug, PartialEq, Eq)]
@@ -34,16 +37,29 @@ pub(crate) struct Program {
     pub(crate) ignored: Vec<String>,
 }
 
-/// The command that compiles and lints a tier's crates. It includes the tests of steps that may not run, so that these are always linted.
+/// The command that compiles and lints a tier's crates.
 pub(crate) fn build_command(shell: &Shell, tier: &Tier) -> Command {
     let mut command = shell.strict_cargo(["build", "--locked", "--bins", "--tests", "--examples"]);
-    match tier {
-        Tier::Quick(changes) if !changes.packages().any(|name| START_BINARIES.contains(&name)) => {
+    match only(tier) {
+        Some(changes) => {
             command.args(changes.packages().chain([features::CRATE]).flat_map(|name| ["-p", name]))
         }
-        _ => command.args(["--workspace", "--test", "*"]),
+        None => command.arg("--workspace"),
     };
     command
+}
+
+/// The command that compiles and lints the tests of the slow steps, which a landing may not run. Cargo ignores `--test` beside `--tests`.
+pub(crate) fn slow_steps_command(shell: &Shell, tier: &Tier) -> Option<Command> {
+    let mut command = shell.strict_cargo(["build", "--locked", "--workspace"]);
+    command.args(OF_SLOW_STEPS.iter().flat_map(|name| ["--test", name]));
+    only(tier).is_none().then_some(command)
+}
+
+/// The changed crates, if a tier builds no others.
+fn only(tier: &Tier) -> Option<&Changes> {
+    let Tier::Quick(changes) = tier else { return None };
+    (!changes.packages().any(|name| START_BINARIES.contains(&name))).then_some(changes)
 }
 
 /// Runs a build, and returns the test programs in it.

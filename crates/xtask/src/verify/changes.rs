@@ -15,6 +15,8 @@ use crate::{
 
 /// Sources outside of the folder of the crate that compiles them.
 const OUTSIDE: [(&str, &str); 1] = [("proto", "crates/api")];
+/// Files that every crate is built with.
+const OF_ALL: [&str; 2] = ["Cargo.toml", "Cargo.lock"];
 const CLUSTER_TESTS: &str = "tests/tests";
 
 /// What differs from a commit, untracked files included.
@@ -47,6 +49,7 @@ impl Changes {
         let has = |folder: &Path| files.iter().any(|file| file.starts_with(folder));
         crates.retain(|_, folder| {
             has(folder)
+                || OF_ALL.iter().any(|file| has(file.as_ref()))
                 || OUTSIDE.iter().any(|(outside, of)| folder == Path::new(of) && has(outside.as_ref()))
         });
         Self { root: root.to_owned(), files, crates }

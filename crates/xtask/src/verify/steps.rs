@@ -1,7 +1,5 @@
 //! The steps of `cargo verify`, cheap ones first. None writes to the tree: every cargo is told `--locked`.
 
-use std::process::Command;
-
 use anyhow::Result;
 
 use super::{LAB_SHARES, Run, Tier, report::StepResult};
@@ -68,7 +66,7 @@ pub(super) const STEPS: [Step; 17] = [
         name: "build",
         about: "everything compiles without a warning of rustc, clippy or rustdoc",
         when: When::Quick,
-        run: |shell, run| compile(shell, testing::programs::build_command(shell, &run.tier)),
+        run: build,
     },
     Step {
         name: "sim",
@@ -166,14 +164,15 @@ impl Step {
             }
             "lab" => {
                 aws::compile_ahead(shell);
-                lab::prepare()
+                lab::prepare()?;
+                terraform::path(shell).map(drop)
             }
             "terraform" => terraform::prepare(shell),
             "package" => package::prepare(),
             "test" => {
                 if matches!(tier, Tier::Landing(_) | Tier::All) {
-                    // Without it the tests of signatures skip themselves.
-                    setup::ensure("ssh")?;
+                    // Without these programs some tests skip themselves.
+                    setup::ensure("test")?;
                 }
                 released::prepare(shell, released::needed_by(tier))
             }
@@ -186,6 +185,10 @@ fn fmt(shell: &Shell, _: &Run) -> Result<StepResult> {
     Ok(shell.run(shell.cargo(["fmt", "--all", "--check", "--", "--color", "never"]))?.into())
 }
 
-fn compile(shell: &Shell, command: Command) -> Result<StepResult> {
-    Ok(shell.compile(command)?.into())
+fn build(shell: &Shell, run: &Run) -> Result<StepResult> {
+    let built = shell.compile(testing::programs::build_command(shell, &run.tier))?;
+    match testing::programs::slow_steps_command(shell, &run.tier) {
+        Some(command) if built.succeeded => Ok(shell.compile(command)?.into()),
+        _ => Ok(built.into()),
+    }
 }
