@@ -42,7 +42,7 @@ pub use packing::packed;
 pub use processes::{keeper_of, memory_mib, service_pid, service_pids, signal};
 pub use proxy::Wires;
 pub use stage::{PATIENCE, Stage, THINK, policy, within};
-pub use typed::{done, ends_with, typed, typed_with};
+pub use typed::{done, ends_with, says, typed, typed_with};
 pub use userdata::{common, templates, userdata};
 pub use views::{answer, answer_at, hold, host, phase_of, rollout_word, web};
 pub use web::Web;

@@ -235,6 +235,7 @@ impl Stage {
             policy,
             by: by("a test"),
             provenance: None,
+            basis: None,
         };
         let mut client = client(self.fleet.agents[number].address).await?;
         Ok(client.push(request).await.map(tonic::Response::into_inner))

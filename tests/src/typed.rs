@@ -5,7 +5,7 @@ use std::process::Stdio;
 use anyhow::{Context, Result, ensure};
 use tokio::time::timeout;
 
-use crate::stage::{PATIENCE, Stage};
+use crate::stage::{PATIENCE, Stage, within};
 
 /// `deployinator ARGUMENTS`, asked at some of the agents. Returns its exit code and all that it wrote.
 ///
@@ -67,4 +67,16 @@ pub async fn ends_with(
         "`{arguments}` ended with {ended}, and not with {code} and {says:?}: {said}"
     );
     Ok(said)
+}
+
+/// Repeats a command at the first agent until its output has these words.
+///
+/// # Errors
+/// It does not say so in time.
+pub async fn says(stage: &Stage, arguments: &str, words: &str) -> Result<String> {
+    let said = async || typed(stage, &[0], arguments).await.ok().map(|(_, said)| said);
+    within(&format!("`{arguments}` says {words:?}"), async || {
+        said().await.filter(|said| said.contains(words))
+    })
+    .await
 }

@@ -10,7 +10,7 @@ use demo::{
     releases::{Bad, Recipe},
 };
 use localbalancer::{GroupOptions, TargetState};
-use tests::{OneDaemon, Stage, done, ends_with, hold, host, policy, service_pids, web, within};
+use tests::{OneDaemon, Stage, done, ends_with, hold, host, policy, says, service_pids, web, within};
 
 const RESTART: &str = "restart --service web --wait";
 
@@ -30,6 +30,18 @@ fn ports_in_service(stage: &Stage) -> Vec<u16> {
     ports
 }
 
+/// A fleet on its first ports that has overlapped before: the first overlap waits for its drain.
+async fn after_first_overlap(hosts: usize) -> Result<Stage> {
+    let stage = serving(hosts, "", &Recipe::good("r1")).await?;
+    for _ in 0..2 {
+        done(&stage, &[0], RESTART).await?;
+    }
+    let is_alone =
+        async || stage.fleet.agents.iter().all(|agent| service_pids(agent).len() == 1).then_some(());
+    within("the old processes have ended", is_alone).await?;
+    Ok(stage)
+}
+
 /// From now on no drain ends while the test runs.
 fn drain_for_ever(stage: &Stage) {
     let deregistration_delay = Duration::from_secs(3600);
@@ -42,12 +54,6 @@ async fn upgrade(stage: &mut Stage, number: usize) -> Result<()> {
     stage.fleet.agents[number].program = None;
     stage.fleet.start(number)?;
     stage.wait_at(number, "it answers", |status| !status.stale && web(status).is_some()).await.map(drop)
-}
-
-async fn says(stage: &Stage, command: &str, words: &str) -> Result<String> {
-    let said = async || tests::typed(stage, &[0], command).await.ok().map(|(_, said)| said);
-    within(&format!("`{command}` says {words:?}"), async || said().await.filter(|said| said.contains(words)))
-        .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -78,7 +84,7 @@ async fn one_host_answers_every_request_through_good_and_bad_releases() -> Resul
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drain_holds_only_the_next_release_and_going_back_starts_nothing() -> Result<()> {
-    let mut stage = serving(2, "", &Recipe::good("r1")).await?;
+    let mut stage = after_first_overlap(2).await?;
     let pids = stage.pids().await?;
     drain_for_ever(&stage);
     stage.serve(&Recipe::good("r2")).await?;
@@ -213,7 +219,7 @@ async fn hosts_overlap_once_the_last_old_agent_is_gone_and_none_comes_back_in_be
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_ports_cannot_be_swapped_during_a_drain() -> Result<()> {
-    let mut stage = serving(1, "", &Recipe::good("r1")).await?;
+    let mut stage = after_first_overlap(1).await?;
     drain_for_ever(&stage);
     stage.serve(&Recipe::good("r2")).await?;
     stage.fleet.stop(0).await?;
@@ -223,5 +229,19 @@ async fn the_ports_cannot_be_swapped_during_a_drain() -> Result<()> {
     let ended = agent.ends().await?;
     assert!(ended.code != 0 && ended.said.contains("set the old values again"), "{}", ended.said);
     assert_eq!(ports_in_service(&stage), [BESIDE_PORT]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_first_overlap_fails_if_the_new_release_ends_with_the_old_process() -> Result<()> {
+    let stage = serving(1, "", &Recipe::good("r1")).await?;
+    let old = tests::service_pid(&stage.fleet.agents[0])?;
+    // Like a second process that only hands its work to the first one.
+    let first = format!(
+        "if kill -0 {old}; then (while kill -0 {old}; do sleep 0.02; done; kill -9 $$) & fi 2>/dev/null"
+    );
+    let source = stage.release(&Recipe { first, ..Recipe::good("r2") })?;
+    let (code, said) = tests::typed(&stage, &[0], &format!("push {source} --wait")).await?;
+    assert!(code != 0 && said.contains("failed"), "{code}: {said}");
     Ok(())
 }

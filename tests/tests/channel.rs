@@ -76,7 +76,7 @@ async fn what_is_new_in_a_channel_is_rolled_out_once_whoever_leads_and_whatever_
     assert_eq!(stage.history_at(0).await?.len(), 2, "the same is nothing");
 
     // An operator takes it back, and is not fought.
-    let back = v1::RollbackRequest { service: SERVICE.into(), by: by("it is slow") };
+    let back = v1::RollbackRequest { service: SERVICE.into(), by: by("it is slow"), basis: None };
     client(stage.fleet.agents[1].address).await?.rollback(back).await?;
     rolled_out(&mut stage, 3).await?;
     pointer.looked(3).await?;

@@ -85,7 +85,7 @@ async fn a_push_ends_with_how_the_rollout_ended() -> Result<()> {
     let ran = push(&stage, &worse, &["--policy", &pause]).await?;
     assert_eq!(ran.code, 3, "{ran:#?}");
     assert!(format!("{}{}", ran.out, ran.err).contains("abort"), "it says what to do: {ran:#?}");
-    let abort = api::v1::AbortRequest { service: "web".into(), by: by("over"), leave: false };
+    let abort = api::v1::AbortRequest { service: "web".into(), by: by("over"), leave: false, basis: None };
     client(stage.fleet.agents[0].address).await?.abort(abort).await?;
     let history = stage.history_at(0).await?;
     let aborted =

@@ -86,7 +86,8 @@ async fn clients_that_do_not_read_hold_up_nobody_and_are_told_all_when_they_read
 fn too_large() -> Vec<v1::PushRequest> {
     let (service, source) = (SERVICE.to_owned(), "/somewhere".to_owned());
     let long = "x".repeat(5 << 20);
-    let fine = v1::PushRequest { service, source, policy: None, by: by("a test"), provenance: None };
+    let fine =
+        v1::PushRequest { service, source, policy: None, by: by("a test"), provenance: None, basis: None };
     let named = |name: &str, reason: &str| {
         Some(v1::Operator { name: name.into(), reason: reason.into(), caller: None })
     };
@@ -314,6 +315,7 @@ async fn push_on(
             policy: None,
             by: by("a test"),
             provenance: None,
+            basis: None,
         };
         answers.spawn(async move { (which, client.push(request).await.map(tonic::Response::into_inner)) });
     }

@@ -53,3 +53,18 @@ async fn clients_that_come_between_two_processes_are_served_by_the_next_one() ->
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drain_closes_the_socket_at_once_and_an_admit_opens_it() -> Result<()> {
+    let mut stage = Stage::headless(1, "")?;
+    OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config)
+        .replace("[service.web]", "[service.web]\nsocket = 'held'")?;
+    stage.fleet.start_all()?;
+    stage.fleet.formed().await?;
+    stage.serve(&Recipe::good("release-1")).await?;
+    let address = (stage.fleet.agents[0].address.ip(), SERVICE_PORT);
+    tests::done(&stage, &[0], "hosts drain h1 --wait").await?;
+    assert!(TcpStream::connect(address).await.is_err(), "a client would wait for no process");
+    tests::done(&stage, &[0], "hosts admit h1 --wait").await?;
+    tests::answer(address.0).await.map(drop)
+}

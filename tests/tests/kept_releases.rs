@@ -44,7 +44,7 @@ async fn after_many_failed_releases_there_is_still_one_to_go_back_to() -> Result
         assert_ne!(stage.watch(&push).ended().await?.exit_code, 0, "{recipe:?}");
     }
     fs::remove_dir_all(stage.dir().join("pushed"))?;
-    let request = v1::RollbackRequest { service: SERVICE.into(), by: by("release 2 is ugly") };
+    let request = v1::RollbackRequest { service: SERVICE.into(), by: by("release 2 is ugly"), basis: None };
     let back = client(stage.fleet.agents[0].address).await?.rollback(request).await?.into_inner();
     assert_eq!(stage.watch(&back).ended().await?.exit_code, 0);
     stage.all_on(&id(&first)?).await?;

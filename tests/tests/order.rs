@@ -34,6 +34,7 @@ async fn web_after_db() -> Result<(Stage, IpAddr)> {
         policy: Some(policy()),
         by: by("a test"),
         provenance: None,
+        basis: None,
     };
     client(stage.fleet.agents[0].address).await?.push(request).await?;
     within("db serves", async || answer_at(ip, DB_PORT).await.ok()).await?;

@@ -138,6 +138,7 @@ async fn what_is_no_release_is_refused_and_disturbs_nothing() -> Result<()> {
         policy: None,
         by: by("a test"),
         provenance: None,
+        basis: None,
     };
     let refusal =
         client(stage.fleet.agents[0].address).await?.push(request).await.expect_err("no such service");
@@ -226,7 +227,7 @@ async fn rollback_goes_to_the_release_before() -> Result<()> {
     let source = stage.release(&Recipe::good("release-2"))?;
     let push = stage.push(&source, policy()).await?;
     assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
-    let request = v1::RollbackRequest { service: SERVICE.into(), by: by("release 2 is ugly") };
+    let request = v1::RollbackRequest { service: SERVICE.into(), by: by("release 2 is ugly"), basis: None };
     let back = client(stage.fleet.agents[1].address).await?.rollback(request).await?.into_inner();
     let ended = stage.watch(&back).ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}");
@@ -247,7 +248,8 @@ async fn an_abort_takes_changed_hosts_back() -> Result<()> {
     let push = stage.push(&source, policy()).await?;
     let mut watch = stage.watch(&push);
     watch.until("a host settled", |event| event.kind == "host_settled").await?;
-    let abort = v1::AbortRequest { service: SERVICE.into(), by: by("changed my mind"), leave: false };
+    let abort =
+        v1::AbortRequest { service: SERVICE.into(), by: by("changed my mind"), leave: false, basis: None };
     client(stage.fleet.agents[2].address).await?.abort(abort).await?;
     // Who names no rollout while the fleet goes back means the one that was given up.
     let unnamed = v1::WatchRequest { service: SERVICE.into(), rollout: None, after: None };

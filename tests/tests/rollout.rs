@@ -173,7 +173,7 @@ async fn a_failure_under_on_failure_pause_halts_and_an_abort_rolls_back() -> Res
             mixed,
         )
         .await?;
-    let abort = v1::AbortRequest { service: "web".into(), by: by("it fails"), leave: false };
+    let abort = v1::AbortRequest { service: "web".into(), by: by("it fails"), leave: false, basis: None };
     client(stage.fleet.agents[2].address).await?.abort(abort).await?;
     let ended = stage.watch(&push).ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Aborted, 1), "{ended:#?}");

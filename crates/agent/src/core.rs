@@ -18,6 +18,7 @@ use tonic::Status;
 
 use crate::{
     channels::Channels,
+    configuration::Configuration,
     forming::request::FormingRequest,
     keys::Trust,
     leader::Leadership,
@@ -32,8 +33,10 @@ use crate::{
 
 /// What an agent is made of before it is in a cluster.
 pub struct Parts {
-    /// Its configuration.
+    /// The settings that it started with. Services, people and the list of hosts are to be taken from `configuration`.
     pub settings: Arc<Settings>,
+    /// Its configuration, with reloads.
+    pub configuration: Configuration,
     /// Its state directory.
     pub state: Arc<StateDir>,
     /// Who should be there.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use model::HostId;
+use model::{HostId, ServiceName};
 
 /// Where NixOS has what other systems have in `/usr/bin`.
 const OF_NIXOS: &str = "/run/current-system/sw/bin";
@@ -14,10 +14,11 @@ fn path(of_nixos: &Path) -> String {
 }
 
 /// What a service, its migration and the program that probes it find in their environment, whichever the release.
-pub(crate) fn of(host: &HostId, mine: &config::Service) -> BTreeMap<String, String> {
+pub(crate) fn of(host: &HostId, service: &ServiceName, mine: &config::Service) -> BTreeMap<String, String> {
     let mut environment = BTreeMap::from([("PATH".to_owned(), path(Path::new(OF_NIXOS)))]);
     environment.extend(mine.environment.clone());
-    environment.insert("PORT".into(), mine.address.port().to_string());
+    environment.extend(mine.port().map(|port| ("PORT".into(), port.to_string())));
+    environment.insert("DEPLOYINATOR_SERVICE".into(), service.to_string());
     environment.insert("DEPLOYINATOR_HOST".into(), host.to_string());
     environment
 }

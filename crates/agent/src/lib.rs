@@ -23,6 +23,7 @@
 
 pub mod channels;
 pub mod clock;
+pub mod configuration;
 pub mod core;
 pub mod durable;
 mod environment;
@@ -50,7 +51,9 @@ pub mod stream_limits;
 
 mod installed;
 mod leaving;
+mod leftovers;
 mod look;
+mod moved;
 mod order;
 mod outside;
 mod pace;
@@ -61,10 +64,7 @@ mod services;
 mod signatures;
 mod taken;
 
-use std::collections::BTreeMap;
-
-use config::Settings;
-use model::{HostId, ServiceName, fleet::Declaration};
+use model::{HostId, fleet::Declaration};
 use raft::{InvalidNodeId, NodeId};
 
 /// The name of a host's node: of the host *and* of its state directory, so that a host that comes back empty is another node.
@@ -81,13 +81,12 @@ pub fn host_of(node: &str) -> Option<HostId> {
     node.rsplit_once('.')?.0.parse().ok()
 }
 
-/// What the fleet is told of the services that this host declares.
-fn declarations(settings: &Settings) -> BTreeMap<ServiceName, Declaration> {
-    let declare = |service: &config::Service| Declaration {
+/// A service's declaration to the fleet.
+fn declaration(service: &config::Service) -> Declaration {
+    Declaration {
         port: service.address.port(),
         probe: service.probe.as_ref().map(ToString::to_string),
         balancer: service.balancer.as_ref().map(outside::named),
         channel: service.channel.as_ref().map(|channel| channel.url.to_string()),
-    };
-    settings.services.iter().map(|(name, service)| (name.clone(), declare(service))).collect()
+    }
 }

@@ -7,10 +7,9 @@ use std::{
     time::Duration,
 };
 
-use config::Settings;
 use model::{
-    ClusterId, HostId,
-    fleet::{Act, Assignment, Enrolment, Fleet, Outgrown, Refusal, Reply, supported_level},
+    ClusterId, HostId, ServiceName,
+    fleet::{Act, Assignment, Declaration, Enrolment, Fleet, Outgrown, Refusal, Reply, supported_level},
     host::Ledger,
 };
 use ports::fault::Chain;
@@ -24,21 +23,23 @@ use tracing::{error, info};
 use crate::{
     clock,
     core::{Cell, Core, Parts},
-    declarations, feed, host_of, keys,
-    leader::{self, Leadership, Seen, Setup},
+    durable::FileError,
+    feed, host_of, keys,
+    leader::{self, Seen, Setup},
     leaving,
     link::{Link, LinkDeps},
-    node_id,
-    order::{Order, Sights},
-    people,
+    moved::{self, Moves},
+    node_id, people,
     recovery::spread,
-    services::{self, ServiceError},
-    shell,
-    state::StateDir,
+    services::{self, Roster, Running, ServiceError, Services},
+    shell, state,
 };
 
 /// Pause between two tries to enrol.
 const ENROL_PAUSE: Duration = Duration::from_millis(500);
+
+/// Time between two comparisons of this host with its configuration files.
+const NOTICES_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Why this host could not be started as a member of a cluster.
 #[derive(Debug, thiserror::Error)]
@@ -96,7 +97,7 @@ pub async fn start(cell: &Cell, cluster: &ClusterId) -> Result<Arc<Core>, Member
 }
 
 async fn begin(parts: Arc<Parts>, cluster: ClusterId) -> Result<Core, MemberError> {
-    let Parts { settings, state, members, channels, leadership, stop, .. } = &*parts;
+    let Parts { settings, members, channels, leadership, stop, .. } = &*parts;
     let host = &settings.agent.host;
     let node = open_node(&parts, &cluster).await?;
     info!(%cluster, node = %node.status().borrow().node, "in the cluster");
@@ -111,36 +112,29 @@ async fn begin(parts: Arc<Parts>, cluster: ClusterId) -> Result<Core, MemberErro
     let (knows, enrolled) = watch::channel(false);
     let mut tasks = JoinSet::new();
     let moved = Arc::new(Notify::new());
-    let eyes: BTreeMap<_, _> =
-        settings.services.keys().map(|service| (service.clone(), watch::channel(None))).collect();
-    let sights: Sights = eyes.iter().map(|(service, (_, seen))| (service.clone(), seen.clone())).collect();
-    let mut exits = Vec::new();
-    for (service, (sighting, _)) in eyes {
-        let mine = &settings.services[&service];
-        let deps = services::ServiceDeps {
-            link: link.clone(),
-            assignments: assigned.clone(),
-            sighting,
-            moved: moved.clone(),
-            order: Order::new(&service, mine, &sights),
-        };
-        let (run, exit) = services::run(&parts, &service, mine, deps)?;
-        tasks.spawn(run);
-        exits.push(exit);
-    }
+    let (roster, running) = watch::channel(Roster::new());
+    let services = Services {
+        parts: parts.clone(),
+        link: link.clone(),
+        assignments: assigned.clone(),
+        moved: moved.clone(),
+        roster,
+    };
+    tasks.spawn(services.start()?);
     // A second host of the same name is refused; until the fleet has taken this one, it neither acts nor speaks in that name.
-    let leaving = leaving::run(parts.clone(), link.clone(), assigned.clone(), exits);
+    let leaving = leaving::run(parts.clone(), link.clone(), assigned.clone(), running.clone());
     tasks.spawn(once(enrolled.clone(), leaving));
     let (taken, with) = (enrolled.clone(), link.clone());
     tasks.spawn(once(taken, async move { feed::assignments(with, assign).await }));
-    let (taken, with, interval) = (enrolled.clone(), link.clone(), settings.timers.sighting);
-    let roles = parts.trust.as_ref().map(|_| people::digest(&settings.people)).unwrap_or_default();
-    tasks.spawn(once(taken, send_sightings(with, leadership.clone(), sights, roles, moved, interval)));
-    tasks.spawn(enrol(link.clone(), enrolment(settings, state)?, assigned, knows, parts.failed.clone()));
+    tasks.spawn(once(enrolled.clone(), send_sightings(parts.clone(), link.clone(), running.clone(), moved)));
+    tasks.spawn(enrol(parts.clone(), link.clone(), running, assigned, knows));
     tasks.spawn(watch_node(node.clone(), parts.failed.clone()));
     let inventory = parts.inventory.clone();
-    let deps =
-        leader::PollerDeps { settings: settings.clone(), store: parts.store.clone(), aws: parts.aws.clone() };
+    let deps = leader::PollerDeps {
+        configuration: parts.configuration.clone(),
+        store: parts.store.clone(),
+        aws: parts.aws.clone(),
+    };
     tasks.spawn(leader::run(
         link.clone(),
         leadership.clone(),
@@ -170,8 +164,11 @@ async fn open_node(parts: &Parts, cluster: &ClusterId) -> Result<Node<Fleet>, Me
         ..Timers::default()
     };
     let channels = channels.clone();
-    let dial: Dial =
-        Arc::new(move |node, address, waits| Ok(channels.connect(address, host_of(node.as_str()), waits)));
+    let moves = Moves::find(parts).await;
+    let dial: Dial = Arc::new(move |node, address, waits| {
+        let host = host_of(node.as_str());
+        Ok(channels.connect(moves.address(host.as_ref(), address), host, waits))
+    });
     let had_file = state.had_raft(cluster);
     let options = Options {
         had_file,
@@ -194,8 +191,12 @@ async fn open_node(parts: &Parts, cluster: &ClusterId) -> Result<Node<Fleet>, Me
     Ok(opened)
 }
 
-fn enrolment(settings: &Settings, state: &StateDir) -> Result<Enrolment, ServiceError> {
-    let ledgers = shell::ledgers(settings, state)?;
+fn enrolment(parts: &Parts, declares: BTreeMap<ServiceName, Declaration>) -> Result<Enrolment, FileError> {
+    let Parts { settings, state, .. } = parts;
+    let read =
+        |name: &ServiceName| Ok((name.clone(), shell::remembered(&state::ledger_of(&state.place_of(name)))?));
+    let ledgers: BTreeMap<ServiceName, Ledger> =
+        declares.keys().map(read).collect::<Result<_, FileError>>()?;
     let before = ledgers.iter().filter(|(_, ledger)| !ledger.migrated_before.is_empty());
     let before =
         before.map(|(name, ledger)| (name.clone(), ledger.migrated_before.iter().cloned().collect()));
@@ -205,7 +206,7 @@ fn enrolment(settings: &Settings, state: &StateDir) -> Result<Enrolment, Service
         state: state.state().simple().to_string(),
         address: settings.agent.advertise,
         zone: settings.agent.zone.clone(),
-        declares: declarations(settings),
+        declares,
         level: supported_level(),
         obeyed: ledgers.values().filter_map(Ledger::obeyed).max(),
         migrated: migrated.collect(),
@@ -213,17 +214,23 @@ fn enrolment(settings: &Settings, state: &StateDir) -> Result<Enrolment, Service
     })
 }
 
-/// Tells the fleet who this host is, at each start, and again whenever the fleet does not know it, or goes by what an earlier run of the agent said,
-/// which has come late.
+/// Tells the fleet who this host is: at each start, when its services change, and whenever the fleet does not know it, or goes by what an
+/// earlier run of the agent said, which has come late.
 async fn enrol(
+    parts: Arc<Parts>,
     link: Link,
-    enrolment: Enrolment,
+    mut running: watch::Receiver<Roster>,
     mut assigned: watch::Receiver<Arc<Assignment>>,
     knows: watch::Sender<bool>,
-    failed: watch::Sender<Option<String>>,
 ) {
+    let failed = &parts.failed;
     loop {
-        match link.propose(Act::Enrol(enrolment.clone()), Duration::from_secs(5)).await {
+        let declares = services::declarations(&running.borrow_and_update());
+        let enrolment = match enrolment(&parts, declares.clone()) {
+            Ok(enrolment) => enrolment,
+            Err(error) => return drop(failed.send_replace(Some(Chain(&error).to_string()))),
+        };
+        match link.propose(Act::Enrol(enrolment), Duration::from_secs(5)).await {
             Ok((_, Reply::Refused(Refusal::AgentTooOld { knows, at, .. }))) => {
                 failed.send_replace(Some(Outgrown { knows, at }.to_string()));
                 return;
@@ -236,7 +243,12 @@ async fn enrol(
             Ok((revision, _)) => {
                 knows.send_replace(true);
                 let again = |now: &Arc<Assignment>| now.asks_who(link.proposer(), revision);
-                if assigned.wait_for(again).await.is_err() {
+                moved::note_enrolled(&parts);
+                let goes_on = tokio::select! {
+                    asked = async { assigned.wait_for(again).await.is_ok() } => asked,
+                    changed = async { running.wait_for(|now| services::declarations(now) != declares).await.is_ok() } => changed,
+                };
+                if !goes_on {
                     return;
                 }
             }
@@ -275,25 +287,28 @@ async fn once(mut taken: watch::Receiver<bool>, then: impl Future<Output = ()>) 
     }
 }
 
-async fn send_sightings(
-    link: Link,
-    leadership: Leadership,
-    seen: Sights,
-    roles: String,
-    moved: Arc<Notify>,
-    interval: Duration,
-) {
+async fn send_sightings(parts: Arc<Parts>, link: Link, running: watch::Receiver<Roster>, moved: Arc<Notify>) {
+    let (interval, mut reloads) = (parts.settings.timers.sighting, parts.configuration.reloads());
+    let (mut setup, mut looked) = (Setup::default(), None);
     loop {
-        let now =
-            seen.iter().filter_map(|(service, seen)| Some((service.clone(), seen.borrow().clone()?.into())));
-        let now: Seen = now.collect();
+        let is_reloaded = reloads.borrow_and_update().has_changed();
+        if is_reloaded || looked.is_none_or(|at| NOTICES_INTERVAL <= clock::now().since(at)) {
+            looked = Some(clock::now());
+            let roles = parts.trust.as_ref().map(|_| people::digest(&parts.configuration.settings().people));
+            let notices = services::notices(&parts, &running.borrow().clone());
+            setup = Setup { roles: roles.unwrap_or_default(), notices, ahead_ms: Some(0) };
+        }
+        let seen = |(service, it): (&ServiceName, &Running)| {
+            Some((service.clone(), it.exit.seen.borrow().clone()?.into()))
+        };
+        let now: Seen = running.borrow().iter().filter_map(seen).collect();
         // A leader needs no connection to itself.
-        if leadership.hear(link.host(), now.clone(), Setup { roles: roles.clone(), ahead_ms: Some(0) }) {
+        if parts.leadership.hear(link.host(), now.clone(), setup.clone()) {
             link.channels().give_up_unused();
         } else {
             match serde_json::to_vec(&now) {
                 Ok(sightings) => {
-                    if let Err(redirect) = link.sight(&sightings, &roles).await {
+                    if let Err(redirect) = link.sight(&sightings, &setup).await {
                         tracing::trace!(why = redirect.why, "sighting not delivered");
                     }
                 }

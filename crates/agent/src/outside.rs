@@ -16,6 +16,7 @@ mod witness;
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
+use crate::configuration::Configuration;
 use ::aws::Before;
 use config::{Balancer as BalancerSettings, Inventory as InventorySettings, Settings};
 use futures_util::future::join_all;
@@ -54,7 +55,7 @@ pub enum OutsideError {
 }
 
 /// What the configuration wants of AWS, if anything: the first key.
-fn wants_aws(settings: &Settings) -> Option<&'static str> {
+pub(crate) fn wants_aws(settings: &Settings) -> Option<&'static str> {
     let wants = |service: &config::Service| {
         let groups = matches!(service.balancer, Some(BalancerSettings::Aws { .. }));
         let channel = service.channel.as_ref().and_then(|channel| channel::wants_aws(&channel.url));
@@ -108,9 +109,9 @@ pub enum Inventories {
 
 impl Inventories {
     /// As the configuration says. `aws` is there where it wants it.
-    pub(crate) fn new(settings: &InventorySettings, aws: Option<&Aws>) -> Self {
-        match settings {
-            InventorySettings::Static { hosts } => Self::Static(StaticInventory::new(hosts.clone())),
+    pub(crate) fn new(configuration: &Configuration, aws: Option<&Aws>) -> Self {
+        match &configuration.settings().inventory {
+            InventorySettings::Static { .. } => Self::Static(StaticInventory(configuration.clone())),
             InventorySettings::Ec2(ec2) => Self::Ec2(aws.expect("it was opened for this").inventory(ec2)),
         }
     }

@@ -1,10 +1,13 @@
 //! What the configuration asks of this host and does not get. None of it stops the agent: each stops a start, or is left out.
 
+mod unintended;
+
 use std::{net::SocketAddr, ops::RangeInclusive, path::Path};
 
 use config::{Inventory, Programs, Service, Settings, Store};
 use model::ServiceName;
 use ports::ProbeSpec;
+use rustix::fs::Access;
 use supervisor::{
     account,
     cgroup::{self, Delegation, NoCgroups},
@@ -39,8 +42,11 @@ pub fn warnings(settings: &Settings) -> Vec<String> {
         .into_iter()
         .chain(too_few_expected(settings))
         .chain(nix)
+        .chain(unwritable(&settings.agent.state_dir))
         .chain(places)
         .chain(of_services)
+        .chain(unintended::warnings(settings))
+        .chain(crate::leftovers::notices(settings).into_iter().map(|notice| format!("this host {notice}")))
         .collect()
 }
 
@@ -56,6 +62,20 @@ fn too_few_expected(settings: &Settings) -> Option<String> {
     })
 }
 
+/// The agent creates its state directory, so the nearest directory that exists must be writable.
+fn unwritable(state_dir: &Path) -> Option<String> {
+    let nearest = state_dir.ancestors().find(|path| path.exists())?;
+    let why = match rustix::fs::access(nearest, Access::WRITE_OK | Access::EXEC_OK) {
+        _ if !nearest.is_dir() => "it is not a directory".to_owned(),
+        checked => std::io::Error::from(checked.err()?).to_string(),
+    };
+    Some(format!(
+        "agent.state_dir: {} is not writable for this user ({}: {why}); create it for the user that runs the agent",
+        state_dir.display(),
+        nearest.display()
+    ))
+}
+
 /// What would keep this host from starting a release of a service for certain, whose directory is `root`; the worst first.
 pub(crate) fn obstacle(
     settings: &Settings,
@@ -64,7 +84,7 @@ pub(crate) fn obstacle(
     migrates: bool,
 ) -> Option<String> {
     let service = settings.services.get(name)?;
-    let variables = environment::of(&settings.agent.host, service);
+    let variables = environment::of(&settings.agent.host, name, service);
     let release = look::at_release(&service.programs, &variables, root, migrates);
     let found = look::at_places(&places(settings)).and(about_service(settings, name, service)).and(release);
     found.obstacles.into_iter().next()
@@ -82,7 +102,7 @@ pub(crate) fn places(settings: &Settings) -> Places {
 
 /// Where the instances of a service are to listen.
 pub(crate) fn addresses(service: &Service) -> Vec<SocketAddr> {
-    let instances = 0..usize::from(service.instances);
+    let instances = 0..service.port().map_or(0, |_| usize::from(service.instances));
     instances.map(|instance| instances::address_of(service.address, instance)).collect()
 }
 
@@ -94,7 +114,7 @@ fn about_service(settings: &Settings, name: &ServiceName, service: &Service) -> 
     let Ok(known) = shell::remembered(&state::ledger_of(&dir)) else { return found };
     match &known.serving {
         Some(release) => {
-            let variables = environment::of(&settings.agent.host, service);
+            let variables = environment::of(&settings.agent.host, name, service);
             let root = places.releases.join(release.id.as_str());
             found.and(look::at_release(&service.programs, &variables, &root, false))
         }

@@ -18,6 +18,7 @@ use tokio::{
 };
 
 use crate::{
+    configuration::Configuration,
     outside::{self, Unsettled},
     run::Ended,
 };
@@ -87,7 +88,7 @@ pub fn main(version: &'static str) -> ExitCode {
     match arguments.command {
         Command::Run { config } => with_settings(&config, outside::AT_START, |settings, asked| {
             drop(asked);
-            run(settings)
+            run(&config, settings)
         }),
         Command::Check { config } => {
             with_settings(&config, outside::FOR_A_CHECK, |settings, asked| check(&settings, asked))
@@ -192,7 +193,7 @@ fn refuse(problems: &[Problem]) -> ExitCode {
     ExitCode::from(EXIT_USAGE)
 }
 
-fn run(settings: Settings) -> ExitCode {
+fn run(path: &Path, settings: Settings) -> ExitCode {
     log(&settings);
     if cfg!(debug_assertions) && std::env::var_os(NEXT_LEVEL).is_some() {
         model::fleet::support_next_level();
@@ -202,7 +203,11 @@ fn run(settings: Settings) -> ExitCode {
         Err(error) => return fail(&error),
     };
     let state = settings.agent.state_dir.clone();
-    let result = runtime.block_on(crate::run::run(settings, asked_to_stop()));
+    let configuration = Configuration::new(path, settings);
+    let result = runtime.block_on(async {
+        reload_on_hangup(configuration.clone());
+        crate::run::run(configuration, asked_to_stop()).await
+    });
     // Effects that still wait for the outside are of no use to anybody now.
     runtime.shutdown_background();
     match result {
@@ -239,6 +244,17 @@ fn log(settings: &Settings) {
     match settings.agent.log_format {
         LogFormat::Text => builder.with_ansi(false).init(),
         LogFormat::Json => builder.json().init(),
+    }
+}
+
+fn reload_on_hangup(configuration: Configuration) {
+    match signal(SignalKind::hangup()) {
+        Ok(mut hangups) => drop(tokio::spawn(async move {
+            while hangups.recv().await.is_some() {
+                configuration.reload();
+            }
+        })),
+        Err(error) => tracing::warn!(%error, "SIGHUP cannot reload the configuration"),
     }
 }
 

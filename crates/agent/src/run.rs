@@ -10,7 +10,7 @@ use std::{
 use config::Settings;
 use futures_util::FutureExt as _;
 use model::forming::Record;
-use supervisor::cgroup::Delegation;
+use supervisor::cgroup::{Delegation, NoCgroups};
 use tokio::{
     sync::{mpsc, watch},
     time::timeout,
@@ -21,6 +21,7 @@ use uuid::Uuid;
 
 use crate::{
     channels::Channels,
+    configuration::Configuration,
     core::{Cell, Parts},
     durable,
     forming::{Driver, FormingError, request::FormingRequest},
@@ -31,6 +32,7 @@ use crate::{
     outside::{self, Aws, Inventories, OutsideError},
     preflight,
     security::{self, SecurityError},
+    services::{self, Ground},
     state::{StateDir, StateError},
     stores::Stores,
     stream_limits::StreamLimits,
@@ -87,13 +89,48 @@ pub enum Ended {
 ///
 /// # Errors
 /// See [`RunError`].
-pub async fn run(settings: Settings, asked: impl Future<Output = ()>) -> Result<Ended, RunError> {
+pub async fn run(configuration: Configuration, asked: impl Future<Output = ()>) -> Result<Ended, RunError> {
+    let settings = configuration.settings();
     for warning in preflight::warnings(&settings) {
         warn!("{warning}");
     }
     let open_files = grpc::raise_open_files();
-    let settings = Arc::new(settings);
     let state = Arc::new(StateDir::open(&settings.agent.state_dir, &settings.agent.host)?);
+    let result = serve(&configuration, state.clone(), open_files, asked).await;
+    if result.is_err() {
+        rescue(&configuration.settings(), &state, open_files).await;
+    }
+    result
+}
+
+/// A service that ran before a reboot must not stay down because the agent cannot run.
+async fn rescue(settings: &Settings, state: &StateDir, open_files: Option<u64>) {
+    let needs_aws = settings.services.values().any(|service| !service.secrets.is_empty());
+    let aws = if needs_aws { outside::open(settings).await } else { Ok(None) };
+    let opened = aws.map_err(RunError::from).and_then(|aws| {
+        Ok((Arc::new(Stores::open(&settings.store, state, aws.clone()).map_err(RunError::Store)?), aws))
+    });
+    match opened {
+        Ok((store, aws)) => {
+            let ground =
+                Ground { settings, store: &store, aws: aws.as_ref(), cgroups: &cgroups(), open_files };
+            services::rescue(&ground, state).await;
+        }
+        Err(error) => warn!(error = %ports::fault::Chain(&error), "services that are down cannot be started"),
+    }
+}
+
+fn cgroups() -> Result<Delegation, NoCgroups> {
+    Delegation::find().and_then(|found| found.enable().map(|()| found))
+}
+
+async fn serve(
+    configuration: &Configuration,
+    state: Arc<StateDir>,
+    open_files: Option<u64>,
+    asked: impl Future<Output = ()>,
+) -> Result<Ended, RunError> {
+    let settings = configuration.settings();
     let listener = grpc::bind(settings.agent.listen)?;
     let socket = state.socket();
     let local = grpc::bind_local(&socket);
@@ -106,16 +143,16 @@ pub async fn run(settings: Settings, asked: impl Future<Output = ()>) -> Result<
     let (requests, requested) = mpsc::channel(64);
     let ends = Ends { failed, stop: stop.clone(), requests: requests.clone() };
     let aws = outside::open(&settings).await?;
-    let inventory = Arc::new(Inventories::new(&settings.inventory, aws.as_ref()));
-    let trust = security::open(&settings, &state, &inventory, aws.as_ref())?;
+    let inventory = Arc::new(Inventories::new(configuration, aws.as_ref()));
+    let trust = security::open(configuration, &state, &inventory, aws.as_ref())?;
     let credentials = trust.as_ref().map(|trust| trust.credentials.clone());
-    let parts = parts(settings.clone(), state, open_files, (aws, inventory), trust, ends)?;
+    let parts = parts(configuration.clone(), state, open_files, (aws, inventory), trust, ends)?;
     if let Some(credentials) = &credentials {
         tokio::spawn(security::renew(credentials.clone(), stop.clone()));
     }
     let reception = Reception {
         credentials,
-        settings: settings.clone(),
+        configuration: configuration.clone(),
         members: parts.members.clone(),
         strangers: Strangers::default(),
     };
@@ -177,20 +214,20 @@ struct Ends {
 }
 
 fn parts(
-    settings: Arc<Settings>,
+    configuration: Configuration,
     state: Arc<StateDir>,
     open_files: Option<u64>,
     (aws, inventory): (Option<Aws>, Arc<Inventories>),
     trust: Option<Trust>,
     ends: Ends,
 ) -> Result<Parts, RunError> {
-    let Ends { failed, stop, requests } = ends;
+    let (Ends { failed, stop, requests }, settings) = (ends, configuration.settings());
     let record: Record = durable::read(&state.forming())?.unwrap_or_default();
     let store = Stores::open(&settings.store, &state, aws.clone()).map_err(RunError::Store)?;
     let members = Members::open(state.peers());
     let credentials = trust.as_ref().map(|trust| trust.credentials.clone());
     let channels = Channels::of(settings.agent.listen.ip(), security::connector(credentials, &settings));
-    let cgroups = Delegation::find().and_then(|found| found.enable().map(|()| found));
+    let cgroups = cgroups();
     match &cgroups {
         Ok(found) => info!(below = %found.base().display(), "each service gets a cgroup"),
         Err(error) => info!(%error, "services get no cgroups"),
@@ -203,6 +240,7 @@ fn parts(
         inventory,
         aws,
         settings,
+        configuration,
         members,
         channels,
         leadership: Leadership::default(),

@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use crate::{
+    configuration::Configuration,
     keys::{Keys, Trust},
     outside::{Aws, Inventories},
     state::StateDir,
@@ -62,18 +63,19 @@ pub(crate) fn from_files(settings: &Settings) -> Result<Option<Credentials>, Sec
 /// # Errors
 /// See [`SecurityError`].
 pub(crate) fn open(
-    settings: &Arc<Settings>,
+    configuration: &Configuration,
     state: &StateDir,
     inventory: &Arc<Inventories>,
     aws: Option<&Aws>,
 ) -> Result<Option<Trust>, SecurityError> {
+    let settings = &configuration.settings();
     let Some(tls) = &settings.transport.tls else { return Ok(None) };
     let (aws, cluster) = (aws.filter(|_| tls.aws), &settings.cluster.name);
     let mut fleets = from_files(settings)?.map(|files| files.fleets()).unwrap_or_default();
     fleets.extend(aws.map(|_| cluster.to_string()));
     let book = Book::open(&state.tls().join("keys.json"), cluster.as_str());
     let witness = aws.map(|aws| aws.witness(settings.clone(), inventory.clone()));
-    let keys = Arc::new(Keys::new(book, settings.clone(), fleets, witness));
+    let keys = Arc::new(Keys::new(book, configuration.clone(), fleets, witness));
     let name =
         Name { fleet: format!("spiffe://{cluster}"), kind: Kind::Host, own: settings.agent.host.to_string() };
     let own = tls.aws.then(|| OwnKey { file: state.tls().join("tls.key"), name, ca: tls.ca.clone() });

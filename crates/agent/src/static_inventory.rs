@@ -2,22 +2,17 @@
 
 use ports::{Fault, Inventory, Listed};
 
-/// A list of hosts that never changes while the agent runs.
-#[derive(Debug, Clone)]
-pub struct StaticInventory {
-    hosts: Vec<Listed>,
-}
+use crate::configuration::Configuration;
 
-impl StaticInventory {
-    /// Of these hosts.
-    #[must_use]
-    pub fn new(hosts: Vec<Listed>) -> Self {
-        Self { hosts }
-    }
-}
+/// The hosts of `inventory.hosts`, as of the last reload.
+#[derive(Debug, Clone)]
+pub struct StaticInventory(pub(crate) Configuration);
 
 impl Inventory for StaticInventory {
     async fn list(&self) -> Result<Vec<Listed>, Fault> {
-        Ok(self.hosts.clone())
+        Ok(match &self.0.settings().inventory {
+            config::Inventory::Static { hosts } => hosts.clone(),
+            config::Inventory::Ec2(_) => Vec::new(),
+        })
     }
 }

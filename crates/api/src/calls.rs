@@ -104,6 +104,9 @@ table! {
     ExcludeHost        Operator  Leader         Freely    true    5
     IncludeHost        Operator  Leader         Freely    false   5
     DrainHost          Operator  Leader         Freely    false   5
+    DrainServices      Operator  Leader         Freely    false   5
+    Stop               Operator  Leader         Freely    true    5
+    Start              Operator  Leader         Freely    false   5
     AdmitHost          Operator  Leader         Freely    false   5
     RemoveHost         Operator  Leader         Freely    true    5
     ClusterBootstrap   Admin     Asked          Freely    true    5
@@ -145,6 +148,9 @@ macro_rules! operations {
             exclude_host HostRequest ExcludeHost,
             include_host HostRequest IncludeHost,
             drain_host HostRequest DrainHost,
+            drain_services DrainServicesRequest DrainServices,
+            stop ServiceRequest Stop,
+            start ServiceRequest Start,
             admit_host HostRequest AdmitHost,
             remove_host RemoveHostRequest RemoveHost,
             require_tls RequireTlsRequest RequireTls,

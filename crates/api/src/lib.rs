@@ -10,6 +10,7 @@
 mod answers;
 pub mod calls;
 mod client;
+mod condition;
 mod convert;
 mod cursor;
 pub mod exit;
@@ -30,6 +31,7 @@ pub use client::{
     Address, Attempt, Client, ClientError, DEFAULT_PORT, Events, InvalidAddress, Logs, Patience,
     SHOW_WHO_YOU_ARE, Step, Waits, Watch,
 };
+pub use condition::{Capacity, Condition};
 pub use convert::{
     Invalid, Push, advised, asker, failed, millis, reasons, service, write_outcome, write_provenance,
 };

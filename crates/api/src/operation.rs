@@ -1,7 +1,7 @@
 //! What is asked of the fleet and answered with "done": everything but what begins a rollout.
 
 use model::{
-    fleet::{Act, Evidence, Lock, Request},
+    fleet::{Act, Evidence, Lock, Operator, Request},
     signature::Signature,
 };
 use tonic::{Response, Status};
@@ -86,6 +86,9 @@ impl Operation {
             Self::IncludeHost(it) => (&it.service, format!("include {} in {}", it.host, it.service)),
             Self::DrainHost(it) => (&it.service, format!("drain {} of {}", it.host, it.service)),
             Self::AdmitHost(it) => (&it.service, format!("admit {} to {}", it.host, it.service)),
+            Self::Stop(it) => (&it.service, format!("stop {}", it.service)),
+            Self::Start(it) => (&it.service, format!("start {}", it.service)),
+            Self::DrainServices(it) => return (None, format!("drain {}", it.host)),
             Self::RemoveHost(it) => return (None, format!("remove host {}", it.host)),
             Self::RequireTls(it) => {
                 return (None, if it.undo { "allow plaintext" } else { "require TLS" }.into());
@@ -103,7 +106,18 @@ impl TryFrom<Operation> for Act {
         let (service, by, request) = match asked {
             Operation::Pause(it) => (it.service, it.by, Request::Pause),
             Operation::Resume(it) => (it.service, it.by, Request::Resume),
-            Operation::Abort(it) => (it.service, it.by, Request::Abort { leave: it.leave }),
+            Operation::Abort(it) => {
+                let by = Operator { basis: it.basis.map(Into::into), ..asker(it.by)? };
+                let request = Request::Abort { leave: it.leave };
+                return Ok(Self::Ask { service: named("service", &it.service)?, by, request });
+            }
+            Operation::Stop(it) => (it.service, it.by, Request::Stop),
+            Operation::Start(it) => (it.service, it.by, Request::Start),
+            Operation::DrainServices(it) => {
+                let services =
+                    it.services.iter().map(|name| named("services", name)).collect::<Result<_, _>>()?;
+                return Ok(Self::DrainHost { host: named("host", &it.host)?, services, by: asker(it.by)? });
+            }
             Operation::Sign(it) => {
                 let signature = Signature { content: it.content, armored: it.signature.into() };
                 signature.check_form().map_err(|problem| Invalid::new("signature", problem))?;
@@ -165,10 +179,7 @@ fn broken(lock: Option<break_lock_request::Lock>, fence: Option<v1::Fence>) -> R
 
 #[cfg(test)]
 mod tests {
-    use model::{
-        Fence, Incarnation, Revision,
-        fleet::{Operator, Verdict},
-    };
+    use model::{Fence, Incarnation, Revision, fleet::Verdict};
 
     use super::*;
 

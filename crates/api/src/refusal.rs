@@ -142,13 +142,14 @@ fn next(refusal: &Refusal, service: Option<&ServiceName>) -> Option<String> {
         ),
         Refusal::NothingBefore => "push the release that you want".into(),
         Refusal::Busy { rollout, .. } => {
-            format!("wait for its end with `deployinator watch {rollout} --service {of}`")
+            format!("wait for its end with `deployinator watch {rollout} --service {of}`, or give it up with `deployinator abort {of}`")
         }
         Refusal::Outdated { .. } => {
             format!(
-                "`deployinator locks list --service {of}` shows how it is now; ask again, if you still mean it"
+                "`deployinator status {of}` and `deployinator locks list --service {of}` show how it is now; ask again, if you still mean it"
             )
         }
+        Refusal::Stopped { service, .. } => format!("start it first with `deployinator start {service}`"),
         Refusal::ReasonMissing => "give --reason".into(),
         Refusal::HostNotFree { .. } | Refusal::NoFreeSlot { .. } | Refusal::Budget { .. } => {
             "`deployinator locks list` says who holds what, and what would end that".into()

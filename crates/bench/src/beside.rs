@@ -31,6 +31,10 @@ async fn serving(run: &Run, hosts: usize, beside: bool) -> Result<(Stage, &'stat
     let service = if beside { format!("beside = {BESIDE_PORT}\n") } else { String::new() };
     let stage = Stage::formed(&run.dir, Shape { hosts, service, ..Shape::default() }).await?;
     stage.roll(0, &stage.release("a", Service::default())?, &policy(1, Duration::ZERO)).await?;
+    if beside {
+        // The first overlap waits for its drain; the figures are of the later ones.
+        stage.roll(0, &stage.release("a2", Service::default())?, &policy(1, Duration::ZERO)).await?;
+    }
     Ok((stage, if beside { "with `beside`" } else { "without `beside`" }))
 }
 

@@ -166,8 +166,14 @@ impl Stage {
     ) -> Result<v1::PushResponse> {
         let by = Some(v1::Operator { name: "bench".into(), reason: String::new(), caller: None });
         let policy = Some(*policy);
-        let request =
-            v1::PushRequest { service: SERVICE.into(), source: source.into(), policy, by, provenance: None };
+        let request = v1::PushRequest {
+            service: SERVICE.into(),
+            source: source.into(),
+            policy,
+            by,
+            provenance: None,
+            basis: None,
+        };
         Ok(client.push(request).await.with_context(|| format!("push {source}"))?.into_inner())
     }
 
@@ -245,5 +251,8 @@ impl Drop for Stage {
             }
         }
         reaper::kill_of(self.dir.path());
+        let panics: Vec<_> =
+            self.fleet.agents.iter().flat_map(|it| demo::failure::panics(&it.log, &it.state)).collect();
+        assert!(panics.is_empty() || std::thread::panicking(), "{}", panics.join("\n"));
     }
 }

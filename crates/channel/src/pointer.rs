@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, fmt::Write as _};
 use model::{fleet::Provenance, text::NotText};
 use ports::channel::LIMIT_BYTES;
 use serde::{Deserialize, Deserializer};
+use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 /// Longest source, and longest part of where it comes from, in bytes: as with a push.
@@ -41,32 +42,32 @@ pub enum Unfit {
     /// Other than one package with an output `out`.
     #[error("it is what `nix build --json` prints, and not of one package with an output \"out\"")]
     NotOneBuilt,
-    /// A field that is too long, or has more than one line.
-    #[error("its {field} must be one line of at most {limit} bytes")]
-    Field {
-        /// Which.
-        field: &'static str,
-        /// Most bytes.
-        limit: usize,
-    },
+    /// The path is too long, or has more than one line.
+    #[error("its path must be one line of at most {SOURCE_LIMIT_BYTES} bytes")]
+    Path,
 }
 
-/// What CI writes. A field that is not known is a mistake of whoever wrote it.
+/// The JSON form. Only `path` can stop a release: the rest are labels, and unknown keys are ignored.
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
 struct Written {
     path: String,
-    #[serde(default, deserialize_with = "or_nothing")]
+    #[serde(default, deserialize_with = "label")]
     git_rev: String,
-    #[serde(default, deserialize_with = "or_nothing")]
+    #[serde(default, deserialize_with = "label")]
     run: String,
-    #[serde(default, deserialize_with = "or_nothing")]
+    #[serde(default, deserialize_with = "label")]
     author: String,
 }
 
-/// Scripts write `null` for what they do not know.
-fn or_nothing<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
-    Option::deserialize(from).map(Option::unwrap_or_default)
+/// One line within the limit. Scripts write `null` for what they do not know, and numbers for runs.
+fn label<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+    let mut text = match Value::deserialize(from)? {
+        Value::Null => String::new(),
+        Value::String(text) => text.replace(char::is_control, " ").trim().to_owned(),
+        other => other.to_string().replace(char::is_control, " "),
+    };
+    text.truncate(text.floor_char_boundary(PROVENANCE_LIMIT_BYTES));
+    Ok(text)
 }
 
 /// What `nix build --json` prints of one package; there is more in it.
@@ -103,23 +104,10 @@ impl Pointer {
         } else {
             Self { source: text.to_owned(), provenance: Provenance::default() }
         };
-        pointer.check()?;
-        Ok(pointer)
-    }
-
-    fn check(&self) -> Result<(), Unfit> {
-        let Provenance { git_rev, ci_run, author } = &self.provenance;
-        let fields = [
-            ("path", &self.source, SOURCE_LIMIT_BYTES),
-            ("git_rev", git_rev, PROVENANCE_LIMIT_BYTES),
-            ("run", ci_run, PROVENANCE_LIMIT_BYTES),
-            ("author", author, PROVENANCE_LIMIT_BYTES),
-        ];
-        let unfit = |text: &str, limit| limit < text.len() || text.contains(char::is_control);
-        match fields.into_iter().find(|(_, text, limit)| unfit(text, *limit)) {
-            Some((field, _, limit)) => Err(Unfit::Field { field, limit }),
-            None => Ok(()),
+        if SOURCE_LIMIT_BYTES < pointer.source.len() || pointer.source.contains(char::is_control) {
+            return Err(Unfit::Path);
         }
+        Ok(pointer)
     }
 }
 
@@ -189,7 +177,6 @@ mod tests {
         assert_eq!(why(&vec![b'a'; LIMIT_BYTES + 1]), Unfit::TooLong);
         for (said, words) in [
             (r#"{"git_rev": "1"}"#, "missing field `path`"),
-            (r#"{"path": "/a", "rev": "1"}"#, "unknown field `rev`"),
             (r#"{"path": "#, "EOF"),
             (r#"["/a"]"#, "invalid type"),
             ("[]", "one package"),
@@ -197,9 +184,17 @@ mod tests {
         ] {
             assert!(why(said.as_bytes()).to_string().contains(words), "{said}: {}", why(said.as_bytes()));
         }
-        let long = format!(r#"{{"path": "/a", "author": "{}"}}"#, "a".repeat(513));
-        assert_eq!(why(long.as_bytes()).to_string(), "its author must be one line of at most 512 bytes");
-        assert!(matches!(why(br#"{"path": "/a\n/b"}"#), Unfit::Field { field: "path", .. }));
+        assert_eq!(why(br#"{"path": "/a\n/b"}"#), Unfit::Path);
+    }
+
+    #[test]
+    fn a_label_never_stops_a_release() {
+        let long = "é".repeat(300);
+        let said = format!(
+            r#"{{"path": "/a", "branch": "main", "author": "ann\tb\n", "run": 7, "git_rev": "{long}"}}"#
+        );
+        let Provenance { git_rev, ci_run, author } = Pointer::read(said.as_bytes()).unwrap().provenance;
+        assert_eq!((git_rev.len(), &*ci_run, &*author), (512, "7", "ann b"));
     }
 
     #[test]

@@ -48,13 +48,9 @@ async fn a_drain_is_about_every_service_that_the_host_declares_and_waits_until_i
         &said,
         &["h4 leaves web, api", "h4 web: waits for its turn", "h4 web: draining", "h4 is parked"],
     );
-    let services: Vec<String> = asked(&agent)
-        .into_iter()
-        .map(
-            |asked| if let Operation::DrainHost(drain) = asked { drain.service } else { panic!("{asked:?}") },
-        )
-        .collect();
-    assert_eq!(services, ["web", "api"]);
+    let asked = asked(&agent);
+    let [Operation::DrainServices(drain)] = &asked[..] else { panic!("{asked:?}") };
+    assert_eq!(drain.services, ["web", "api"]);
 }
 
 #[tokio::test]

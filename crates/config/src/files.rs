@@ -1,12 +1,13 @@
 //! Finds and reads the files. Everything that is to be decided about them is decided in [`crate::parse`].
 
 use std::{
+    collections::BTreeMap,
     fs,
     io::Read,
     path::{Path, PathBuf},
 };
 
-use crate::{Instance, Loaded, Problem, instance};
+use crate::{Instance, Loaded, Problem, Settings, instance, problem::Sink, tree};
 
 /// Longest file that is read, in bytes.
 const FILE_LIMIT_BYTES: u64 = 1024 * 1024;
@@ -17,15 +18,10 @@ const FILE_LIMIT_BYTES: u64 = 1024 * 1024;
 /// # Errors
 /// Every problem found, of files that cannot be read and of what stands in those that can.
 pub fn load(path: &Path) -> Result<Loaded, Vec<Problem>> {
-    let mut problems = Vec::new();
-    let mut sources = Vec::new();
-    for file in files(path).map_err(|problem| vec![problem])? {
-        match read(&file) {
-            Ok(text) => sources.push((file.display().to_string(), text)),
-            Err(text) => problems.push(about(&file, text)),
-        }
+    let Files { origin, sources, mut problems } = Files::read(path);
+    if sources.is_empty() {
+        return Err(problems);
     }
-    let origin = path.display().to_string();
     let placeholder = Instance::placeholder();
     let parsed = crate::parse_what_is_there(&origin, &sources, problems.is_empty(), Some(&placeholder));
     match parsed {
@@ -34,6 +30,49 @@ pub fn load(path: &Path) -> Result<Loaded, Vec<Problem>> {
             problems.extend(more);
             Err(problems)
         }
+    }
+}
+
+/// The files of a configuration, as they were read at one moment.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Files {
+    origin: String,
+    sources: Vec<(String, String)>,
+    /// Of files that cannot be read.
+    problems: Vec<Problem>,
+}
+
+impl Files {
+    /// Reads what [`load`] reads.
+    #[must_use]
+    pub fn read(path: &Path) -> Self {
+        let mut all = Self { origin: path.display().to_string(), sources: Vec::new(), problems: Vec::new() };
+        for file in files(path).map_err(|problem| all.problems.push(problem)).unwrap_or_default() {
+            match read(&file) {
+                Ok(text) => all.sources.push((file.display().to_string(), text)),
+                Err(text) => all.problems.push(about(&file, text)),
+            }
+        }
+        all
+    }
+
+    /// The settings of a host whose instance is known already.
+    ///
+    /// # Errors
+    /// Every problem found.
+    pub fn settings(&self, instance: &Instance) -> Result<Settings, Vec<Problem>> {
+        if !self.problems.is_empty() {
+            return Err(self.problems.clone());
+        }
+        crate::parse_with(&self.origin, &self.sources, Some(instance))
+    }
+
+    /// Every key that is set, by its dotted name, with its value as TOML.
+    #[must_use]
+    pub fn keys(&self) -> BTreeMap<String, String> {
+        let mut keys = BTreeMap::new();
+        tree::merge(&self.origin, &self.sources, &Sink::default()).flatten("", &mut keys);
+        keys
     }
 }
 

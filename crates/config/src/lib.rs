@@ -32,8 +32,9 @@ mod settle;
 mod tree;
 mod values;
 
-pub use files::load;
+pub use files::{Files, load};
 pub use instance::{Instance, Loaded, Partial};
+pub use logged::unknown_levels;
 pub use people::{Oidc, People, Person};
 pub use policy::policy;
 pub use principal::Principal;

@@ -42,6 +42,20 @@ pub(crate) fn filter(value: &Value) -> Result<String, String> {
     Ok(parts.join(","))
 }
 
+/// The words of a filter that stand where a level is expected, and are none. `parts` are the names that may stand alone.
+#[must_use]
+pub fn unknown_levels<'f>(filter: &'f str, parts: &[&str]) -> Vec<&'f str> {
+    let word = |directive: &'f str| match directive.rsplit_once('=') {
+        Some((_, level)) => Some(level),
+        None => Some(directive).filter(|name| !name.contains("::") && !parts.contains(name)),
+    };
+    let words = filter.split(',').filter(|_| !filter.contains('[')).filter_map(word);
+    // Levels also have the numbers 0 to 5.
+    words
+        .filter(|word| !LEVELS.contains(word) && !word.parse::<u8>().is_ok_and(|number| number <= 5))
+        .collect()
+}
+
 fn directive(part: &str) -> String {
     match part.rsplit_once('=') {
         Some((name, word)) => format!("{}={}", name.trim(), level(word.trim()).unwrap_or(word.trim())),
@@ -58,6 +72,14 @@ fn level(word: &str) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn words_that_are_neither_a_level_nor_a_part_are_found() {
+        assert_eq!(
+            unknown_levels("info,loud,raft,agent::feed,raft=lound,tls=3", &["raft"]),
+            ["loud", "lound"]
+        );
+    }
 
     #[test]
     fn no_word_for_a_level_makes_an_agent_silent() {

@@ -182,8 +182,8 @@ fn services() -> Vec<Key> {
         key(
             "service.NAME.port",
             "1 to 65535",
-            REQUIRED,
-            "Where the service listens, or its first instance; given to it as `PORT`.",
+            "none",
+            "Where the service listens, or its first instance; given to it as `PORT`. A worker that listens nowhere needs none.",
         ),
         key(
             "service.NAME.beside",

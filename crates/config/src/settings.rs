@@ -208,6 +208,14 @@ pub struct Service {
     pub log_limit_bytes: u64,
 }
 
+impl Service {
+    /// Its first port; none for a worker, whose `address` has port 0.
+    #[must_use]
+    pub fn port(&self) -> Option<u16> {
+        Some(self.address.port()).filter(|port| *port != 0)
+    }
+}
+
 /// Where CI leaves word of what it has released.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Channel {

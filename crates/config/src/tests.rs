@@ -151,7 +151,7 @@ fn all_that_is_missing_is_named_at_once() {
         "/etc/d: inventory.hosts: is required",
         "/etc/d: cluster.name: is required",
         "/etc/d: store.kind: is required",
-        "10.toml: service.web.port: is required",
+        "10.toml: service.web.port: is required by service.web.balancer",
         "10.toml: service.web.probe.kind: is required",
         "10.toml: service.web.balancer.kind: is required",
         "10.toml: service.web.balancer.url: is required",

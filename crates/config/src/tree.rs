@@ -31,6 +31,16 @@ impl Node {
         Self { file: Rc::clone(file), content }
     }
 
+    /// Adds all values below this node to `keys`, by their dotted names.
+    pub(crate) fn flatten(&self, name: &str, keys: &mut BTreeMap<String, String>) {
+        match &self.content {
+            Content::Value(value) => drop(keys.insert(name.to_owned(), value.to_string())),
+            Content::Table(table) => table.iter().for_each(|(key, node)| {
+                node.flatten(&if name.is_empty() { key.clone() } else { format!("{name}.{key}") }, keys);
+            }),
+        }
+    }
+
     fn merge(&mut self, later: Self) {
         match (&mut self.content, later.content) {
             (Content::Table(mine), Content::Table(theirs)) => {

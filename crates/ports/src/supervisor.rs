@@ -74,6 +74,10 @@ pub trait Supervisor: Send + Sync + 'static {
         fence: Fence,
         grace: Duration,
     ) -> impl Future<Output = Result<Observation, SupervisorError>> + Send;
+    /// Closes the held socket, if there is one. A running process keeps its own copy.
+    fn close_socket(&self) -> impl Future<Output = ()> + Send;
+    /// Starts `bin/serve` and keeps it running, even if nothing can be written. It does nothing if there is a process already.
+    fn rescue(&self, launch: &Launch) -> impl Future<Output = Result<Observation, SupervisorError>> + Send;
     /// Starts `bin/migrate` unless this grant's record says that it was started before; then answers with what is
     /// known of it. A newer grant may start it again. Refused as [`SupervisorError::Occupied`] while another one runs.
     fn migrate(&self, launch: &Launch) -> impl Future<Output = Result<Observation, SupervisorError>> + Send;

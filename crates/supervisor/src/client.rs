@@ -208,6 +208,16 @@ impl Supervisor for KeeperClient {
         self.observed("stop", &Request::Stop { fence, grace }, grace + ANSWER_LIMIT).await
     }
 
+    async fn close_socket(&self) {
+        if let Err(error) = self.observed("close the socket", &Request::CloseSocket, ANSWER_LIMIT).await {
+            tracing::debug!(error = %ports::fault::Chain(&error), "the held socket stays open for now");
+        }
+    }
+
+    async fn rescue(&self, launch: &Launch) -> Result<Observation, SupervisorError> {
+        self.observed("start", &Request::Rescue(Box::new(launch.clone())), ANSWER_LIMIT).await
+    }
+
     async fn migrate(&self, launch: &Launch) -> Result<Observation, SupervisorError> {
         if !launch.manner.is_plain() {
             self.replace_keeper().await;

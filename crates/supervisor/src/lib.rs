@@ -50,3 +50,4 @@ mod socket;
 
 pub use client::{KeeperClient, Options};
 pub use keeper::KeeperError;
+pub use record::running_service;

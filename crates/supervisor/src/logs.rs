@@ -193,6 +193,11 @@ impl Logs {
         Ok(open)
     }
 
+    /// The file of a program's newest run.
+    pub(crate) fn open_newest(&self, writer: Writer) -> Option<File> {
+        File::open(&files(&self.dir).ok()?.iter().rfind(|file| file.writer == writer)?.path).ok()
+    }
+
     /// Whether the release is another one than the first that was started under this fence: then the host went back to it.
     fn is_restored(&self, fence: Fence, release: &ReleaseId) -> io::Result<bool> {
         let files = files(&self.dir)?;

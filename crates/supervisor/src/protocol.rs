@@ -58,6 +58,10 @@ pub(crate) enum Request {
         fence: Fence,
         grace: Duration,
     },
+    /// Close the held socket. An older keeper refuses it, and closes the socket when it has been unused for long.
+    CloseSocket,
+    /// As `Start`, but it runs even if that cannot be recorded, and is restarted when it exits.
+    Rescue(Box<Launch>),
     Migrate(Box<Launch>),
     /// As `Start`, in a manner that a keeper must know of. One that does not knows nothing of this request either.
     StartInManner(Box<Launch>),

@@ -100,6 +100,16 @@ impl Default for Said {
     }
 }
 
+/// The pid of the service's process, if the record in a keeper's directory names one that lives. No keeper is started for it.
+#[must_use]
+pub fn running_service(dir: &Path) -> Option<u32> {
+    let record = RecordFile::new(dir).load().ok()??;
+    let Stage::Running(identity) = record.service?.run.stage else { return None };
+    let is_alive =
+        record.boot == crate::processes::boot_id().ok()? && crate::processes::is_alive(identity).ok()?;
+    is_alive.then_some(identity.pid)
+}
+
 /// Why there is no usable record.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {

@@ -218,6 +218,6 @@ mod tests {
     fn a_part_that_is_not_known_is_refused_with_those_that_are() {
         let options = Options { part: Some("nox".into()), list: true };
         let error = setup(&options).expect_err("it was set up");
-        assert!(error.to_string().contains("there are scripts, conformance, ssh, nix"), "{error}");
+        assert!(error.to_string().contains("there are scripts, conformance, test, nix"), "{error}");
     }
 }

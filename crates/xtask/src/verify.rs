@@ -54,7 +54,7 @@ pub(crate) struct Options {
     pub(crate) verbose: bool,
 }
 
-/// What a step needs to know of the run that it is part of.
+/// The run that a step is part of.
 pub(crate) struct Run {
     pub(crate) tier: Tier,
     pub(crate) keep_going: bool,

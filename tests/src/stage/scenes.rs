@@ -58,13 +58,21 @@ impl Stage {
     /// # Errors
     /// The agent cannot be ended or started.
     pub fn reboot(&mut self, number: usize) -> Result<()> {
+        self.power_off(number)?;
+        self.fleet.start(number)
+    }
+
+    /// The first half of [`Self::reboot`].
+    ///
+    /// # Errors
+    /// The agent cannot be ended.
+    pub fn power_off(&mut self, number: usize) -> Result<()> {
         // First the agent, and then again what it may have started while it was being ended.
         self.fleet.kill(number)?;
         reaper::kill_of(&self.fleet.agents[number].state);
         let boots = self.fleet.agents[number].environment.len();
         let boot = ("DEPLOYINATOR_BOOT_ID".to_owned(), format!("boot {boots} of a test"));
         self.fleet.agents[number].environment.push(boot);
-        self.fleet.start(number)?;
         Ok(())
     }
 

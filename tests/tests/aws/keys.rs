@@ -109,7 +109,7 @@ impl World {
             let shown: serde_json::Value = serde_json::from_str(said).unwrap_or_default();
             shown["hosts"].as_array().is_some_and(|all| all.len() == hosts)
         };
-        self.until(&self.admin, at, "events", |said| said.contains("fleet level 2")).await?;
+        self.until(&self.admin, at, "events", |said| said.contains("fleet level")).await?;
         self.until(&self.admin, at, "cluster show --output json", has_all).await.map(drop)
     }
 

@@ -13,7 +13,7 @@ use super::recorded;
 /// Lines that come when something takes long.
 const NOW_AND_THEN: &str = "waits";
 
-/// What a command line printed, and its exit code.
+/// A command's output and exit code.
 pub(super) struct Answer {
     pub(super) command: String,
     code: i32,

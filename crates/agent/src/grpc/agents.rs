@@ -98,7 +98,7 @@ impl Agents {
             .map_err(|error| malformed("the sightings", &error))?;
         let clock_ms = sighting.clock_ms;
         let ahead_ms = clock_ms.checked_signed_diff(clock::wall().0).filter(|_| clock_ms != 0);
-        let setup = Setup { roles: sighting.roles.clone(), ahead_ms };
+        let setup = Setup::new(sighting.roles.clone(), &sighting.notices, ahead_ms);
         Ok(self.backend.cell.parts().leadership.hear(&host, seen, setup))
     }
 
@@ -140,10 +140,16 @@ fn check_speaker(who: &Who, command: &Command, core: &Core) -> Result<(), Status
         Act::Enrol(enrolment) => who.check_is(enrolment.host.as_str()),
         Act::Report { host, .. } => who.check_is(host.as_str()),
         Act::Ask { .. }
+        | Act::DrainHost { .. }
         | Act::GiveWay { .. }
         | Act::RequireTls { .. }
         | Act::Depart { evidence: Evidence::Removed(_), .. } => Ok(()),
-        Act::Plan { .. } | Act::Key(_) | Act::Silent { .. } | Act::Depart { .. } | Act::RaiseLevel { .. } => {
+        Act::Plan { .. }
+        | Act::ParkHost { .. }
+        | Act::Key(_)
+        | Act::Silent { .. }
+        | Act::Depart { .. }
+        | Act::RaiseLevel { .. } => {
             if core.link.member_hosts().contains(host) {
                 return Ok(());
             }
@@ -237,7 +243,9 @@ impl Agent for Agents {
         Who::of(&request).check_is(&request.get_ref().host)?;
         let sighting = request.into_inner();
         let core = self.core(sighting.version, &sighting.cluster)?;
-        let fits = sighting.sightings.len() + sighting.roles.len() + sighting.host.len() <= SIGHTING_BYTES;
+        let texts =
+            sighting.notices.iter().chain([&sighting.roles, &sighting.host]).map(|text| text.len() + 2);
+        let fits = sighting.sightings.len() + texts.sum::<usize>() <= SIGHTING_BYTES;
         if let Some(relay) = self.relaying(&core, sighting.may_relay && fits) {
             relay.sighting(sighting);
             let leader = core.link.leader().map(|leader| leader.to_string()).unwrap_or_default();

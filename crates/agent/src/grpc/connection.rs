@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use config::Settings;
+use crate::configuration::Configuration;
 use tls::{Credentials, Wire};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -35,7 +35,7 @@ pub struct Reception {
     /// Who this agent is, and whom it trusts; without them it speaks plaintext with everybody.
     pub credentials: Option<Credentials>,
     /// Who may do what, and whether hosts of the fleet may still speak plaintext.
-    pub settings: Arc<Settings>,
+    pub configuration: Configuration,
     /// The addresses of the fleet.
     pub members: Members,
     /// Room for everybody else.
@@ -61,8 +61,10 @@ impl Reception {
             }
         };
         let showed = match shown {
-            Some(shown) => Showed::Certificate(Arc::new(shown), self.settings.clone()),
-            None if self.settings.transport.insecure && is_known => Showed::Address(credentials.clone()),
+            Some(shown) => Showed::Certificate(Arc::new(shown), self.configuration.clone()),
+            None if self.configuration.settings().transport.insecure && is_known => {
+                Showed::Address(credentials.clone())
+            }
             None => Showed::TooLittle,
         };
         let why = if let Who::Stranger(why) = showed.who() { Some(why) } else { None };

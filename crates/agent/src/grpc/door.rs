@@ -166,6 +166,7 @@ impl Door {
         let own = &self.parts().settings.agent.host;
         match act {
             Act::Ask { request: Wanted::Drain { host } | Wanted::Admit { host }, .. }
+            | Act::DrainHost { host, .. }
                 if *who == Who::Root && host != own =>
             {
                 who.check_role(Role::Operator, None)

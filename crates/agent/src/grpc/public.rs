@@ -43,11 +43,11 @@ impl Door {
 
     /// Refuses what older agents could not read. The leader checks what other agents propose, but not its own proposals.
     async fn check_readable(&self, act: &Act) -> Result<(), Status> {
-        let (Act::Ask { service, .. }, Some((what, level))) = (act, act.needs()) else { return Ok(()) };
+        let Some((what, level)) = act.needs() else { return Ok(()) };
         let core = self.core()?;
         if core.link.has_replica() {
             let fleet = core.link.node().state().borrow().clone();
-            return fleet.check_readable(act).map_err(|refused| refusal::refused_of(service, &refused));
+            return fleet.check_readable(act).map_err(|refused| refusal::refused(&refused));
         }
         if self.ask_cluster(self.own(Call::ClusterShow, v1::ClusterShowRequest {})).await?.fleet_level < level
         {

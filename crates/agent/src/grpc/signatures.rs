@@ -36,7 +36,7 @@ impl Door {
         let Act::Ask { service, request: Request::Sign { release, signature }, .. } = act else {
             return Ok(());
         };
-        let settings = &self.parts().settings;
+        let settings = self.parts().configuration.settings();
         let Some(rule) = settings.services.get(service).and_then(|mine| mine.signatures.as_ref()) else {
             return Ok(());
         };

@@ -11,7 +11,8 @@ use api::{
     write_outcome,
 };
 use model::{
-    Revision, RolloutId, ServiceName,
+    HostId, Revision, RolloutId, ServiceName,
+    fleet::{Availability, HostService, Outcome, PhaseKind},
     fleet::{EXIT_HALTED, Event, Fleet, Refusal, Rollout, RolloutKind, RolloutPhase},
     planner::Hold,
 };
@@ -313,7 +314,26 @@ impl Watcher {
         let rollout = rollouts.get(&self.rollout)?;
         let caused = |other: &&Arc<Rollout>| matches!(other.kind, RolloutKind::RollbackOf { rollout, .. } if rollout == self.rollout);
         let rollback = rollouts.values().find(caused);
+        // A rollout that fails without a roll back, such as a restart, ends before its hosts have found their way back.
+        let changes = fleet
+            .declaring(&self.service)
+            .filter_map(|(host, here)| Some((host, here, here.change.as_ref()?)));
+        let is_failed = rollout.outcome() == Some(&Outcome::Failed) && rollback.is_none();
+        let (stuck, returning): (Vec<_>, Vec<_>) = changes
+            .filter(|(_, _, change)| is_failed && change.purpose.rollout() == Some(self.rollout))
+            .partition(|(_, here, change)| {
+                change.phase == PhaseKind::Stuck || here.availability == Availability::Unknown
+            });
         let (outcome, exit_code, reason, next) = match &rollout.phase {
+            _ if !returning.is_empty() => return None,
+            _ if !stuck.is_empty() => {
+                let why = |(host, here, _): &(&HostId, &HostService, _)| {
+                    format!("{host} is out of service: {}", here.out_reason.as_deref().unwrap_or_default())
+                };
+                let reason = stuck.iter().map(why).collect::<Vec<_>>().join("; ");
+                let next = format!("`deployinator status {}` says how to bring it back", self.service);
+                (write_outcome(&Outcome::Failed), Outcome::RollbackFailed.exit_code(), reason, next)
+            }
             RolloutPhase::Ended { outcome } => {
                 let why =
                     rollout.failures.first().map(|(host, failure)| format!("{host}: {}", failure.reason));

@@ -82,7 +82,7 @@ fn check(
             format!("it does not know the caller: {distrust}; if the key was proven while there was no leader, run the command again")
         })
     })?;
-    let person = Person::recognise(&parts.settings.people, &identity)?;
+    let person = Person::recognise(&parts.configuration.settings().people, &identity)?;
     let asked = signed.act(|service, source| release(fleet, act, service, source));
     let asked = asked.ok_or_else(|| format!("{door} proposes what its caller has not signed"))?;
     let service = if let Act::Ask { service, .. } = &asked { Some(service.as_str()) } else { None };
@@ -99,7 +99,8 @@ fn own(door: &HostId, act: &Act) -> Option<Checked> {
             request: Drain { host } | Admit { host } | Exclude { host } | Include { host },
             by,
             ..
-        } => {
+        }
+        | Act::DrainHost { host, by, .. } => {
             host == door
                 && by
                     .caller

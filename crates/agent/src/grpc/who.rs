@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use crate::configuration::Configuration;
 use api::kept::{Answers, answer_each};
-use config::Settings;
 use model::{HostId, Role, key::Owner};
 use tls::{Credentials, Identity, Kind, Shown};
 use tokio_util::sync::CancellationToken;
@@ -51,7 +51,7 @@ pub(super) enum Showed {
     /// Nothing, where that is not enough.
     TooLittle,
     /// A certificate, or none within TLS.
-    Certificate(Arc<Shown>, Arc<Settings>),
+    Certificate(Arc<Shown>, Configuration),
 }
 
 impl Showed {
@@ -62,14 +62,13 @@ impl Showed {
             Self::Root => Who::Root,
             Self::Address(own) if !own.is_tls_only() => Who::Plaintext,
             Self::Address(_) | Self::TooLittle => Who::Stranger(PLAINTEXT.into()),
-            Self::Certificate(shown, settings) => match shown.identity() {
+            Self::Certificate(shown, configuration) => match shown.identity() {
                 Ok(Identity::Proven(Owner::Host { host, .. })) => Who::Host(host),
                 Ok(Identity::Certified(name)) if name.kind == Kind::Host => {
                     name.host().map_or_else(|| Who::Stranger(format!("{name} is no host")), Who::Host)
                 }
-                Ok(identity) => {
-                    Person::recognise(&settings.people, &identity).map_or_else(Who::Stranger, Who::Person)
-                }
+                Ok(identity) => Person::recognise(&configuration.settings().people, &identity)
+                    .map_or_else(Who::Stranger, Who::Person),
                 Err(distrust) => Who::Stranger(distrust.to_string()),
             },
         }

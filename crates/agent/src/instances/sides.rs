@@ -94,6 +94,14 @@ impl<S: Supervisor> Supervisor for OnSide<S> {
         self.with_other(self.mine().stop(fence, grace).await?).await
     }
 
+    async fn close_socket(&self) {
+        self.mine().close_socket().await;
+    }
+
+    async fn rescue(&self, launch: &Launch) -> Answer {
+        self.with_other(self.mine().rescue(launch).await?).await
+    }
+
     async fn migrate(&self, launch: &Launch) -> Answer {
         self.with_other(self.mine().migrate(launch).await?).await
     }

@@ -75,7 +75,9 @@ impl<S: Supervisor> Supervisors<S> {
         if let Some(socket) = &mut launch.manner.socket {
             socket.set_port(port);
         }
-        launch.environment.insert("PORT".into(), port.to_string());
+        if self.port != 0 {
+            launch.environment.insert("PORT".into(), port.to_string());
+        }
         launch.environment.insert(INSTANCE_VARIABLE.into(), number.to_string());
         launch
     }
@@ -169,6 +171,18 @@ impl<S: Supervisor> Supervisor for Supervisors<S> {
         let asked = self.newest.asks();
         let stopped = join_all(self.keepers.iter().map(|keeper| keeper.stop(fence, grace))).await;
         Ok(self.combined(&self.all(asked, stopped)?))
+    }
+
+    async fn close_socket(&self) {
+        join_all(self.keepers.iter().map(Supervisor::close_socket)).await;
+    }
+
+    /// Starts as many instances as ran before: another number could not be recorded.
+    async fn rescue(&self, launch: &Launch) -> Result<Observation, SupervisorError> {
+        for (number, keeper) in self.keepers.iter().enumerate().take(self.count.present()) {
+            keeper.rescue(&self.launch(launch, launch.fence, number)).await?;
+        }
+        self.observe().await
     }
 
     async fn migrate(&self, launch: &Launch) -> Result<Observation, SupervisorError> {

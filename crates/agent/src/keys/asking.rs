@@ -89,7 +89,8 @@ impl Keys {
     /// A connection to an agent whose key is unknown would wait for the very question that it is to carry.
     fn has_met(&self, agent: SocketAddr) -> bool {
         let is_there = |entry: &Entry| matches!(entry.verified.owner, Owner::Host { address, .. } if address == agent.ip().to_canonical());
-        let has_certificate = self.settings.transport.tls.as_ref().is_some_and(|tls| tls.folder.is_some());
+        let has_certificate =
+            self.configuration.settings().transport.tls.as_ref().is_some_and(|tls| tls.folder.is_some());
         has_certificate || !self.book.find(is_there).is_empty()
     }
 }

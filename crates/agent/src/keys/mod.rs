@@ -14,6 +14,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
+use crate::configuration::Configuration;
 use config::Settings;
 use model::{
     fleet::Ticket,
@@ -36,11 +37,11 @@ const WARN: Duration = Duration::from_secs(10);
 /// The keys that this agent knows, and how it gets to know more.
 pub struct Keys {
     book: Book,
-    settings: Arc<Settings>,
+    configuration: Configuration,
     /// The names of the fleet that a token may be for.
     fleets: Vec<String>,
     aws: Option<Witness>,
-    tokens: oidc::Verifier,
+    tokens: Mutex<Option<(BTreeSet<String>, Arc<oidc::Verifier>)>>,
     /// Once this agent is in a cluster.
     link: OnceLock<Link>,
     warned: Mutex<Option<Instant>>,
@@ -58,17 +59,33 @@ pub struct Trust {
 impl Keys {
     pub(crate) fn new(
         book: Book,
-        settings: Arc<Settings>,
+        configuration: Configuration,
         fleets: Vec<String>,
         aws: Option<Witness>,
     ) -> Self {
-        let issuers: BTreeSet<_> = rules(&settings).map(|rule| rule.issuer.clone()).collect();
-        let tokens = oidc::Verifier::new(issuers.into_iter().collect());
-        Self { book, settings, fleets, aws, tokens, link: OnceLock::new(), warned: Mutex::default() }
+        Self {
+            book,
+            configuration,
+            fleets,
+            aws,
+            tokens: Mutex::default(),
+            link: OnceLock::new(),
+            warned: Mutex::default(),
+        }
+    }
+
+    /// The verifier for the issuers of the last reload.
+    fn tokens(&self) -> Arc<oidc::Verifier> {
+        let issuers: BTreeSet<_> =
+            rules(&self.configuration.settings()).map(|rule| rule.issuer.clone()).collect();
+        let mut tokens = self.tokens.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        tokens.take_if(|(known, _)| *known != issuers);
+        let new = || (issuers.clone(), Arc::new(oidc::Verifier::new(issuers.iter().cloned().collect())));
+        tokens.get_or_insert_with(new).1.clone()
     }
 
     fn aws(&self) -> Result<&Witness, String> {
-        let host = &self.settings.agent.host;
+        let host = &self.configuration.settings().agent.host.clone();
         self.aws.as_ref().ok_or_else(|| format!("transport.tls of {host} names certificates, not \"aws\""))
     }
 
@@ -108,7 +125,7 @@ impl Keys {
             Proof::Token(token) => self.examine_token(token, binding.key).await?,
         };
         if owner.host().is_none() {
-            Person::recognise(&self.settings.people, &Identity::Proven(owner.clone()))?;
+            Person::recognise(&self.configuration.settings().people, &Identity::Proven(owner.clone()))?;
         }
         info!(%at, %owner, key = %binding.key, "a proof is valid");
         Ok((owner, ticket))
@@ -118,12 +135,12 @@ impl Keys {
         let audiences =
             self.fleets.iter().flat_map(|fleet| [None, Some(key)].map(|key| tls::audience(fleet, key)));
         let audiences: Vec<String> = audiences.collect();
-        let verified = self.tokens.verify(token, &audiences, SystemTime::now()).await;
+        let verified = self.tokens().verify(token, &audiences, SystemTime::now()).await;
         let oidc::Verified { issuer, id, ends, mut claims } =
             verified.map_err(|error| Chain(&error).to_string())?;
         claims.retain(|name, value| {
             let matters = AUDITED.contains(&name.as_str())
-                || rules(&self.settings).any(|rule| rule.claims.contains_key(name));
+                || rules(&self.configuration.settings()).any(|rule| rule.claims.contains_key(name));
             matters && value.len() <= CLAIM_LIMIT_BYTES
         });
         let ticket = Ticket { ends: tls::wall_time(ends), number: format!("{issuer} {id}") };
@@ -145,7 +162,7 @@ impl Notary for Keys {
     }
 
     fn has_tokens(&self) -> bool {
-        rules(&self.settings).next().is_some()
+        rules(&self.configuration.settings()).next().is_some()
     }
 
     fn prove(&self, binding: Binding) -> Answer<'_, Result<Proof, String>> {

@@ -48,7 +48,7 @@ async fn follow(trust: &Trust, link: &Link) {
         } else if std::mem::replace(&mut members, link.members().members()) != members || is_due {
             let known = keys.book.find(|_| true);
             // A fleet with nothing but certificates has nothing to tell.
-            if !known.is_empty() || keys.settings.transport.insecure {
+            if !known.is_empty() || keys.configuration.settings().transport.insecure {
                 keys.ask(&Question::Whose(known.into_keys().collect())).await;
             }
         }

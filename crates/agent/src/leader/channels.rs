@@ -34,7 +34,7 @@ const SETTLING: Duration = Duration::from_millis(500);
 #[derive(Clone)]
 pub struct PollerDeps {
     /// This host's configuration.
-    pub settings: Arc<Settings>,
+    pub configuration: crate::configuration::Configuration,
     /// Where releases are kept.
     pub store: Arc<Stores>,
     /// The way to AWS, where this host's own configuration wants one.
@@ -44,9 +44,10 @@ pub struct PollerDeps {
 /// Follows what the hosts declare, for as long as this node leads.
 pub(super) async fn keep(link: &Link, leadership: &Leadership, deps: &PollerDeps) {
     let mut state = link.node().state();
-    all_there(&mut state, deps.settings.cluster.bootstrap_expect).await;
+    all_there(&mut state, deps.configuration.settings().cluster.bootstrap_expect).await;
+    let mut reloads = deps.configuration.reloads();
     let mut tasks = JoinSet::new();
-    let mut following: BTreeMap<ServiceName, (String, AbortHandle)> = BTreeMap::new();
+    let mut following: BTreeMap<ServiceName, (String, Duration, AbortHandle)> = BTreeMap::new();
     let (mut differing, mut doubted) = (BTreeSet::new(), BTreeSet::new());
     loop {
         let fleet = state.borrow_and_update().clone();
@@ -60,7 +61,7 @@ pub(super) async fn keep(link: &Link, leadership: &Leadership, deps: &PollerDeps
             } else if !differs {
                 differing.remove(service);
             }
-            let has_tls = deps.settings.transport.tls.is_some();
+            let has_tls = deps.configuration.settings().transport.tls.is_some();
             if has_tls
                 && url.as_ref().is_some_and(|url| is_doubtful(&fleet, service, url, &link.member_hosts()))
             {
@@ -73,8 +74,9 @@ pub(super) async fn keep(link: &Link, leadership: &Leadership, deps: &PollerDeps
             declared.extend(url.map(|url| (service.clone(), url)));
         }
         drop(fleet);
-        following.retain(|service, (url, task)| {
-            let goes_on = declared.get(service) == Some(url);
+        following.retain(|service, (url, interval, task)| {
+            let goes_on = declared.get(service) == Some(url)
+                && *interval == poll(&deps.configuration.settings(), service, url);
             if !goes_on {
                 task.abort();
                 leadership.read(service, None);
@@ -87,7 +89,7 @@ pub(super) async fn keep(link: &Link, leadership: &Leadership, deps: &PollerDeps
         }
         for (service, url) in declared {
             following.entry(service).or_insert_with_key(|service| {
-                let poll = poll(&deps.settings, service, &url);
+                let poll = poll(&deps.configuration.settings(), service, &url);
                 let follower = ChannelPoller::new(
                     link.clone(),
                     leadership.clone(),
@@ -96,12 +98,13 @@ pub(super) async fn keep(link: &Link, leadership: &Leadership, deps: &PollerDeps
                     &url,
                     poll,
                 );
-                (url, tasks.spawn(follower.run()))
+                (url, poll, tasks.spawn(follower.run()))
             });
         }
         sleep(SETTLING).await;
         tokio::select! {
             changed = state.changed() => if changed.is_err() { return },
+            Ok(()) = reloads.changed() => (),
             Some(ended) = tasks.join_next(), if !tasks.is_empty() => if let Err(error) = ended && error.is_panic() {
                 std::panic::resume_unwind(error.into_panic());
             },

@@ -7,13 +7,27 @@ use model::{HostId, fleet::Fleet, time::WallTime};
 /// A clock is wrong from here on. New proofs fail at five minutes.
 const WRONG_MS: u64 = 120_000;
 
+const NOTICES_KEPT: usize = 16;
+const NOTICE_CHARS: usize = 400;
+
 /// What a host says of itself with each sighting.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Setup {
+    /// Where it differs from its configuration files, in words.
+    pub notices: Vec<String>,
     /// A digest of its roles; empty without TLS.
     pub roles: String,
     /// By how much its clock is ahead of the leader's, unless its agent is too old to say.
     pub ahead_ms: Option<i64>,
+}
+
+impl Setup {
+    /// Of another host, whose texts are cut to what the leader is willing to keep.
+    #[must_use]
+    pub fn new(roles: String, notices: &[String], ahead_ms: Option<i64>) -> Self {
+        let cut = |text: &String| text.chars().filter(|c| !c.is_control()).take(NOTICE_CHARS).collect();
+        Self { roles, notices: notices.iter().take(NOTICES_KEPT).map(cut).collect(), ahead_ms }
+    }
 }
 
 /// Those of all hosts that the leader has heard.
@@ -41,6 +55,16 @@ impl Setups {
     pub fn other_roles(&self, than: &HostId) -> Vec<String> {
         let own = self.0.get(than).map(|setup| &setup.roles).filter(|roles| !roles.is_empty());
         self.hosts(|setup| own.is_some_and(|own| !setup.roles.is_empty() && setup.roles != *own))
+    }
+
+    /// Each notice, with the hosts that have it.
+    #[must_use]
+    pub fn notices(&self) -> Vec<api::v1::Notice> {
+        let mut all: BTreeMap<&String, Vec<String>> = BTreeMap::new();
+        for (host, setup) in &self.0 {
+            setup.notices.iter().for_each(|text| all.entry(text).or_default().push(host.to_string()));
+        }
+        all.into_iter().map(|(text, hosts)| api::v1::Notice { text: text.clone(), hosts }).collect()
     }
 
     /// The hosts whose clocks are far from most others.

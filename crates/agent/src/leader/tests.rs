@@ -42,7 +42,7 @@ async fn a_host_that_is_heard_before_its_silence_is_proposed_is_not_called_silen
     let planning = plan(&link, &leadership);
     tokio::pin!(planning);
     assert!((&mut planning).now_or_never().is_none(), "the plan is made, and its first act is on its way");
-    leadership.hear(&back, Seen::new(), Setup { roles: String::new(), ahead_ms: None });
+    leadership.hear(&back, Seen::new(), Setup::new(String::new(), &[], None));
     // Planned after all silences.
     let raised = timeout(PATIENCE, state.wait_for(|fleet| fleet.level == SUPPORTED_LEVEL));
     let fleet = tokio::select! {

@@ -32,6 +32,7 @@ use crate::{
     instances::Balancers,
     link::Link,
     outside::{AnyBalancer, Aws},
+    services::Roster,
 };
 
 /// Between two looks at what the cloud is about to do.
@@ -48,6 +49,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const BALANCER: Duration = Duration::from_secs(10);
 
 /// A service of this host on its way out: how far it is, and the place of each side behind the balancer.
+#[derive(Clone)]
 pub(crate) struct Exit {
     pub(crate) service: ServiceName,
     pub(crate) seen: watch::Receiver<Option<Sighting>>,
@@ -59,12 +61,12 @@ pub(crate) async fn run(
     parts: Arc<Parts>,
     link: Link,
     assigned: watch::Receiver<Arc<Assignment>>,
-    exits: Vec<Exit>,
+    running: watch::Receiver<Roster>,
 ) {
     let Inventory::Ec2(_) = parts.settings.inventory else { return };
     let Some(aws) = parts.aws.clone() else { return };
     let (tell, told) = watch::channel(Stand::Stays);
-    let leaving = Leaving { aws: aws.clone(), link, assigned, exits };
+    let leaving = Leaving { aws: aws.clone(), link, assigned, running };
     tokio::join!(leaving.watch(tell), hook::answer(&aws, told));
 }
 
@@ -72,10 +74,14 @@ struct Leaving {
     aws: Aws,
     link: Link,
     assigned: watch::Receiver<Arc<Assignment>>,
-    exits: Vec<Exit>,
+    running: watch::Receiver<Roster>,
 }
 
 impl Leaving {
+    fn exits(&self) -> Vec<Exit> {
+        self.running.borrow().values().map(|running| running.exit.clone()).collect()
+    }
+
     async fn watch(&self, tell: watch::Sender<Stand>) {
         // What the host leaves for, and since when.
         let mut leaves: Option<(Notice, Instant)> = None;
@@ -95,7 +101,7 @@ impl Leaving {
                 nothing = if said.is_some() { 0 } else { nothing + 1 };
                 let known = leaves.as_ref().filter(|_| nothing < STAYS).map(|(notice, _)| notice.clone());
                 let said = said.or(known);
-                is_alone &= !self.exits.iter().all(Exit::is_parked);
+                is_alone &= !self.exits().iter().all(Exit::is_parked);
                 let before = leaves.filter(|_| said.is_some() || is_alone);
                 let since = before.as_ref().map(|(_, since)| *since);
                 if let Some(Notice { taker, reason }) = said.as_ref().filter(|_| since.is_none()) {
@@ -137,7 +143,8 @@ impl Leaving {
     /// Sees to it that every service leaves, and gives the fleet its time for that as long as `is_asked`. Returns what was left to do for each.
     async fn leave(&self, is_asked: bool) -> Vec<Left> {
         let known = self.assigned.borrow().clone();
-        let left = self.exits.iter().map(|exit| {
+        let exits = self.exits();
+        let left = exits.iter().map(|exit| {
             let here = known.services.get(&exit.service);
             // A migration is cut off with the machine, and nobody would know what it has done.
             let migrates = here.is_some_and(|here| here.migrate.is_some());

@@ -6,6 +6,7 @@ use api::v1::SightRequest;
 use tonic::Code;
 
 use super::{ANSWER, Link, Redirect, VERSION, within};
+use crate::leader::Setup;
 
 /// Longest wait for a member that relays. It answers by itself, and another one must still be reached before the host counts as silent.
 const RELAY_ANSWER: Duration = Duration::from_secs(2);
@@ -17,13 +18,13 @@ impl Link {
     ///
     /// # Errors
     /// Nobody who was asked leads.
-    pub async fn sight(&self, sightings: &[u8], roles: &str) -> Result<(), Redirect> {
+    pub async fn sight(&self, sightings: &[u8], setup: &Setup) -> Result<(), Redirect> {
         let (mut tried, relays) = (None, self.relays().len());
         for _ in 0..relays {
             // One that does not answer is lost. One that refuses stays, and the leader is asked.
             let Some(relay) = self.relay().filter(|relay| Some(*relay) != tried) else { break };
             let limit = if tried.replace(relay).is_none() { RELAY_ANSWER } else { STANDBY_ANSWER };
-            if self.sight_at(relay, sightings, roles, limit).await.is_ok() {
+            if self.sight_at(relay, sightings, setup, limit).await.is_ok() {
                 return Ok(());
             }
         }
@@ -32,10 +33,10 @@ impl Link {
         let others: Vec<SocketAddr> = if self.is_member() { Vec::new() } else { others.collect() };
         let mut last = Redirect::new(None, "no leader is known");
         for address in known.into_iter().chain(others).filter(|address| Some(*address) != tried) {
-            let answer = match self.sight_at(address, sightings, roles, ANSWER).await {
+            let answer = match self.sight_at(address, sightings, setup, ANSWER).await {
                 // Whoever does not lead names the one that does.
                 Err(Redirect { leader: Some(leader), .. }) if leader != address => {
-                    self.sight_at(leader, sightings, roles, ANSWER).await
+                    self.sight_at(leader, sightings, setup, ANSWER).await
                 }
                 answer => answer,
             };
@@ -55,7 +56,7 @@ impl Link {
         &self,
         address: SocketAddr,
         sightings: &[u8],
-        roles: &str,
+        setup: &Setup,
         limit: Duration,
     ) -> Result<(), Redirect> {
         let cluster = self.inner.cluster.to_string();
@@ -65,7 +66,8 @@ impl Link {
             cluster,
             host: self.inner.host.to_string(),
             sightings,
-            roles: roles.into(),
+            roles: setup.roles.clone(),
+            notices: setup.notices.clone(),
             clock_ms: crate::clock::wall().0,
             may_relay: true,
         };

@@ -41,7 +41,12 @@ async fn one_of_many_hosts_leaves_the_voters_time_when_it_finds_no_leader() {
         link.command(Act::Report { host: link.host().clone(), service: "web".parse().unwrap(), report });
     link.set_large(true);
     let least = large::BACK_OFF.mul_f64(0.4);
-    assert!(timeout(least, link.sight(b"{}", "")).await.is_err(), "a sighting is sent again at once");
+    assert!(
+        timeout(least, link.sight(b"{}", &crate::leader::Setup::new(String::new(), &[], None)))
+            .await
+            .is_err(),
+        "a sighting is sent again at once"
+    );
     let again = timeout(least, link.submit(&report, Duration::from_millis(50))).await;
     assert!(again.is_err(), "a report is offered again at once");
 

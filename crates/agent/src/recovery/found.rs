@@ -46,8 +46,9 @@ pub fn found(parts: &Parts, record: &Record, founding: Founding) -> Result<Found
     );
     // Nobody knows of fewer lives than these; the hosts tell of more when they enrol.
     let lives = Incarnation(u64::try_from(predecessors.len()).unwrap_or(u64::MAX));
-    let ledgers = shell::ledgers(settings, state)?;
-    let obeyed = ledgers.values().filter_map(Ledger::obeyed).max().unwrap_or_default();
+    let ledger = |name| shell::remembered(&crate::state::ledger_of(&state.place_of(name)));
+    let ledgers: Vec<Ledger> = settings.services.keys().map(ledger).collect::<Result<_, _>>()?;
+    let obeyed = ledgers.iter().filter_map(Ledger::obeyed).max().unwrap_or_default();
     let newest = obeyed.max(fleet.incarnation);
     let newest = if newest.lives() < lives.lives() { lives } else { newest };
     let word = Uuid::new_v4();

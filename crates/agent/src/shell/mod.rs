@@ -11,12 +11,11 @@ mod sides;
 mod stages;
 mod world;
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use config::Settings;
 use model::{
     ServiceName,
-    fleet::{Act, Assignment, Reply},
+    fleet::{Act, Assignment, Availability, Reply},
     host::{Answer, Effect, Event, Host, Ledger, Side, Sighting, Stored},
 };
 use ports::{Balancer, Prober, ReleaseStore, Supervisor, fault::Chain, supervisor::Process};
@@ -39,11 +38,13 @@ use crate::{
     durable::{self, FileError},
     link::Link,
     secrets,
-    state::{self, StateDir},
 };
 
 /// Pause before the supervisor is asked again after it did not answer.
 const WATCH_PAUSE: Duration = Duration::from_millis(500);
+
+/// Least time between two warnings that a service is down.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What one host machine needs besides its world.
 pub struct MachineDeps {
@@ -71,19 +72,35 @@ pub fn remembered(path: &std::path::Path) -> Result<Ledger, FileError> {
     Ok(durable::read::<Stored>(path)?.map(Ledger::from).unwrap_or_default())
 }
 
-/// What this host remembers of each of its services.
-///
-/// # Errors
-/// A ledger cannot be read.
-pub(crate) fn ledgers(
-    settings: &Settings,
-    state: &StateDir,
-) -> Result<BTreeMap<ServiceName, Ledger>, FileError> {
-    let names = settings.services.keys();
-    names.map(|name| Ok((name.clone(), remembered(&state::ledger_of(&state.place_of(name)))?))).collect()
+/// Where a machine is when its settings are looked at.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Moment {
+    /// It is about to start `bin/serve`.
+    Start,
+    /// It is about to check that a start would work, or to start `bin/migrate`.
+    Preparation,
+    /// It has handled an event.
+    Between,
 }
 
-/// Runs the machine until it is stopped.
+/// Decides when a machine has to make way for one with other settings.
+pub trait Reconfigure: Send {
+    /// Returns when the wanted settings may have changed.
+    fn changed(&mut self) -> impl Future<Output = ()> + Send;
+    /// Whether the machine ends here.
+    fn ends_machine(&mut self, ledger: &Ledger, moment: Moment) -> bool;
+}
+
+fn moment_of(effect: &Effect) -> Option<Moment> {
+    match effect {
+        Effect::VerifyAndStart { .. } => Some(Moment::Start),
+        Effect::LookAhead { .. } | Effect::Migrate { .. } => Some(Moment::Preparation),
+        Effect::Beside(effect) => moment_of(effect),
+        _ => None,
+    }
+}
+
+/// Runs the machine until it is stopped, or `settings` ends it.
 ///
 /// # Errors
 /// The ledger could not be written: nothing was done that it should remember.
@@ -91,6 +108,7 @@ pub async fn run<B, R, S, P>(
     mut machine: Host,
     worlds: Worlds<B, R, S, P>,
     deps: MachineDeps,
+    settings: &mut impl Reconfigure,
 ) -> Result<(), FileError>
 where
     B: Balancer,
@@ -106,8 +124,17 @@ where
     let mut stages = world.stages.listen();
     assignments.mark_changed();
     let mut next = Event::Booted;
-    loop {
+    let mut last_warning = None;
+    'events: loop {
+        // The last look ahead may be fresh, and still older than the files.
+        let is_granted = matches!(&next, Event::Assigned { assignment, .. } if assignment.change.is_some());
+        if is_granted && settings.ends_machine(machine.ledger(), Moment::Preparation) {
+            break;
+        }
         for effect in machine.handle(next, clock::now()) {
+            if moment_of(&effect).is_some_and(|moment| settings.ends_machine(machine.ledger(), moment)) {
+                break 'events;
+            }
             let queued = machine.ledger().reports.iter().map(|queued| &queued.report);
             let delay = precedence::delay(&effect, queued);
             match effect {
@@ -137,7 +164,18 @@ where
                 }
             }
         }
+        if settings.ends_machine(machine.ledger(), Moment::Between) {
+            break;
+        }
         let mut seen = machine.sighting(clock::now());
+        let remembered = machine.ledger();
+        let is_down = seen.availability == Availability::Out
+            && remembered.last_served().is_some()
+            && (!remembered.returning || 0 < seen.restarts);
+        if is_down && last_warning.is_none_or(|last| WARNING_INTERVAL <= clock::now().since(last)) {
+            last_warning = Some(clock::now());
+            warn!(%service, why = seen.trouble, restarts = seen.restarts, "the service is down on this host");
+        }
         seen.staging_progress = world.stages.of(seen.staging.as_ref());
         let news = |seen: &Sighting| {
             (seen.phase, seen.obstacle.clone(), seen.obstacle_beside.clone(), seen.health.other.clone())
@@ -147,11 +185,8 @@ where
             moved.notify_one();
         }
         next = tokio::select! {
-            () = stop.cancelled() => {
-                // Programs that probe are killed with their tasks. What the keeper was asked to do goes on.
-                running.shutdown().await;
-                return Ok(());
-            }
+            () = stop.cancelled() => break,
+            () = settings.changed() => Event::DeadlinePassed,
             Some(event) = events.recv() => event,
             Ok(()) = assignments.changed() => {
                 let assigned = assignments.borrow_and_update().clone();
@@ -178,6 +213,9 @@ where
             }
         };
     }
+    // Programs that probe are killed with their tasks. What the keeper was asked to do goes on.
+    running.shutdown().await;
+    Ok(())
 }
 
 /// Proposes until the fleet has answered; a duplicate gets the first reply.

@@ -65,7 +65,10 @@ impl<B: Balancer, R: ReleaseStore, S: Supervisor, P: Prober> World<B, R, S, P> {
                 self.ahead.forget();
                 Event::Joined { ticket, result: self.join().await }
             }
-            Effect::Stop { ticket, fence, grace } => {
+            Effect::Stop { ticket, fence, grace, close_socket } => {
+                if close_socket && self.programs.holds_socket {
+                    self.supervisor.close_socket().await;
+                }
                 let result = self.keeper(grace, self.supervisor.stop(fence, grace)).await;
                 Event::Stopped { ticket, result: observed(result) }
             }
@@ -170,6 +173,14 @@ impl<B: Balancer, R: ReleaseStore, S: Supervisor, P: Prober> World<B, R, S, P> {
             self.keeper(Duration::ZERO, self.supervisor.start(&launch)).await
         };
         observed(result)
+    }
+
+    /// Starts a release that has served here, whether or not that can be recorded.
+    pub(crate) async fn rescue(&self, fence: Fence, release: &Release) -> Result<Observation, Denied> {
+        let root = limited(STAGE_LIMIT, "verify the release", self.store.verify(&release.id)).await;
+        let root = root.map_err(|error| Denied::Fault(seen::fault(&error)))?;
+        let launch = self.describe(fence, release, root, false).await?;
+        observed(self.keeper(Duration::ZERO, self.supervisor.rescue(&launch)).await)
     }
 
     /// A call to the keeper, in bounded time.

@@ -84,6 +84,11 @@ pub(super) struct Strange {
 }
 
 impl Site {
+    /// The service has moved to these ports, so a listener that is there before its start is another program.
+    pub(crate) fn distrust_listeners(&self) {
+        self.lock().untried.clone_from(&self.addresses);
+    }
+
     pub(crate) fn new(releases: PathBuf, state: PathBuf, addresses: Vec<SocketAddr>) -> Self {
         Self {
             side: Side::A,

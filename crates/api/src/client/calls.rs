@@ -119,8 +119,9 @@ impl Client {
         &self,
         service: &ServiceName,
         by: Operator,
+        basis: Option<v1::Basis>,
     ) -> Result<v1::PushResponse, ClientError> {
-        let request = v1::RollbackRequest { service: service.to_string(), by: Some(by.into()) };
+        let request = v1::RollbackRequest { service: service.to_string(), by: Some(by.into()), basis };
         let call = async |mut wire: Wire<Signing>| wire.rollback(request.clone()).await;
         let (what, look) = (format!("roll back {service}"), history_of(&request.service));
         self.call(Attempted::change(Call::Rollback, what, look), call).await

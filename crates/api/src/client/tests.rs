@@ -116,7 +116,7 @@ async fn a_roll_back_whose_answer_is_lost_is_not_sent_again() {
     let lost = FakeAgent::start(Script { push: Some(Err(broken())), ..Script::default() }).await;
     let other = FakeAgent::start(Script { push: Some(Ok(pushed())), ..Script::default() }).await;
     let client = client(&[lost.address(), other.address()]);
-    let error = client.rollback(&"web".parse().unwrap(), Default::default()).await.unwrap_err();
+    let error = client.rollback(&"web".parse().unwrap(), Default::default(), None).await.unwrap_err();
     assert!(matches!(error, ClientError::AnswerLost { again: false, .. }), "{error:?}");
     assert!(error.to_string().contains("it may still be done"), "{error}");
     assert!(error.next().unwrap().contains("`deployinator history --service web`"), "{error:?}");
@@ -131,7 +131,7 @@ async fn what_an_agent_says_it_has_not_done_is_asked_of_the_next_one() {
         FakeAgent::start(Script { push: Some(Err(refusal::no_quorum(&stale))), ..Script::default() }).await;
     let majority = FakeAgent::start(Script { push: Some(Ok(pushed())), ..Script::default() }).await;
     let client = client(&[minority.address(), majority.address()]);
-    let answer = client.rollback(&"web".parse().unwrap(), Default::default()).await.unwrap();
+    let answer = client.rollback(&"web".parse().unwrap(), Default::default(), None).await.unwrap();
     assert_eq!(answer, pushed());
 }
 

@@ -55,7 +55,7 @@ impl TryFrom<v1::PushRequest> for Push {
             service: named("service", &wire.service)?,
             source: text("source", wire.source, SOURCE_LIMIT_BYTES)?,
             policy: maybe("policy", wire.policy)?,
-            by: asker(wire.by)?,
+            by: Operator { basis: wire.basis.map(Into::into), ..asker(wire.by)? },
             provenance: maybe("provenance", wire.provenance)?.unwrap_or_default(),
         })
     }
@@ -65,7 +65,7 @@ impl TryFrom<v1::PreviewPushRequest> for Push {
     type Error = Invalid;
     fn try_from(wire: v1::PreviewPushRequest) -> Result<Self, Invalid> {
         let v1::PreviewPushRequest { service, source, policy, .. } = wire;
-        v1::PushRequest { service, source, policy, by: None, provenance: None }.try_into()
+        v1::PushRequest { service, source, policy, ..Default::default() }.try_into()
     }
 }
 
@@ -96,12 +96,18 @@ fn one_line(field: &str, value: String) -> Result<String, Invalid> {
     text(field, value, PROVENANCE_LIMIT_BYTES)
 }
 
+impl From<v1::Basis> for model::fleet::Basis {
+    fn from(wire: v1::Basis) -> Self {
+        Self { revision: model::Revision(wire.revision), active: wire.active.map(model::RolloutId) }
+    }
+}
+
 impl TryFrom<v1::RollbackRequest> for Act {
     type Error = Invalid;
     fn try_from(wire: v1::RollbackRequest) -> Result<Self, Invalid> {
         Ok(Self::Ask {
             service: named("service", &wire.service)?,
-            by: asker(wire.by)?,
+            by: Operator { basis: wire.basis.map(Into::into), ..asker(wire.by)? },
             request: Request::Rollback,
         })
     }

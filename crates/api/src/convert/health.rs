@@ -14,6 +14,7 @@ impl From<Health> for v1::Health {
             status: health.status,
             probe: health.probe.map(Into::into),
             standing: health.standing,
+            crash_loop: health.crash_loop,
             beside: health.beside.map(Into::into),
             other: health
                 .other

@@ -113,6 +113,10 @@ pub(crate) enum Command {
     Rollback(Rollback),
     /// Restart the present release of a service on all its hosts, under the same slots.
     Restart(Begin),
+    /// Drain and stop a service on all its hosts, and keep it stopped until `start`.
+    Stop(Stop),
+    /// Start a stopped service again.
+    Start(Start),
     /// Freeze a rollout and its deadlines; hosts in mid-step finish.
     Pause(Of),
     /// End a pause or a halt.

@@ -92,6 +92,14 @@ pub(crate) struct HostAct {
     /// One service only; all that the host declares when absent.
     #[arg(long)]
     pub(crate) service: Option<ServiceName>,
+    #[command(flatten)]
+    pub(crate) wait: WaitFor,
+    #[command(flatten)]
+    pub(crate) by: By,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct WaitFor {
     /// Wait until it is so.
     #[arg(long)]
     pub(crate) wait: bool,
@@ -99,6 +107,24 @@ pub(crate) struct HostAct {
     /// Without it, a majority that is missing is waited for for a minute.
     #[arg(long, value_parser = humantime::parse_duration, requires = "wait")]
     pub(crate) timeout: Option<Duration>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Stop {
+    #[command(flatten)]
+    pub(crate) which: Which,
+    #[command(flatten)]
+    pub(crate) wait: WaitFor,
+    #[command(flatten)]
+    pub(crate) word: OnYourWord,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Start {
+    #[command(flatten)]
+    pub(crate) which: Which,
+    #[command(flatten)]
+    pub(crate) wait: WaitFor,
     #[command(flatten)]
     pub(crate) by: By,
 }

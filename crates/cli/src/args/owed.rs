@@ -6,10 +6,12 @@ use clap::CommandFactory as _;
 use super::Arguments;
 
 /// The commands that change something, and the call that each makes.
-const COMMANDS: [(&str, Call); 18] = [
+const COMMANDS: [(&str, Call); 20] = [
     ("push", Call::Push),
     ("rollback", Call::Rollback),
     ("restart", Call::Restart),
+    ("stop", Call::Stop),
+    ("start", Call::Start),
     ("pause", Call::Pause),
     ("resume", Call::Resume),
     ("abort", Call::Abort),

@@ -69,10 +69,16 @@ pub(crate) struct Begin {
 /// What goes back to a release that has completed before.
 #[derive(Debug, Args)]
 pub(crate) struct Rollback {
-    /// The release to go back to, by its id or the beginning of it; without it, the completed one before the present one that was not
-    /// rolled away from.
+    /// The release to go back to: its id or git revision, or the beginning of one. Without it: the completed release before the present
+    /// one that was not rolled away from.
     #[arg(long, value_name = "RELEASE")]
     pub(crate) to: Option<String>,
+    /// Only leave this release: do nothing, and end with 0, if the service has left it already. Use it in scripts.
+    #[arg(long, value_name = "RELEASE")]
+    pub(crate) from: Option<String>,
+    /// Only say where it would go, and which migrations have run since. Nothing is changed.
+    #[arg(long, conflicts_with = "waits")]
+    pub(crate) dry_run: bool,
     #[command(flatten)]
     pub(crate) begin: Begin,
 }
@@ -175,6 +181,9 @@ pub(crate) struct Status {
     /// A line for every host, however many there are.
     #[arg(long)]
     pub(crate) all: bool,
+    /// End with exit code 1 if a service is down or degraded.
+    #[arg(long)]
+    pub(crate) check: bool,
 }
 
 #[derive(Debug, Args)]

@@ -1,105 +1,140 @@
-//! `rollback`: where it goes, said before it is done.
+//! `rollback`: says where it goes, then goes there.
 //!
-//! The fleet goes back through what has completed by the time of its completion. After a first roll back that would be the release that was
-//! just rolled away from; so a second one goes on to what was there before, and is asked for by name.
+//! The decision is made here from a status, and the leader carries it out only if no rollout has begun or ended since.
+
+mod migrations;
+mod plan;
+mod way;
 
 use api::{
     ClientError, Exit,
-    v1::{HistoryResponse, PushRequest, PushResponse, Release, Rollout, RolloutKind, ServiceStatus},
+    v1::{Basis, HistoryResponse, PushRequest, PushResponse, Release, RolloutKind, StatusResponse},
 };
 use model::{RolloutId, ServiceName, fleet::Operator};
 
-use super::{Context, naming, operator, rollouts::begun};
-use crate::{args::Rollback, failure::Failure, render::short};
-
-/// How the reason of a push begins that goes back, before the id of its release: its kind does not say so.
-const GOES_BACK: &str = "roll back to ";
+use self::{
+    plan::{Plan, Seen},
+    way::{GOES_BACK, Way, goes_back},
+};
+use super::{Context, basis, operator, rollouts::begun, source};
+use crate::{args::Rollback, failure::Failure, render::RollbackPlan};
 
 pub(super) async fn rollback(context: &mut Context, args: Rollback) -> Result<u8, Failure> {
-    let Rollback { to, begin } = args;
+    let Rollback { to, from, dry_run, begin } = args;
     let service = context.service(begin.which.name()).await?;
     let by = operator(begin.by);
-    let now = super::only(context.client.status(Some(&service)).await?, &service);
-    let active = now.as_ref().and_then(|now| now.active.as_ref());
-    let next = now.as_ref().and_then(|now| now.next.as_ref());
-    let pushed = match (to, active) {
-        // Asked again, the fleet would give up this one, and go to the release that it comes from.
-        (None, Some(active)) if goes_back(active) => {
-            context.printer.going(&goes_already(&service, active, next));
-            let release = active.target.clone();
-            PushResponse { rollout: active.id, joined: true, release, after: None }
+    let (to, mut from) = (to.map(as_pushed), from.map(as_pushed));
+    let is_plain = to.is_none() && from.is_none();
+    let (mut status, mut history) = read(context, &service).await?;
+    loop {
+        let seen = Seen { service: &service, now: status.service(service.as_str()), history: &history };
+        if let Some(notice) = seen.already_back().filter(|_| to.is_none() && from.is_none()) {
+            context.printer.notice(&notice);
         }
-        (None, Some(active)) => {
-            context.printer.going(&gives_up(&service, active));
-            context.client.rollback(&service, by).await?
+        let plan = seen.plan(to.as_deref(), from.as_deref())?;
+        let asks_leader = !dry_run && matches!(plan, Plan::GiveUp(_) | Plan::Go(_));
+        if status.stale && !asks_leader {
+            let text = format!("roll back {service}: no quorum: {}", status.stale_reason);
+            return Err(Failure::new(
+                Exit::Unavailable,
+                text,
+                Some(&api::refusal::without_majority(&status.missing)),
+            ));
         }
-        (to, _) => {
-            let history = context.client.history(&service, 0).await?;
-            let way = way(&service, now.as_ref(), &history, to.as_deref())?;
-            go(context, &service, way, by).await?
+        let shown = show(seen, &plan);
+        if dry_run || matches!(plan, Plan::Left(_)) {
+            if matches!(plan, Plan::Go(Way { to: None, .. })) {
+                return Err(nothing_before(&service));
+            }
+            context.printer.rollback_plan(&shown, dry_run);
+            return Ok(0);
         }
-    };
-    begun(context, service, pushed, &begin.wait).await
-}
-
-/// Whether a rollout goes back: by itself, or as an operator asked.
-fn goes_back(rollout: &Rollout) -> bool {
-    let says_so = |target: &Release| {
-        let reason = &rollout.by.as_ref()?.reason;
-        let rest = reason.strip_prefix(GOES_BACK)?.strip_prefix(target.id.as_str())?;
-        Some(rest.is_empty() || rest.starts_with(':'))
-    };
-    rollout.is_rollback()
-        || rollout.kind() == RolloutKind::Rollback
-        || rollout.target.as_ref().and_then(says_so).unwrap_or(false)
-}
-
-fn gives_up(service: &ServiceName, active: &Rollout) -> String {
-    let to = name(active.before.as_ref());
-    format!("gives up {}, which is under way: {service} goes back to {to}", RolloutId(active.id))
-}
-
-fn goes_already(service: &ServiceName, active: &Rollout, next: Option<&Rollout>) -> String {
-    let to = name(active.target.as_ref());
-    let mut text = format!("{} takes {service} back to {to} already", RolloutId(active.id));
-    if let Some(next) = next {
-        text += &format!("; then {} moves it to {}", RolloutId(next.id), name(next.target.as_ref()));
-        if active.target.is_some() {
-            text += &format!(", unless you type `deployinator rollback {service} --to {to}`");
+        shown.text.iter().for_each(|line| context.printer.going(line));
+        shown.warnings.iter().for_each(|line| context.printer.notice(line));
+        let decided_from = basis(&status, &service);
+        let failure = match carry_out(context, &service, plan, by.clone(), decided_from).await {
+            Ok(pushed) => return begun(context, service, pushed, &begin.wait).await,
+            Err(failure) => failure,
+        };
+        let Some(decided_from) = decided_from.filter(|_| failure.exit == Exit::Rejected) else {
+            return Err(failure);
+        };
+        let meant = seen.present().map(|release| release.id.clone());
+        (status, history) = read(context, &service).await?;
+        let mut newer =
+            history.rollouts.iter().filter(|rollout| decided_from.revision < rollout.id).peekable();
+        if newer.peek().is_none()
+            && basis(&status, &service).is_none_or(|now| now.active == decided_from.active)
+        {
+            return Err(failure);
         }
+        if let Some(pushed) = newer.find(|it| is_plain && it.kind() == RolloutKind::Push && !goes_back(it)) {
+            let text = format!(
+                "roll back {service}: {} was pushed at the same moment, and nothing was changed",
+                RolloutId(pushed.id)
+            );
+            return Err(Failure::new(
+                Exit::Rejected,
+                text,
+                Some(&format!("look at `deployinator status {service}`, then decide again")),
+            ));
+        }
+        // Another caller was first. Leaving the same release again is what this one meant; going one further back is not.
+        from = from.or(meant.filter(|_| is_plain));
+        context.printer.going(&format!("{service} has changed meanwhile"));
     }
-    text
 }
 
-fn name(release: Option<&Release>) -> String {
-    release.map_or_else(|| "nothing".to_owned(), |release| short(&release.id))
+/// A link such as `./result` stands for what `push` would send.
+fn as_pushed(typed: String) -> String {
+    let resolved = typed.contains('/').then(|| source::of(typed.as_ref(), None).ok());
+    resolved.flatten().unwrap_or(typed)
 }
 
-/// Where a roll back goes.
-#[derive(Debug, PartialEq)]
-struct Way {
-    from: Option<String>,
-    /// None where no more is known here than that nothing was rolled away from: the fleet says what was before.
-    to: Option<Release>,
-    /// It is where the fleet goes by itself.
-    plain: bool,
-}
-
-async fn go(
-    context: &mut Context,
+/// The status first: its revision then covers the history too.
+async fn read(
+    context: &Context,
     service: &ServiceName,
-    way: Way,
+) -> Result<(StatusResponse, HistoryResponse), Failure> {
+    let status = context.client.status(Some(service)).await?;
+    Ok((status, context.client.history(service, 0).await?))
+}
+
+fn show(seen: Seen, plan: &Plan) -> RollbackPlan {
+    let goes_forward = matches!(plan, Plan::Join(active) if !goes_back(active));
+    let target = plan.target().filter(|_| !goes_forward);
+    let crossed = target.map(|target| migrations::crossed(seen, target)).unwrap_or_default();
+    RollbackPlan {
+        service: seen.service.clone(),
+        action: plan.word(),
+        to: plan.target().map(|release| release.id.clone()),
+        migrations: crossed.iter().map(|crossed| crossed.release.to_owned()).collect(),
+        text: seen.describe(plan),
+        warnings: crossed.iter().map(migrations::Crossed::describe).collect(),
+    }
+}
+
+async fn carry_out(
+    context: &Context,
+    service: &ServiceName,
+    plan: Plan<'_>,
     by: Operator,
+    basis: Option<Basis>,
 ) -> Result<PushResponse, Failure> {
-    let Way { from, to, plain } = way;
-    if let Some(to) = to.as_ref().filter(|to| from.as_ref() != Some(&to.id)) {
-        let from = from.map(|from| format!(" from {from}")).unwrap_or_default();
-        context.printer.going(&format!("{service} goes back{from} to {}", to.id));
+    match plan {
+        Plan::Join(active) => {
+            Ok(PushResponse { rollout: active.id, joined: true, release: active.target.clone(), after: None })
+        }
+        Plan::Go(Way { to: Some(to), plain: false, .. }) => push(context, service, &to, by, basis).await,
+        // A raw roll back would abort the rollout under way, which is not what was decided.
+        Plan::Go(Way { to: None, plain: false, .. }) => Err(nothing_before(service)),
+        _ => Ok(context.client.rollback(service, by, basis).await?),
     }
-    match to {
-        Some(to) if !plain => push(context, service, &to, by).await,
-        _ => Ok(context.client.rollback(service, by).await?),
-    }
+}
+
+fn nothing_before(service: &ServiceName) -> Failure {
+    let text = format!("roll back {service}: no earlier release has completed");
+    Failure::new(Exit::Rejected, text, Some("push the release that you want"))
 }
 
 /// Pushes a release by its id. Agents of the first release take none: they are told where it came from, if it is still there.
@@ -108,6 +143,7 @@ async fn push(
     service: &ServiceName,
     to: &Release,
     by: Operator,
+    basis: Option<Basis>,
 ) -> Result<PushResponse, Failure> {
     let Release { id, source, .. } = to;
     let why = if by.reason.is_empty() { String::new() } else { format!(": {}", by.reason) };
@@ -115,6 +151,7 @@ async fn push(
         service: service.to_string(),
         source: id.clone(),
         by: Some(Operator { reason: format!("{GOES_BACK}{id}{why}"), ..by }.into()),
+        basis,
         ..PushRequest::default()
     };
     match context.client.push(push.clone()).await {
@@ -139,80 +176,3 @@ async fn push(
     }
     Ok(context.client.push(push).await?)
 }
-
-fn way(
-    service: &ServiceName,
-    now: Option<&ServiceStatus>,
-    history: &HistoryResponse,
-    to: Option<&str>,
-) -> Result<Way, Failure> {
-    let what = format!("roll back {service}");
-    let look = format!("`deployinator history {service}` shows what there was");
-    let fit = |release: &&&Release| {
-        now.is_none_or(|now| now.quarantine.iter().all(|kept| kept.release != release.id))
-    };
-    let Past { present, before, completed } = Past::of(&history.rollouts);
-    let active = now.and_then(|now| now.active.as_ref());
-    let from = active.map_or(present, |active| active.target.as_ref()).map(|from| from.id.clone());
-    let by_itself = completed.iter().rev().find(fit);
-    let to = match to {
-        Some(typed) => {
-            let known = || naming::releases(now, history);
-            let meant = naming::release(known().map(|release| &release.id), typed, &what, &look)?;
-            known().find(|release| release.id == meant)
-        }
-        None => before.iter().rev().find(fit).copied(),
-    };
-    if to.is_none() && by_itself.is_some() {
-        let left: Vec<String> = completed.iter().rev().map(|release| short(&release.id)).collect();
-        let present = from.as_ref().map_or_else(|| "the present release".to_owned(), |from| short(from));
-        let text = format!(
-            "{what}: before {present} nothing completed but what was rolled away from: {}",
-            left.join(", ")
-        );
-        let next = format!("`deployinator rollback {service} --to RELEASE` goes to the one that you name");
-        return Err(Failure::new(Exit::Rejected, text, Some(&next)));
-    }
-    // During a rollout the fleet would give that one up, and go to the release before it.
-    let plain = active.is_none() && to.map(|to| &to.id) == by_itself.map(|release| &release.id);
-    Ok(Way { from, to: to.cloned(), plain })
-}
-
-/// The completed releases of a service.
-#[derive(Debug, Default)]
-struct Past<'a> {
-    present: Option<&'a Release>,
-    /// What was there before, the newest last, without what was rolled away from.
-    before: Vec<&'a Release>,
-    /// All but the present one, by the time of their last completion, as the fleet goes back through them.
-    completed: Vec<&'a Release>,
-}
-
-impl<'a> Past<'a> {
-    /// Of rollouts, the newest first.
-    fn of(rollouts: &'a [Rollout]) -> Self {
-        let (mut before, mut completed): (Vec<&Release>, Vec<&Release>) = Default::default();
-        let done = |rollout: &&Rollout| rollout.exit_code() == Some(0) && !rollout.is_rollback();
-        for rollout in rollouts.iter().rev().filter(done) {
-            let Some(target) = &rollout.target else { continue };
-            let goes_back = goes_back(rollout);
-            let is_known = completed.iter().any(|known| known.id == target.id);
-            let at = before.iter().position(|known| known.id == target.id);
-            match at {
-                Some(at) if goes_back => before.truncate(at),
-                // It is from a time that is not kept: all that is known came after it.
-                None if goes_back && !is_known => before.clear(),
-                Some(at) => drop(before.remove(at)),
-                None => (),
-            }
-            completed.retain(|known| known.id != target.id);
-            before.push(target);
-            completed.push(target);
-        }
-        before.pop();
-        Self { present: completed.pop(), before, completed }
-    }
-}
-
-#[cfg(test)]
-mod tests;

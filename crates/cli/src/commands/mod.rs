@@ -21,16 +21,22 @@ mod provenance;
 mod quarantine;
 mod recovery;
 mod rollouts;
+mod scripts;
+mod service;
 mod shell;
 mod sign;
 mod source;
 mod stopping;
+mod waiting;
 
 use api::{
     Client, Exit,
-    v1::{ServiceStatus, StatusResponse},
+    v1::{Basis, ServiceStatus, StatusResponse},
 };
-use model::{ServiceName, fleet::Operator};
+use model::{
+    ServiceName,
+    fleet::{LEVEL_3, Operator},
+};
 
 use crate::{
     args::{Arguments, By, Command, OnYourWord},
@@ -67,6 +73,8 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
         Command::Sign(args) => sign::sign(context, args).await,
         Command::Rollback(args) => back::rollback(context, args).await,
         Command::Restart(args) => rollouts::restart(context, args).await,
+        Command::Stop(args) => service::stop(context, args).await,
+        Command::Start(args) => service::start(context, args).await,
         Command::Watch(args) => follow::watch(context, args).await,
         Command::Status(args) => asking::status(context, args).await,
         Command::History(args) => asking::history(context, args).await,
@@ -110,6 +118,12 @@ fn stale(stale: bool) -> u8 {
 /// What an answer says of this service.
 fn only(status: StatusResponse, service: &ServiceName) -> Option<ServiceStatus> {
     status.services.into_iter().find(|found| found.service == service.as_str())
+}
+
+/// Makes a request valid only in the state that this status shows. Fleets below level 3 cannot check that.
+fn basis(status: &StatusResponse, service: &ServiceName) -> Option<Basis> {
+    let active = status.service(service.as_str())?.active.as_ref().map(|active| active.id);
+    (LEVEL_3 <= status.fleet_level).then_some(Basis { revision: status.revision, active })
 }
 
 fn operator(by: By) -> Operator {

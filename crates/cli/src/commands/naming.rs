@@ -2,12 +2,15 @@
 
 use api::{
     Exit,
-    v1::{HistoryResponse, Release, ServiceStatus},
+    v1::{HistoryResponse, Release, Rollout, ServiceStatus},
 };
 use model::{ServiceName, ids::InvalidId};
 
 use super::Context;
 use crate::{failure::Failure, render::short};
+
+/// Shortest abbreviation of a git revision, as in git.
+const GIT_ABBREVIATION: usize = 4;
 
 impl Context {
     /// The service that is meant: the one that was named, or else the only one that there is.
@@ -70,6 +73,50 @@ pub(super) fn release<'a>(
     }
 }
 
+/// The releases of a service that are meant by an id, by a git revision, or by the source that they were pushed from. A revision that
+/// was built twice names several; there is at least one.
+pub(super) fn known_releases<'a>(
+    now: Option<&'a ServiceStatus>,
+    history: &'a HistoryResponse,
+    typed: &str,
+    what: &str,
+    look: &str,
+) -> Result<Vec<&'a Release>, Failure> {
+    let known = || releases(now, history);
+    let is_labelled = |rollout: &&Rollout| {
+        rollout.provenance.as_ref().is_some_and(|from| is_same_revision(&from.git_rev, typed))
+            || rollout.target.as_ref().is_some_and(|target| target.source == typed)
+    };
+    let mut found: Vec<&Release> =
+        history.rollouts.iter().filter(is_labelled).filter_map(|rollout| rollout.target.as_ref()).collect();
+    if found.is_empty() || known().any(|release| release.id == typed) {
+        let id = release(known().map(|release| &release.id), typed, what, look)?;
+        found = known().filter(|release| release.id == id).collect();
+    }
+    found.sort_by_key(|release| &release.id);
+    found.dedup_by_key(|release| &release.id);
+    Ok(found)
+}
+
+/// The only one of these releases.
+pub(super) fn only<'a>(found: &[&'a Release], typed: &str, what: &str) -> Result<&'a Release, Failure> {
+    if let [only] = found {
+        return Ok(only);
+    }
+    let names: Vec<String> = found.iter().map(|release| short(&release.id)).collect();
+    let text = format!("{what}: {} releases came from {typed:?}: {}", names.len(), names.join(", "));
+    Err(Failure::new(Exit::Rejected, text, Some("name one of them by its id")))
+}
+
+/// Only hashes can be abbreviated: the tag `v1.2.1` is not `v1.2.10`.
+fn is_same_revision(recorded: &str, typed: &str) -> bool {
+    let is_hash =
+        |text: &str| GIT_ABBREVIATION <= text.len() && text.bytes().all(|it| it.is_ascii_hexdigit());
+    let begin_alike =
+        || recorded.bytes().zip(typed.bytes()).all(|(one, other)| one.eq_ignore_ascii_case(&other));
+    (!typed.is_empty() && recorded == typed) || (is_hash(recorded) && is_hash(typed) && begin_alike())
+}
+
 /// Every release that a service has had a rollout to or from, the newest first.
 pub(super) fn releases<'a>(
     now: Option<&'a ServiceStatus>,
@@ -96,6 +143,20 @@ mod tests {
         ];
         let known = known.map(str::to_owned);
         release(known.iter(), typed, "look", "`deployinator status`").map_err(|failure| failure.text)
+    }
+
+    #[test]
+    fn a_hash_may_be_abbreviated_and_a_tag_may_not() {
+        assert!(
+            is_same_revision("1a2b3c4d", "1A2B3")
+                && is_same_revision("1a2b3c4", "1a2b3c4d")
+                && is_same_revision("v1", "v1")
+        );
+        assert!(
+            !is_same_revision("v1.2.1", "v1.2.10")
+                && !is_same_revision("1a2b3c4d", "1a")
+                && !is_same_revision("", "")
+        );
     }
 
     #[test]

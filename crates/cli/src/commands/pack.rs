@@ -50,6 +50,7 @@ pub(super) fn pack(context: &mut Context, args: &Pack) -> Result<u8, Failure> {
         // What went wrong first is the one to tell.
         let _ = fs::remove_file(&draft);
     })?;
+    super::scripts::warn(&root);
     context.printer.packed(&archived);
     Ok(Exit::Done.code())
 }

@@ -56,6 +56,9 @@ pub(super) fn read(path: &Path) -> Result<Policy, Failure> {
         if input::is_standard(path) { "standard input".to_owned() } else { path.display().to_string() };
     let text = input::text(path)
         .map_err(|why| Failure::new(Exit::Usage, format!("read the policy {named}: {why}"), None))?;
+    if text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#')) {
+        render::warn(&format!("the policy {named} is empty: every key goes back to its default"));
+    }
     config::policy(&text, &named).map_err(|problems| {
         let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
         let next =

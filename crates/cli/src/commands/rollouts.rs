@@ -1,6 +1,9 @@
 //! `push` and `restart`: what begins rollouts.
 
-use std::time::{Duration, Instant};
+use std::{
+    path::Path,
+    time::{Duration, Instant},
+};
 
 use api::{
     Exit,
@@ -13,7 +16,7 @@ use model::{RolloutId, ServiceName, StageProgress};
 use super::{
     Context,
     follow::{What, follow},
-    input, operator, policy, provenance, source,
+    input, operator, policy, provenance, scripts, source,
 };
 use crate::{
     args::{Begin, Push, Wait},
@@ -30,6 +33,9 @@ pub(super) async fn push(context: &mut Context, args: Push) -> Result<u8, Failur
         return Err(Failure::new(Exit::Usage, text, Some("put one of them in a file, and name it")));
     }
     let source = source::of(&args.source, args.sha256.as_deref())?;
+    if !Archive::is_named(&source) && !source::is_store_path(Path::new(&source)) {
+        scripts::warn(Path::new(&source));
+    }
     let policy = args.policy.as_deref().map(policy::read).transpose()?;
     let service = context.service(args.which.name()).await?;
     if Archive::is_named(&source) {
@@ -42,6 +48,7 @@ pub(super) async fn push(context: &mut Context, args: Push) -> Result<u8, Failur
         policy,
         by: Some(operator(args.by).into()),
         provenance: write_provenance(provenance::of(args.from, |name| std::env::var(name).ok())),
+        basis: None,
     };
     if args.dry_run {
         let preview = context.client.preview_push(push).await?;

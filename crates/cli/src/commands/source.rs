@@ -67,7 +67,7 @@ fn absolute(argument: &Path) -> Result<PathBuf, String> {
 }
 
 /// Whether it looks like `…/HASH-NAME`, from the root on.
-fn is_store_path(path: &Path) -> bool {
+pub(super) fn is_store_path(path: &Path) -> bool {
     let is_letter = |byte: u8| b"0123456789abcdfghijklmnpqrsvwxyz".contains(&byte);
     let name = path.file_name().and_then(|name| name.to_str()).and_then(|name| name.split_once('-'));
     let plain = !path.to_string_lossy().ends_with('/');

@@ -91,9 +91,12 @@ pub(super) async fn resume(context: &mut Context, args: Of) -> Result<u8, Failur
 pub(super) async fn abort(context: &mut Context, args: Abort) -> Result<u8, Failure> {
     let Abort { of: Of { which, by }, leave } = args;
     let service = context.service(which.name()).await?;
-    let before = context.look(&service).await.and_then(|before| before.active);
+    let seen = context.client.status(Some(&service)).await.ok();
+    // Of two aborts at once, the second must not hit the roll back that the first has begun.
+    let basis = seen.as_ref().and_then(|seen| super::basis(seen, &service));
+    let before = seen.and_then(|seen| super::only(seen, &service)?.active);
     let by = Some(operator(by).into());
-    let abort = Operation::Abort(AbortRequest { service: service.to_string(), by, leave });
+    let abort = Operation::Abort(AbortRequest { service: service.to_string(), by, leave, basis });
     let revision = context.client.operate(abort).await?;
     let now = context.look(&service).await;
     let given_up = before.as_ref().map(|before| RolloutId(before.id));

@@ -7,7 +7,7 @@ use api::v1::{Hold, ServiceStatus};
 use super::{
     paint::wrap,
     status::How,
-    text::{seconds, some_of},
+    text::{seconds, some_of, with_short_ids},
 };
 use crate::holds;
 
@@ -39,11 +39,12 @@ pub(super) fn lines(service: &ServiceStatus, how: How, text: &mut String) {
         let waits = if is_normal(hold) { paint.busy("waits:") } else { paint.bad("waits:") };
         let others = others(&group.others);
         let ends = hold.ends_in_ms.map(|ends| format!(", {} left", seconds(ends))).unwrap_or_default();
-        let line = format!("  {waits} {}{others} ({}{ends})", hold.text, seconds(hold.lasted_ms));
+        let why = with_short_ids(&hold.text, how.width);
+        let line = format!("  {waits} {why}{others} ({}{ends})", seconds(hold.lasted_ms));
         let _ = writeln!(text, "{}", wrap(&line, how.width, 9));
-        if how.whole {
+        if how.whole || !is_normal(hold) {
             let _ = writeln!(text, "{}", wrap(&format!("         until {}", hold.ends_when), how.width, 11));
-            if !is_normal(hold) && holds::explained(&hold.name).is_some() {
+            if how.whole && !is_normal(hold) && holds::explained(&hold.name).is_some() {
                 let _ = writeln!(text, "         more: `deployinator explain {}`", hold.name);
             }
         }

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use api::{
     v1::{
-        Availability, Change, HostFailure, HostPhase, HostStatus, Operator, PartState, RolloutWord,
+        Availability, Change, Hold, HostFailure, HostPhase, HostStatus, Operator, PartState, RolloutWord,
         ServiceStatus, Staging,
     },
     word,
@@ -47,7 +47,8 @@ pub(super) fn lines(service: &ServiceStatus, how: How, text: &mut String) {
     let width = lines.iter().map(|line| columns(&line.name)).max().unwrap_or(0);
     for line in &lines {
         let told = format!("  {}  {}", pad(&line.name, width), line.text);
-        let _ = writeln!(text, "{}", wrap(told.trim_end(), how.width, width + 13));
+        // In a watch each host keeps to one line, which is cut.
+        let _ = writeln!(text, "{}", wrap(told.trim_end(), how.width.filter(|_| how.whole), width + 13));
         let [host] = line.hosts[..] else { continue };
         if !how.whole {
             continue;
@@ -68,7 +69,7 @@ fn folded(service: &ServiceStatus, how: How) -> Vec<Line<'_>> {
     let mut lines: Vec<Line<'_>> = Vec::new();
     let folds = !how.all && FOLD_ABOVE < service.hosts.len();
     for host in &service.hosts {
-        let text = host_words(host, target, how.paint);
+        let text = host_words(host, target, &service.holds, how.paint);
         let plain = host.last_failure.is_none() && health::line(host, false, how.paint).is_none();
         let quiet = host.change.is_none() && (plain || !how.whole);
         let alike =
@@ -104,7 +105,7 @@ fn is_quiet(host: &HostStatus) -> bool {
 }
 
 /// What is said of a host, but for its name.
-fn host_words(host: &HostStatus, target: Option<&str>, paint: Paint) -> String {
+fn host_words(host: &HostStatus, target: Option<&str>, holds: &[Hold], paint: Paint) -> String {
     let release = host.current.as_ref().map_or_else(|| "-".to_owned(), |release| short(&release.id));
     let mut parts = vec![pad(&availability(host, paint), 7), pad(&release, 12)];
     parts.extend(doing(host, target, paint));
@@ -114,7 +115,14 @@ fn host_words(host: &HostStatus, target: Option<&str>, paint: Paint) -> String {
     );
     parts.extend(host.silent_ms.map(|silent| paint.bad(&format!("silent for {}", seconds(silent)))));
     if let Some(trouble) = &host.stage_trouble {
-        parts.push(paint.bad(&format!("not staged: {trouble}")));
+        // The reason is printed once, below the hosts.
+        let is_told =
+            holds.iter().any(|hold| hold.host.as_ref() == Some(&host.host) && hold.text.contains(trouble));
+        parts.push(paint.bad(&if is_told {
+            "not staged".to_owned()
+        } else {
+            format!("not staged: {trouble}")
+        }));
     }
     if !host.trouble.is_empty() {
         parts.push(paint.bad(&host.trouble));
@@ -162,6 +170,9 @@ fn doing(host: &HostStatus, target: Option<&str>, paint: Paint) -> Option<String
     }
     let current = host.current.as_ref().map(|release| &*release.id);
     let words = match &host.change {
+        Some(change) if change.phase() == HostPhase::Parked && host.parked.is_none() => {
+            format!("{} {}", paint.busy("stopped"), since(change))
+        }
         Some(change) if change.phase() == HostPhase::Parked => {
             let by = host.parked.clone().unwrap_or_default();
             let ends = format!("`deployinator hosts admit {}` ends that", host.host);

@@ -13,7 +13,7 @@ use model::RolloutId;
 
 use super::{
     hosts::availability,
-    paint::Paint,
+    paint::{Paint, columns},
     table::Table,
     text::{seconds, short, tail},
 };
@@ -40,9 +40,28 @@ pub(super) fn marked(answer: &impl Dated, paint: Paint) -> String {
     text
 }
 
-pub(super) fn hosts(cluster: &ClusterShowResponse, status: &StatusResponse, paint: Paint) -> String {
-    let mut text = stale(cluster, paint);
-    let mut table = Table::new(["host", "address", "zone", "role", "heard of", "level", "services"]);
+pub(super) fn hosts(
+    cluster: &ClusterShowResponse,
+    status: &StatusResponse,
+    paint: Paint,
+    width: Option<usize>,
+) -> String {
+    let wide = hosts_table(cluster, status, paint, true);
+    let fits = width.is_none_or(|width| wide.lines().all(|line| columns(line) <= width));
+    stale(cluster, paint) + &if fits { wide } else { hosts_table(cluster, status, paint, false) }
+}
+
+/// A narrow table has each service on a line below its host.
+fn hosts_table(cluster: &ClusterShowResponse, status: &StatusResponse, paint: Paint, wide: bool) -> String {
+    let mut table = Table::new([
+        "host",
+        "address",
+        "zone",
+        "role",
+        "heard of",
+        "level",
+        if wide { "services" } else { "" },
+    ]);
     // The fleet goes by what all of them know: whoever knows less holds the others back.
     let newest = cluster.hosts.iter().map(|host| host.level).max().unwrap_or_default();
     for host in &cluster.hosts {
@@ -65,11 +84,15 @@ pub(super) fn hosts(cluster: &ClusterShowResponse, status: &StatusResponse, pain
             cluster.role_of(&host.host).to_owned(),
             heard,
             level,
-            if services.is_empty() { "-".into() } else { services.join("; ") },
+            match (wide, services.is_empty()) {
+                (false, _) => String::new(),
+                (true, true) => "-".into(),
+                (true, false) => services.join("; "),
+            },
         ]);
+        services.iter().filter(|_| !wide).for_each(|service| table.note(service));
     }
-    text.push_str(&table.text(paint));
-    text
+    table.text(paint)
 }
 
 fn on_host(service: &ServiceStatus, host: &str, paint: Paint) -> Option<String> {
@@ -78,7 +101,8 @@ fn on_host(service: &ServiceStatus, host: &str, paint: Paint) -> Option<String> 
 
 /// A host of a service in a few words: availability, release, and what is special about it.
 fn stands(host: &HostStatus, paint: Paint) -> String {
-    let release = host.current.as_ref().map_or_else(|| "nothing".to_owned(), |release| short(&release.id));
+    let release =
+        host.current.as_ref().map_or_else(|| "(no release)".to_owned(), |release| short(&release.id));
     let mut text = format!("{} {release}", availability(host, paint));
     let is_parked = host.phase() == Some(HostPhase::Parked);
     if let Some(change) = host.change.as_ref().filter(|_| !is_parked) {

@@ -4,7 +4,7 @@ use std::{io::Write as _, os::fd::AsFd};
 
 use rustix::termios::tcgetwinsize;
 
-use super::paint::cut;
+use super::paint::{columns, cut};
 
 /// Width where the terminal does not say.
 const WIDTH: usize = 100;
@@ -48,11 +48,21 @@ impl Live {
 
     fn paint(&mut self) -> String {
         let (width, height) = size();
-        // Higher than the screen it could not be erased again.
-        let lines: Vec<String> =
-            self.picture.lines().take(height.saturating_sub(2)).map(|line| cut(line, width)).collect();
-        self.drawn = lines.len();
-        lines.iter().map(|line| format!("{line}\n")).collect()
+        let mut text = String::new();
+        self.drawn = 0;
+        for line in self.picture.lines() {
+            // The terminal wraps a command by itself, and it can still be pasted.
+            let line = if line.contains('`') { line.to_owned() } else { cut(line, width) };
+            let rows = columns(&line).div_ceil(width).max(1);
+            // Higher than the screen it could not be erased again.
+            if height.saturating_sub(2) < self.drawn + rows {
+                break;
+            }
+            self.drawn += rows;
+            text.push_str(&line);
+            text.push('\n');
+        }
+        text
     }
 }
 

@@ -40,7 +40,7 @@ pub(crate) use self::{
     meter::Meter,
     policies::changes,
     recovery::{Rebuilt, Saved, saved, what_is_lost},
-    text::short,
+    text::{date, short, some_of},
 };
 use self::{again::suggested, live::Live, paint::Paint};
 use crate::{
@@ -52,6 +52,23 @@ use crate::{
 /// A line for people who see errors, broken where their terminal ends.
 pub(crate) fn for_errors(line: &str) -> String {
     paint::wrap(&suggested(line), live::columns_of(std::io::stderr()), 4)
+}
+
+/// Prints a warning to standard error.
+pub(crate) fn warn(text: &str) {
+    // A warning that cannot be shown stops nothing.
+    let _ = writeln!(std::io::stderr(), "{}", for_errors(&format!("warning: {text}")));
+}
+
+/// The plan of a `rollback`.
+pub(crate) struct RollbackPlan {
+    pub(crate) service: ServiceName,
+    pub(crate) action: &'static str,
+    pub(crate) to: Option<String>,
+    /// Releases whose migration is not undone.
+    pub(crate) migrations: Vec<String>,
+    pub(crate) text: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
 /// An archive that was written.
@@ -139,7 +156,10 @@ impl Printer {
     }
 
     pub(crate) fn hosts(&mut self, cluster: &ClusterShowResponse, status: &StatusResponse) {
-        self.answer(|| json::hosts(cluster, status), |paint| lists::hosts(cluster, status, paint));
+        self.answer(
+            || json::hosts(cluster, status),
+            |paint| lists::hosts(cluster, status, paint, live::width()),
+        );
     }
 
     pub(crate) fn locks(&mut self, status: &StatusResponse) {
@@ -207,15 +227,24 @@ impl Printer {
     }
 
     /// What a host that is waited for waits for itself.
-    pub(crate) fn waits(&mut self, host: &HostId, service: &ServiceName, why: &str) {
+    pub(crate) fn waits(&mut self, host: &str, service: &str, why: &str) {
         let json = || json!({ "item": "waits", "host": host, "service": service, "text": why });
         self.answer(json, |paint| format!("{host} {service}: {}", paint.busy(why)));
     }
 
-    /// A host that was waited for is there.
-    pub(crate) fn reached(&mut self, host: &HostId, services: &[ServiceName], state: &str) {
+    /// A host, or else a whole service, has reached the state that was waited for.
+    pub(crate) fn reached(&mut self, host: Option<&HostId>, services: &[ServiceName], state: &str) {
         let json = || json!({ "item": "reached", "host": host, "services": services, "state": state });
-        self.answer(json, |paint| format!("{host} is {}", paint.good(state)));
+        let subject =
+            host.map(HostId::as_str).or(services.first().map(ServiceName::as_str)).unwrap_or_default();
+        self.answer(json, |paint| format!("{subject} is {}", paint.good(state)));
+    }
+
+    pub(crate) fn rollback_plan(&mut self, plan: &RollbackPlan, dry_run: bool) {
+        let RollbackPlan { service, action, to, migrations, text, warnings } = plan;
+        let json = || json!({ "item": "rollback_plan", "service": service, "action": action, "to": to, "migrations": migrations, "dry_run": dry_run });
+        let end = dry_run.then(|| "nothing was changed (dry run)".to_owned());
+        self.answer(json, |_| text.iter().chain(warnings).cloned().chain(end).collect::<Vec<_>>().join("\n"));
     }
 
     /// The first wave has soaked, and nobody waits for the rest.
@@ -250,6 +279,11 @@ impl Printer {
         }
     }
 
+    /// Like [`Self::going`], but too important to drop: beside JSON it goes to standard error.
+    pub(crate) fn notice(&mut self, text: &str) {
+        if self.json { warn(text) } else { self.going(text) }
+    }
+
     /// A push of what all hosts run.
     pub(crate) fn runs_already(&mut self, service: &ServiceName, pushed: &PushResponse) {
         let release = pushed.release.as_ref().map_or("this release", |release| &release.id);
@@ -264,7 +298,8 @@ impl Printer {
         if self.json {
             self.write(&json::event(event).to_string());
         } else {
-            let text = text::event(event, self.paint);
+            let sentence = text::with_short_ids(&event.text, live::width());
+            let text = text::event(&Event { text: sentence, ..event.clone() }, self.paint);
             self.line_in(&text, text::EVENT_INDENT);
         }
     }
@@ -280,7 +315,7 @@ impl Printer {
 
     pub(crate) fn picture(&mut self, service: &ServiceName, status: &StatusResponse) {
         if let Some(live) = &mut self.live {
-            live.draw(&status::watched(status, service.as_str(), self.paint));
+            live.draw(&suggested(&status::watched(status, service.as_str(), self.paint, live::width())));
         }
     }
 

@@ -84,7 +84,7 @@ fn wrap_line(line: &str, width: usize, indent: usize) -> String {
         return line.to_owned();
     }
     let (mut out, mut used, mut fresh) = (String::new(), 0, true);
-    for word in line.split(' ') {
+    for word in words(line) {
         let needed = columns(word) + usize::from(!fresh);
         if !fresh && width < used + needed && 0 < columns(word) {
             let kept = out.trim_end_matches(' ').len();
@@ -104,6 +104,18 @@ fn wrap_line(line: &str, width: usize, indent: usize) -> String {
     out
 }
 
+/// Splits at spaces, but not inside backticks: a command that is broken over lines cannot be pasted.
+fn words(line: &str) -> impl Iterator<Item = &str> {
+    let (mut ticks_left, mut quoted) = (line.matches('`').count(), false);
+    line.split(move |c| {
+        if c == '`' {
+            ticks_left -= 1;
+            quoted = !quoted && 0 < ticks_left;
+        }
+        c == ' ' && !quoted
+    })
+}
+
 /// Fills a text up to so many columns.
 pub(crate) fn pad(text: &str, width: usize) -> String {
     format!("{text}{}", " ".repeat(width.saturating_sub(columns(text))))
@@ -121,6 +133,15 @@ mod tests {
         assert_eq!(columns(&cut(&painted, 3)), 3);
         assert_eq!(cut("four", 4), "four");
         assert_eq!(cut("fourteen", 4), "fou…");
+    }
+
+    #[test]
+    fn a_command_is_never_broken() {
+        let command = "`deployinator rollback web --to dir-0123456789abcdef`";
+        assert_eq!(wrap(&format!("run {command} now"), Some(30), 2), format!("run\n  {command}\n  now"));
+        assert!(
+            wrap(&format!("it`s open {}", "x ".repeat(30)), Some(30), 2).lines().all(|line| line.len() <= 30)
+        );
     }
 
     #[test]

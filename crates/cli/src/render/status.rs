@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use api::{
+    Condition,
     v1::{Channel, MigrationWord, PartState, Rollout, RolloutKind, ServiceStatus, StatusResponse},
     word,
 };
@@ -11,11 +12,13 @@ use model::RolloutId;
 use super::{
     holds, hosts, lists,
     paint::{Paint, wrap},
-    text::{date, short},
+    text::{date, short, some_of, with_short_ids},
 };
 
 /// Releases in quarantine that are told, the newest first; they are kept for good.
 const QUARANTINES: usize = 3;
+/// Hosts named in a notice.
+const NAMED: usize = 6;
 
 /// How a status is told.
 #[derive(Debug, Clone, Copy)]
@@ -44,6 +47,10 @@ pub(crate) fn status(status: &StatusResponse, how: How) -> String {
             let _ = writeln!(text, "{} {what}: {}", hosts.len(), hosts.join(", "));
         }
     }
+    for notice in &status.notices {
+        let line = format!("{} {}: {}", paint.busy("notice:"), some_of(&notice.hosts, NAMED), notice.text);
+        let _ = writeln!(text, "{}", wrap(&line, how.width, 4));
+    }
     for service in &status.services {
         let _ = write!(text, "\n{}", one(service, how));
     }
@@ -54,11 +61,10 @@ pub(crate) fn status(status: &StatusResponse, how: How) -> String {
 }
 
 /// The picture of a watch.
-pub(crate) fn watched(status: &StatusResponse, service: &str, paint: Paint) -> String {
+pub(crate) fn watched(status: &StatusResponse, service: &str, paint: Paint, width: Option<usize>) -> String {
     let found = status.service(service);
     let stale = lists::marked(status, paint);
-    // Longer lines are cut by whoever draws it.
-    let how = How { paint, width: None, all: false, whole: false };
+    let how = How { paint, width, all: false, whole: false };
     found.map(|service| format!("{stale}{}", one(service, how))).unwrap_or(stale)
 }
 
@@ -76,7 +82,15 @@ fn headline(service: &ServiceStatus, paint: Paint) -> String {
     let name = paint.strong(&service.service);
     let completed =
         service.completed.as_ref().map_or_else(|| "nothing".to_owned(), |release| short(&release.id));
-    let Some(active) = &service.active else { return format!("{name}  steady on {completed}\n") };
+    let capacity = service.capacity();
+    let alarm = (capacity.condition != Condition::Ok).then(|| paint.bad(&capacity.to_string()));
+    let Some(active) = &service.active else {
+        return format!(
+            "{name}  {} on {completed}\n",
+            alarm.map_or_else(|| "steady".to_owned(), |alarm| alarm + ",")
+        );
+    };
+    let name = alarm.map_or(name.clone(), |alarm| format!("{name}  {alarm}"));
     let (done, all) = progress(active);
     let phase = paint.busy(&active.state());
     let paused = if active.paused.is_some() { paint.bad(" paused") } else { String::new() };
@@ -123,7 +137,7 @@ fn channel_line(channel: &Channel, how: How) -> String {
 fn details(service: &ServiceStatus, how: How, text: &mut String) {
     let paint = how.paint;
     let mut line = |line: &str| {
-        let _ = writeln!(text, "{}", wrap(&format!("  {line}"), how.width, 6));
+        let _ = writeln!(text, "{}", wrap(&format!("  {}", with_short_ids(line, how.width)), how.width, 6));
     };
     if let Some(active) = &service.active {
         let by = active.by.clone().unwrap_or_default();
@@ -133,14 +147,26 @@ fn details(service: &ServiceStatus, how: How, text: &mut String) {
             line(&paint.faint(&format!("from {from}")));
         }
     }
+    if let Some(by) = &service.stopped {
+        line(&format!(
+            "stopped by {}: {}; `deployinator start {}` ends that",
+            by.name, by.reason, service.service
+        ));
+    }
     let slots = service.slots.clone().unwrap_or_default();
     let held = match slots.holders.is_empty() {
         true => "free".to_owned(),
         false => format!("held by {}", slots.holders.join(", ")),
     };
     line(&format!("slots: {} ({held})", slots.limit));
+    // A failure from before the last good push is history.
+    let (mut quarantine, old): (Vec<_>, Vec<_>) = service
+        .quarantine
+        .iter()
+        .partition(|kept| kept.rollout.is_none_or(|rollout| service.last_good_push <= rollout));
     for known in &service.migrations {
         match known.word() {
+            MigrationWord::Failed if old.iter().any(|kept| kept.release == known.release) => (),
             MigrationWord::Succeeded | MigrationWord::NotNeeded | MigrationWord::Never => (),
             MigrationWord::Failed | MigrationWord::Unknown => line(&paint.bad(&lists::migration_line(known))),
             MigrationWord::Running | MigrationWord::Unspecified => {
@@ -148,13 +174,12 @@ fn details(service: &ServiceStatus, how: How, text: &mut String) {
             }
         }
     }
-    let mut quarantine: Vec<_> = service.quarantine.iter().collect();
     quarantine.sort_by_key(|kept| std::cmp::Reverse(kept.rollout));
     for kept in quarantine.iter().take(QUARANTINES) {
         line(&format!("{} {}: {}", paint.bad("quarantined"), kept.release, kept.reason));
     }
-    let more = quarantine.len().saturating_sub(QUARANTINES);
-    if 0 < more {
+    let more = service.quarantine.len().saturating_sub(quarantine.len().min(QUARANTINES));
+    if 0 < more && !quarantine.is_empty() {
         line(&format!("and {more} more: `deployinator quarantine list --service {}`", service.service));
     }
     if let Some(channel) = &service.channel {

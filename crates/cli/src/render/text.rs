@@ -57,6 +57,26 @@ pub(crate) fn short(release: &str) -> String {
     release[..cut].to_owned()
 }
 
+/// Shortens the release ids in a sentence for a terminal. Logs keep them whole, and so do paths and commands.
+pub(super) fn with_short_ids(text: &str, terminal_width: Option<usize>) -> String {
+    if terminal_width.is_none() {
+        return text.to_owned();
+    }
+    let shorten = |word: &str| {
+        let id = word.trim_end_matches([' ', ',', ':', ';', '.', ')']);
+        let is_hash =
+            |text: &str, length| text.len() == length && text.bytes().all(|it| it.is_ascii_alphanumeric());
+        let is_id = id
+            .split_once('-')
+            .is_some_and(|(first, rest)| (first == "dir" && is_hash(rest, 40)) || is_hash(first, 32));
+        if is_id { short(id) + &word[id.len()..] } else { word.to_owned() }
+    };
+    let outside = |(at, part): (usize, &str)| {
+        if at % 2 == 0 { part.split_inclusive(' ').map(shorten).collect() } else { part.to_owned() }
+    };
+    text.split('`').enumerate().map(outside).collect::<Vec<String>>().join("`")
+}
+
 pub(crate) fn event(event: &Event, paint: Paint) -> String {
     let host = event.host.as_deref().unwrap_or_default();
     let sentence = match event.kind.as_str() {
@@ -195,6 +215,17 @@ mod tests {
         assert_eq!(shown("mxgjd2a4zyan9szh09sv6kyxp21zyv6h-web-1.2"), "mxgjd2-web-1.2");
         let long = format!("mxgjd2a4zyan9szh09sv6kyxp21zyv6h-{}", "n".repeat(40));
         assert_eq!(shown(&long), format!("mxgjd2-{}", "n".repeat(20)));
+    }
+
+    #[test]
+    fn ids_are_short_on_a_terminal_except_in_commands() {
+        let id = format!("dir-{}", "0123456789".repeat(4));
+        let text = format!("staged {id}: run `deployinator rollback --to {id}`");
+        assert_eq!(
+            with_short_ids(&text, Some(80)),
+            format!("staged dir-01234567: run `deployinator rollback --to {id}`")
+        );
+        assert_eq!(with_short_ids(&text, None), text);
     }
 
     #[test]

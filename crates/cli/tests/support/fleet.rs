@@ -182,6 +182,8 @@ pub(crate) fn service() -> ServiceStatus {
         policy: Some(Policy::from(model::Policy::default())),
         active: Some(rollout()),
         next: None,
+        stopped: None,
+        last_good_push: 0,
         completed: Some(release("dir-1111")),
         quarantine: vec![Quarantine {
             release: "dir-0bad".into(),

@@ -110,7 +110,7 @@ fn service(
     is_plaintext_refused: bool,
     sink: &Sink,
 ) -> Option<Service> {
-    let port = fragment.port.required(sink);
+    let port = port(&fragment, sink);
     let ip = fragment.address.optional();
     let readiness = fragment.readiness.or(DEFAULTS.readiness);
     let probe = optional(fragment.probe, |probe| self::probe(probe, sink));
@@ -162,6 +162,26 @@ fn service(
         sink.at(&place, why);
     }
     Some(service)
+}
+
+/// The service's port, or 0 for a worker that listens nowhere.
+fn port(fragment: &ServiceFragment, sink: &Sink) -> Option<u16> {
+    let probe = fragment.probe.given().and_then(|(probe, _)| probe.kind.given());
+    let users = [
+        probe.filter(|(kind, _)| !matches!(kind, ProbeKind::Command)).map(|(_, place)| place),
+        fragment.balancer.given().map(|(_, place)| place),
+        fragment.beside.given().map(|(_, place)| place),
+        fragment.programs.holds_socket.given().filter(|(holds, _)| **holds).map(|(_, place)| place),
+    ];
+    match (&fragment.port, users.into_iter().flatten().next()) {
+        (Field::Given(port, _), _) => Some(*port),
+        (Field::Absent(_), None) => Some(0),
+        (Field::Absent(place), Some(user)) => {
+            sink.at(place, format!("is required by {}", user.key));
+            None
+        }
+        _ => None,
+    }
 }
 
 /// Why two releases of this service cannot take turns at two ports.

@@ -113,6 +113,9 @@ pub struct ChangeGrant {
     /// The order of its steps.
     #[serde(default, skip_serializing_if = "Order::replaces")]
     pub order: Order,
+    /// The service has not yet run twice at this port: the change is done only when the new release has outlived the old process.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub first_overlap: bool,
 }
 
 impl Assignment {
@@ -160,8 +163,8 @@ impl Fleet {
         let same_for_all = self.level == before.level
             && self.services.keys().eq(before.services.keys())
             && services().all(|(now, then)| {
-                (&now.policy, &now.completed, &now.signatures)
-                    == (&then.policy, &then.completed, &then.signatures)
+                (&now.policy, &now.completed, &now.signatures, &now.stopped)
+                    == (&then.policy, &then.completed, &then.signatures, &then.stopped)
                     && now.quarantine.keys().eq(then.quarantine.keys())
                     && now.wanted() == then.wanted()
             });
@@ -224,6 +227,7 @@ impl Fleet {
             revert: change.revert,
             phase: change.phase,
             order: change.order,
+            first_overlap: change.first_overlap,
         });
         let missing = wanted.iter().filter(|release| !here.staged.contains(&release.id));
         let signatures = missing.filter_map(|release| {
@@ -238,7 +242,7 @@ impl Fleet {
             migrate,
             change,
             current: here.current.clone(),
-            parked: here.parked.is_some(),
+            parked: here.is_wanted_out(service),
             parked_by: here.parked.clone(),
             excluded_by: here.excluded.clone(),
             availability: here.availability,

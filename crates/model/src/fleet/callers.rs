@@ -43,12 +43,16 @@ impl Fleet {
         };
         match &command.act {
             Act::Enrol(enrolment) => of_host(&enrolment.host),
-            Act::Ask { by, .. } | Act::GiveWay { by, .. } | Act::RequireTls { by, .. } => of_caller(by),
+            Act::Ask { by, .. }
+            | Act::DrainHost { by, .. }
+            | Act::GiveWay { by, .. }
+            | Act::RequireTls { by, .. } => of_caller(by),
             Act::Depart { evidence: Evidence::Removed(by), .. } => of_caller(by),
             Act::Depart { evidence: Evidence::Terminated, .. }
             | Act::Report { report: super::Report::HandedOff { .. }, .. }
             | Act::Silent { .. }
             | Act::Plan { .. }
+            | Act::ParkHost { .. }
             | Act::Key(_)
             | Act::RaiseLevel { .. } => Err(Refusal::NotNow(format!(
                 "the agent of {proposer} does not lead, and only the leader says this"

@@ -9,6 +9,7 @@ use super::{
     command::{Operator, Refusal, Reply},
     context::ServiceContext,
     event::EventKind,
+    levels::LEVEL_3,
     provenance::Provenance,
     rollout::{Rollout, RolloutKind},
 };
@@ -30,6 +31,9 @@ pub struct Heard {
     pub refused: Option<String>,
     /// It may still turn out to name a release, such as one that is published after it was named.
     pub open: bool,
+    /// While it says nothing that can be pushed: the mark of the last pointer that was dealt with.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub answered: Option<String>,
 }
 
 /// What a channel was found to say.
@@ -86,7 +90,14 @@ impl ServiceContext<'_> {
                 actual: text(known.map(|heard| &heard.mark)),
             });
         }
+        let is_unchanged = known.is_some_and(|heard| heard.answered.as_ref() == Some(&word.mark));
         match &word.found {
+            // The same pointer as before an error page, say. To push it again would undo a roll back.
+            _ if is_unchanged => {
+                self.hear(word, None, false);
+                self.touch();
+                Ok(Reply::Done)
+            }
             Found::Release { release, provenance } => match self.push(release, None, provenance, by) {
                 Ok(reply) => {
                     self.hear(word, None, false);
@@ -124,8 +135,12 @@ impl ServiceContext<'_> {
             Found::Release { release, .. } => Some(release.id.clone()),
             Found::Unfit { .. } => None,
         };
-        let heard = Heard { mark: word.mark.clone(), at: self.writer.revision, release, refused, open };
         let channels = &mut self.service.channels;
+        let before = channels.get(&word.channel).filter(|_| open && LEVEL_3 <= self.level);
+        let answered =
+            before.and_then(|it| if it.open { it.answered.clone() } else { Some(it.mark.clone()) });
+        let heard =
+            Heard { mark: word.mark.clone(), at: self.writer.revision, release, refused, open, answered };
         channels.insert(word.channel.clone(), heard);
         while CHANNELS_KEPT < channels.len() {
             let oldest =

@@ -1,6 +1,9 @@
 //! What may be asked of the fleet machine. A command carries what it assumes.
 
-use std::{collections::BTreeMap, net::SocketAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -76,6 +79,20 @@ pub enum Act {
         /// What for.
         request: Request,
     },
+    /// An operator drains several services of a host. They take their slots together.
+    DrainHost {
+        /// The host.
+        host: HostId,
+        /// Its services.
+        services: BTreeSet<ServiceName>,
+        /// Who asks, and why.
+        by: Operator,
+    },
+    /// The planner gives a host the slots of all services that it is to leave, or none.
+    ParkHost {
+        /// The host.
+        host: HostId,
+    },
     /// New behaviour of `apply` up to this level is switched on, as all voters support it.
     RaiseLevel {
         /// The level.
@@ -105,6 +122,7 @@ impl Act {
     pub fn by(&self) -> Option<&Operator> {
         match self {
             Self::Ask { by, .. }
+            | Self::DrainHost { by, .. }
             | Self::GiveWay { by, .. }
             | Self::RequireTls { by, .. }
             | Self::Depart { evidence: Evidence::Removed(by), .. } => Some(by),
@@ -116,6 +134,7 @@ impl Act {
     #[must_use]
     pub fn asked_by(mut self, caller: impl FnOnce() -> Caller) -> Self {
         if let Self::Ask { by, .. }
+        | Self::DrainHost { by, .. }
         | Self::GiveWay { by, .. }
         | Self::RequireTls { by, .. }
         | Self::Depart { evidence: Evidence::Removed(by), .. } = &mut self
@@ -242,6 +261,10 @@ pub enum Request {
         /// The host.
         host: HostId,
     },
+    /// Drain and stop the service on all hosts at once, and keep it stopped.
+    Stop,
+    /// End a stop.
+    Start,
     /// Pass a signature on to the hosts.
     Sign {
         /// The release that it is for.
@@ -263,6 +286,7 @@ impl Request {
                 | Self::BreakMigrationLock
                 | Self::BreakGrant { .. }
                 | Self::Exclude { .. }
+                | Self::Stop
         )
     }
 }

@@ -47,6 +47,8 @@ pub(super) struct ServiceContext<'a> {
     pub(super) name: &'a ServiceName,
     pub(super) service: &'a mut Service,
     pub(super) hosts: &'a mut BTreeMap<HostId, Arc<Host>>,
+    /// The fleet level.
+    pub(super) level: u32,
     pub(super) writer: &'a mut EventWriter,
 }
 
@@ -121,7 +123,7 @@ impl ServiceContext<'_> {
     /// P1 holds at the first effect, not only at the grant: when others fell out meanwhile, grants that nobody has begun are taken
     /// back, the newest first. A host that is known to be out takes nothing from the budget and keeps its own.
     pub(super) fn recall_unaffordable(&mut self) {
-        while self.service.policy.max_unavailable.get() < self.out() {
+        while self.service.stopped.is_none() && self.service.policy.max_unavailable.get() < self.out() {
             let granted = self
                 .members()
                 .filter(|(_, here)| here.counts_toward_capacity() && here.availability != Availability::Out);

@@ -7,7 +7,8 @@ use super::{
     command::{Enrolment, Evidence, Refusal, Reply},
     context::EventWriter,
     event::EventKind,
-    host::{Availability, Host, HostService},
+    host::{Availability, Host, HostService, PhaseKind},
+    levels::LEVEL_3,
 };
 use crate::{HostId, ServiceName};
 
@@ -67,8 +68,11 @@ impl Fleet {
             let lock = services.get(name).and_then(|service| service.migration_lock.as_ref());
             lock.is_some_and(|lock| lock.host == *host)
         };
+        let forgets_parked = LEVEL_3 <= self.level;
         let stays = |name: &ServiceName, here: &HostService| {
-            declares.contains_key(name) || here.change.is_some() || migrates(name)
+            let changes =
+                here.change.as_ref().is_some_and(|it| !(forgets_parked && it.phase == PhaseKind::Parked));
+            declares.contains_key(name) || changes || migrates(name)
         };
         let gone = record.services.iter().filter(|(name, here)| !stays(name, here));
         let gone: Vec<ServiceName> = gone.map(|(name, _)| name.clone()).collect();

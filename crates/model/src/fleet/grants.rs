@@ -60,14 +60,23 @@ impl ServiceContext<'_> {
         self.give_slot(host, Purpose::Converge, Some(to), self.service.policy.max_unavailable.get())
     }
 
-    /// A slot to leave service for maintenance.
+    /// A slot to leave service for a drain or a stop.
     pub(super) fn park(&mut self, host: &HostId) -> Result<(), Refusal> {
+        self.check_park(host)?;
+        let to = self.host(host)?.current.clone();
+        self.record_slot(host, Purpose::Park, to)
+    }
+
+    pub(super) fn check_park(&self, host: &HostId) -> Result<(), Refusal> {
         let here = self.host(host)?;
+        if self.service.stopped.is_some() && here.awaits_stop() {
+            return Ok(());
+        }
         if here.parked.is_none() {
             return Err(Refusal::NotNow(format!("nobody asked to drain {host}")));
         }
-        let to = here.current.clone();
-        self.give_slot(host, Purpose::Park, to, self.service.policy.max_unavailable.get())
+        self.check_free(host, Purpose::Park)?;
+        self.check_budget(host, self.service.policy.max_unavailable.get())
     }
 
     fn give_slot(
@@ -77,18 +86,33 @@ impl ServiceContext<'_> {
         to: Option<Release>,
         limit: u32,
     ) -> Result<(), Refusal> {
+        self.check_not_stopped()?;
         self.check_free(host, purpose)?;
         self.check_budget(host, limit)?;
-        if let Some(to) = to.as_ref().filter(|_| purpose != Purpose::Park) {
+        if let Some(to) = &to {
             self.check_release(host, to)?;
         }
+        self.record_slot(host, purpose, to)
+    }
+
+    fn record_slot(&mut self, host: &HostId, purpose: Purpose, to: Option<Release>) -> Result<(), Refusal> {
         let fence = self.writer.fence();
         let order = self.order(self.host(host)?, purpose, to.as_ref());
+        let first_overlap = self.is_first_overlap(self.host(host)?, order);
         let here = self.host_mut(host)?;
-        let from = here.current.clone();
+        let (from, phase) = (here.current.clone(), PhaseKind::Granted);
         let release = to.as_ref().map(|release| release.id.clone());
-        here.change =
-            Some(Change { fence, purpose, to, from, phase: PhaseKind::Granted, revert: false, order });
+        here.change = Some(Change {
+            fence,
+            purpose,
+            to,
+            from,
+            phase,
+            revert: false,
+            order,
+            first_overlap,
+            ran_twice: false,
+        });
         self.note(purpose.rollout(), Some(host), EventKind::Granted { fence, to: release });
         Ok(())
     }

@@ -17,7 +17,7 @@ use crate::{Fence, Release, ReleaseId, Revision, RolloutId, ServiceName};
 /// What a host's configuration says of a service, so that differences between hosts can be named.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Declaration {
-    /// Port of the service.
+    /// Port of the service; 0 if it has none.
     pub port: u16,
     /// The probe, in words; none when a process that is up is enough.
     pub probe: Option<String>,
@@ -169,6 +169,12 @@ pub struct Change {
     /// The order of its steps.
     #[serde(default, skip_serializing_if = "Order::replaces")]
     pub order: Order,
+    /// The service has not yet run twice at this port: the change is done only when the new release has outlived the old process.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub first_overlap: bool,
+    /// The old release ran until the new one was in service.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ran_twice: bool,
 }
 
 /// Why a host is changed.

@@ -16,7 +16,10 @@ use super::{
 use crate::HostId;
 
 /// The `fleet_level` that this release supports. Raised by one with every release that brings new behaviour of `apply`.
-pub const SUPPORTED_LEVEL: u32 = 2;
+pub const SUPPORTED_LEVEL: u32 = 3;
+/// The level of release 0.3.0. Its rules: requests with a [basis](super::Basis), `stop` and `start`, drains of several services at once,
+/// first overlaps, and the changes that name this constant.
+pub const LEVEL_3: u32 = 3;
 
 /// The fleet has moved on to rules that this build does not know.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -40,6 +43,10 @@ impl Act {
                 request: Request::SetPolicy { policy } | Request::Push { policy: Some(policy), .. },
                 ..
             } => (!policy.beside).then_some(("policies with beside = false", OVERLAPS)),
+            Self::Ask { request: Request::Stop | Request::Start, .. } => Some(("stop and start", LEVEL_3)),
+            Self::DrainHost { .. } | Self::ParkHost { .. } => {
+                Some(("drains of several services at once", LEVEL_3))
+            }
             Self::Report { report: Report::Overlap(_), .. } => Some(("overlapping releases", OVERLAPS)),
             Self::Report { report: Report::HandedOff { .. }, .. } => Some(("handoffs", HANDS_OFF)),
             _ => None,

@@ -14,6 +14,7 @@ use crate::{Fence, HostId, Release, ReleaseId, RolloutId};
 impl ServiceContext<'_> {
     /// Gives `host` the migration lock for `release`, if its migration was never started and nobody has the lock.
     pub(super) fn grant_migration(&mut self, host: &HostId, release: &ReleaseId) -> Result<(), Refusal> {
+        self.check_not_stopped()?;
         let (release, rollout) = self.migratable(release)?;
         let refuse = |reason: String| Refusal::MigrationLocked { release: release.id.clone(), reason };
         if self.service.quarantine.contains_key(&release.id) {

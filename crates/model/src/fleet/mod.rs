@@ -18,14 +18,17 @@ pub mod rollout;
 pub mod service;
 pub mod signatures;
 
+mod basis;
 mod breaking;
 mod context;
 mod departures;
 mod enrolment;
+mod flaps;
 mod giving_way;
 mod grants;
 mod keyring;
 mod levels;
+mod maintenance;
 mod migrating;
 mod next;
 mod operator;
@@ -50,15 +53,17 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::grants::HANDS_OFF;
 pub use self::{
     assignment::{Assignment, ChangeGrant, MigrationGrant, ServiceAssignment},
+    basis::Basis,
     channel::{ChannelWord, Found, Heard},
     command::{
         Act, Caller, Cause, Command, Enrolment, Evidence, Failure, Lock, MigrationEnd, Operator, Refusal,
         Reply, Report, Request, Step,
     },
     event::{EVENTS_KEPT, Event, EventKind, Settled},
+    flaps::FLAPS_KEPT,
     host::{Availability, Change, Declaration, Host, HostService, PhaseKind, Purpose},
     keyring::{KeyChange, Keyring},
-    levels::{Outgrown, SUPPORTED_LEVEL},
+    levels::{LEVEL_3, Outgrown, SUPPORTED_LEVEL},
     migration::{MigrationLock, MigrationState, Migrations, Verdict},
     next::{support_next_level, supported_level},
     overlap::{Order, Overlap},
@@ -155,8 +160,19 @@ impl Fleet {
             Act::Ask { service, by, request } => {
                 self.check_goes_on()?;
                 self.check_readable(act)?;
-                let by = self.recorded(by);
-                self.context(service, writer)?.ask(&by, request, proposer)
+                let (basis, by) = (by.basis, Operator { basis: None, ..self.recorded(by) });
+                let mut context = self.context(service, writer)?;
+                basis.map_or(Ok(()), |basis| context.check_basis(basis))?;
+                context.ask(&by, request, proposer)
+            }
+            Act::DrainHost { host, services, by } => {
+                self.check_goes_on()?;
+                self.check_readable(act)?;
+                self.drain_host(host, services, &self.recorded(by), writer)
+            }
+            Act::ParkHost { host } => {
+                self.check_readable(act)?;
+                self.park_host(host, writer)
             }
             Act::GiveWay { to, by } => self.give_way(to, by),
             Act::Key(change) => self.change_key(change, writer),
@@ -175,11 +191,15 @@ impl Fleet {
             return Err(Refusal::UnknownService { service: name.clone(), declared: declared() });
         }
         let service = self.services.get_mut(name).expect("looked up above");
-        Ok(ServiceContext { name, service, hosts: &mut self.hosts, writer })
+        Ok(ServiceContext { name, service, hosts: &mut self.hosts, level: self.level, writer })
     }
 
     fn keep(&mut self, writer: EventWriter) {
+        let may_flood = LEVEL_3 <= self.level && writer.events.iter().any(Event::is_flap);
         self.events.extend(writer.events.into_iter().map(Arc::new));
+        if may_flood {
+            self.forget_old_flaps();
+        }
         while EVENTS_KEPT < self.events.len() {
             if let Some(forgotten) = self.events.pop_front() {
                 self.forgotten = forgotten.revision;

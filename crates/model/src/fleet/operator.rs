@@ -4,7 +4,7 @@ use std::{fmt, net::IpAddr};
 
 use serde::{Deserialize, Serialize};
 
-use super::Ticket;
+use super::{Basis, Ticket};
 use crate::HostId;
 
 /// Who asked for something, and why.
@@ -17,13 +17,16 @@ pub struct Operator {
     /// Who made the call. The fleet remembers it from the level on at which all of its agents know of it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub caller: Option<Box<Caller>>,
+    /// The state from which they decided, if the request is valid only in it. Only in the log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub basis: Option<Basis>,
 }
 
 impl Operator {
     /// Whoever calls itself so.
     #[must_use]
     pub fn new(name: impl Into<String>, reason: impl Into<String>) -> Self {
-        Self { name: name.into(), reason: reason.into(), caller: None }
+        Self { name: name.into(), reason: reason.into(), caller: None, basis: None }
     }
 }
 

@@ -6,7 +6,8 @@ use super::{
     command::{Operator, Refusal, Reply, Request},
     context::ServiceContext,
     event::EventKind,
-    host::{Change, Purpose},
+    host::Change,
+    levels::LEVEL_3,
     migration::{MigrationState, Verdict},
     provenance::Provenance,
     rollout::{Halt, Halting, Outcome, PartState, Rollout, RolloutKind, RolloutPhase},
@@ -17,6 +18,10 @@ impl ServiceContext<'_> {
     pub(super) fn ask(&mut self, by: &Operator, request: &Request, proposer: &str) -> Result<Reply, Refusal> {
         if request.overrides_a_promise() && by.reason.trim().is_empty() {
             return Err(Refusal::ReasonMissing);
+        }
+        if matches!(request, Request::Push { .. } | Request::Follow(_) | Request::Rollback | Request::Restart)
+        {
+            self.check_not_stopped()?;
         }
         match request {
             Request::Push { release, policy, provenance } => {
@@ -38,6 +43,8 @@ impl ServiceContext<'_> {
             Request::Include { host } => self.include(host, by),
             Request::Drain { host } => self.drain(host, by),
             Request::Admit { host } => self.admit(host, by),
+            Request::Stop => self.stop(by),
+            Request::Start => Ok(self.start(by)),
             Request::Sign { release, signature } => self.sign(release, signature, by, proposer),
         }
     }
@@ -104,7 +111,8 @@ impl ServiceContext<'_> {
     fn go_back(&mut self, by: &Operator) -> Result<Reply, Refusal> {
         if let Some(active) = self.service.active() {
             let id = active.id;
-            if active.is_rollback() {
+            // To abort an operator's roll back would go forward again.
+            if active.is_rollback() || (LEVEL_3 <= self.level && active.kind == RolloutKind::Rollback) {
                 return Ok(Reply::Joined(id));
             }
             // The newest word counts: what was pushed before it and waits is not begun after it.
@@ -344,19 +352,6 @@ impl ServiceContext<'_> {
         Ok(Reply::Done)
     }
 
-    fn drain(&mut self, host: &HostId, by: &Operator) -> Result<Reply, Refusal> {
-        self.host_mut(host)?.parked = Some(by.clone());
-        self.revoke(host);
-        // A host in mid-step finishes first; one whose turn has not come gets none.
-        for id in [self.service.active, self.service.next].into_iter().flatten() {
-            if self.part(id, host) == Some(PartState::Pending) {
-                self.set_part(id, host, PartState::Dropped);
-            }
-        }
-        self.note(None, Some(host), EventKind::Asked { what: "drain".into(), by: by.clone() });
-        Ok(Reply::Done)
-    }
-
     /// Who is let in again during a roll back takes part in it, if it serves what is taken back: else that would be said to be
     /// rolled back (P12) while it serves. So does who is in mid-step: it may end there. And so does who turns out to serve it, as its slot
     /// was broken in mid-step.
@@ -371,27 +366,5 @@ impl ServiceContext<'_> {
         if let (Some(part), Ok(rollout)) = (part, self.rollout_mut(id)) {
             rollout.parts.insert(host.clone(), part);
         }
-    }
-
-    fn admit(&mut self, host: &HostId, by: &Operator) -> Result<Reply, Refusal> {
-        let here = self.host_mut(host)?;
-        here.parked = None;
-        if here.change.as_ref().is_some_and(|change| change.purpose == Purpose::Park) {
-            self.revoke(host);
-        }
-        let to = self.host(host)?.change.as_ref().and_then(|change| change.to.as_ref());
-        let condemned = to.is_some_and(|to| self.service.quarantine.contains_key(&to.id));
-        let back = self.service.active().filter(|active| active.is_rollback());
-        let taken_back = back.is_some_and(|back| back.target.as_ref() != to);
-        let here = self.host_mut(host)?;
-        if let Some(change) = here.change.as_mut().filter(|change| change.purpose == Purpose::Park) {
-            change.purpose = Purpose::Converge;
-            // What was condemned is not started again (P6), nor what is just being taken back everywhere (P12). From nothing the host gets
-            // what has completed, under a slot of its own.
-            change.to.take_if(|_| condemned || taken_back);
-        }
-        self.goes_back_too(host);
-        self.note(None, Some(host), EventKind::Asked { what: "admit".into(), by: by.clone() });
-        Ok(Reply::Done)
     }
 }

@@ -8,7 +8,8 @@ use super::{
     command::Refusal,
     context::ServiceContext,
     event::EventKind,
-    host::{Availability, HostService, PhaseKind, Purpose},
+    host::{Availability, Change, HostService, PhaseKind, Purpose},
+    levels::LEVEL_3,
     service::Service,
 };
 use crate::{HostId, Release, ReleaseId};
@@ -108,6 +109,17 @@ impl ServiceContext<'_> {
         }
     }
 
+    pub(super) fn is_first_overlap(&self, here: &HostService, order: Order) -> bool {
+        let is_unproven = here.overlap.port.is_some_and(|port| !self.service.overlapped.contains(&port));
+        LEVEL_3 <= self.level && order == Order::Trial && is_unproven
+    }
+
+    /// A change is done. If it overlapped, the service can run twice at the host's second port.
+    pub(super) fn prove_port(&mut self, host: &HostId, change: &Change) {
+        let port = self.host(host).ok().and_then(|here| here.overlap.port);
+        self.service.overlapped.extend(port.filter(|_| change.ran_twice));
+    }
+
     /// A trial that fails before its soak makes the host's second port unproven: the service may be unable to run twice.
     pub(super) fn doubt_port(&mut self, host: &HostId, phase: PhaseKind) -> Result<(), Refusal> {
         let here = self.host_mut(host)?;
@@ -127,8 +139,12 @@ impl ServiceContext<'_> {
             Some(release.as_ref()?.id.clone())
         });
         self.touch();
-        // It ran until the other one was in service.
-        self.service.overlapped.extend(now.port.filter(|_| now.warm));
+        if self.level < LEVEL_3 {
+            // It ran until the other one was in service.
+            self.service.overlapped.extend(now.port.filter(|_| now.warm));
+        } else if let Some(change) = &mut self.host_mut(host)?.change {
+            change.ran_twice |= now.warm && !change.order.replaces();
+        }
         if before.port != now.port {
             // Its order was chosen by what the host had said before.
             self.revoke(host);

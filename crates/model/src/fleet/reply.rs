@@ -162,6 +162,16 @@ pub enum Refusal {
         /// The lost cluster.
         to: ClusterId,
     },
+    /// An operator has stopped the service.
+    #[error("{by} has stopped service {service}: {reason}")]
+    Stopped {
+        /// The service.
+        service: ServiceName,
+        /// The operator's name.
+        by: String,
+        /// The operator's reason.
+        reason: String,
+    },
     /// Not a sensible thing to ask now.
     #[error("{0}")]
     NotNow(String),
@@ -192,6 +202,7 @@ impl Refusal {
             Self::GivesWay { .. } => "gives way",
             Self::NotAllowed(_) => "not allowed",
             Self::SecondKey { .. } => "second key",
+            Self::Stopped { .. } => "stopped",
             Self::NotNow(_) => "not now",
         }
     }

@@ -149,12 +149,12 @@ impl Report {
 pub enum MigrationEnd {
     /// Exit code 0.
     Succeeded,
-    /// Anything else that was seen, or its deadline.
+    /// Any other exit before its deadline.
     Failed {
-        /// "exit code 3", "deadline of 10m passed".
+        /// Such as "exit code 3".
         reason: String,
     },
-    /// It was started, and its end was not seen.
+    /// It was started, and its end was not seen, or it was stopped at its deadline.
     Unknown {
         /// How that came.
         reason: String,

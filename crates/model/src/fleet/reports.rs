@@ -128,7 +128,7 @@ impl ServiceContext<'_> {
         }
         change.phase = to;
         if to == PhaseKind::Draining {
-            change.order = Order::Replace;
+            (change.order, change.first_overlap) = (Order::Replace, false);
         }
         let rollout = change.purpose.rollout();
         let here = self.host_mut(host)?;
@@ -178,6 +178,7 @@ impl ServiceContext<'_> {
 
     fn changed(&mut self, host: &HostId, fence: Fence) -> Result<(), Refusal> {
         let change = self.settle(host, fence)?;
+        self.prove_port(host, &change);
         let has_completed = self.service.last_completed().is_some();
         let here = self.host_mut(host)?;
         here.current.clone_from(&change.to);

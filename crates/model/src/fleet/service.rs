@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     channel::Heard,
+    command::Operator,
     migration::{MigrationLock, MigrationState, Migrations},
     rollout::{Halt, Halting, Rollout, RolloutKind, RolloutPhase},
     signatures::Submitted,
@@ -52,6 +53,9 @@ pub struct Service {
     /// The second ports with which it has run twice on a host.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub overlapped: BTreeSet<u16>,
+    /// The operator who stopped it. No host runs it until it is started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stopped: Option<Operator>,
 }
 
 /// Why a release is kept from use.

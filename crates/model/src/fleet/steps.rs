@@ -5,9 +5,10 @@ use super::{
     context::ServiceContext,
     event::EventKind,
     host::Availability,
+    levels::LEVEL_3,
     rollout::{Halt, Halting, Outcome, Part, PartState, RolloutPhase, Timer},
 };
-use crate::{HostId, Revision, RolloutId};
+use crate::{HostId, Release, Revision, RolloutId};
 
 impl ServiceContext<'_> {
     pub(super) fn plan(&mut self, planned_at: Revision, steps: &[Step]) -> Result<Reply, Refusal> {
@@ -85,10 +86,19 @@ impl ServiceContext<'_> {
                 EventKind::Dropped { reason: "silent until the staging deadline".into() },
             );
         }
-        let migrates = target.is_some_and(|target| target.migrates);
+        let migrates = target.is_some_and(|target| self.has_to_migrate(id, &target));
         self.set_phase(id, if migrates { RolloutPhase::Migrating } else { RolloutPhase::Rolling });
         self.halt_on_unknown_migration(id);
         Ok(())
+    }
+
+    /// Whether a rollout passes through the phase *migrating*. A roll back or a restart that did would seem to change the schema.
+    fn has_to_migrate(&self, id: RolloutId, target: &Release) -> bool {
+        let Some(rollout) = self.rollout(id).ok().filter(|_| LEVEL_3 <= self.level) else {
+            return target.migrates;
+        };
+        let mut pending = rollout.parts.iter().filter(|(_, part)| part.state == PartState::Pending);
+        pending.any(|(host, _)| !self.service.migration(target, host).lets_start())
     }
 
     /// A newer push, staged everywhere, takes the place of the active rollout. Hosts in mid-step finish; no other starts.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{
-    Host,
+    Host, Side,
     call::Backoff,
     effect::Effect,
     event::{Denied, Ticket},
@@ -69,6 +69,7 @@ impl Host {
             frozen: Freezes::default(),
             order,
             rejoins,
+            first_overlap: grant.first_overlap && !order.replaces(),
         });
         match rejoins {
             Some(_) => self.proceed(Outcome::Done, now),
@@ -177,6 +178,7 @@ impl Host {
         let ledger = self.remember();
         ledger.change = None;
         ledger.returning = false;
+        ledger.sides.take_if(|sides| sides.front == Side::A && sides.other.is_none());
         let report = match ending {
             Ending::Changed => {
                 ledger.serve(change.goal);
@@ -246,7 +248,10 @@ impl Host {
                 let next = change.wanted().filter(|_| !change.park).map(|release| release.id.clone());
                 headful.then_some(Effect::Leave { ticket, next })
             }
-            Some(Step::Stopping) => Some(Effect::Stop { ticket, fence, grace: self.policy().stop_grace }),
+            Some(Step::Stopping) => {
+                let close_socket = change.park || change.wanted().is_none();
+                Some(Effect::Stop { ticket, fence, grace: self.policy().stop_grace, close_socket })
+            }
             Some(Step::Starting) => {
                 Some(Effect::VerifyAndStart { ticket, fence, release: change.wanted()?.clone() })
             }

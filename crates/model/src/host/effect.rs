@@ -79,6 +79,8 @@ pub enum Effect {
         fence: Fence,
         /// From SIGTERM to SIGKILL.
         grace: Duration,
+        /// No process follows, so clients must not wait at a held socket.
+        close_socket: bool,
     },
     /// Verify the staged release, unless that was done while the host left, and start its `bin/serve`; it is not restarted when it exits, until it is to be kept. Answered by `Started`.
     VerifyAndStart {

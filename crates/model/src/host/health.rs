@@ -32,6 +32,9 @@ pub struct Health {
     /// What is left on the other side.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub other: Option<Other>,
+    /// It keeps exiting, though it may be up at this moment.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub crash_loop: bool,
 }
 
 /// One process of a service.
@@ -76,6 +79,7 @@ impl Host {
             Process::Stopped | Process::Exited { .. } => (None, None),
         };
         Health {
+            crash_loop: self.watch.restarts.is_loop(now),
             instances: processes.iter().map(instance).collect(),
             instances_wanted: (wanted as usize != processes.len()).then_some(wanted),
             ready: ready.filter(|_| self.setup.asks_ready),

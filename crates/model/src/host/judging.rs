@@ -42,7 +42,9 @@ impl Change {
         self.phase == Phase::Parked && newer && assigned.change.is_none() && !assigned.parked
     }
 
-    fn is_stuck(&self) -> bool {
+    /// Whether the host could not go back.
+    #[must_use]
+    pub fn is_stuck(&self) -> bool {
         matches!(self.phase, Phase::Stuck { .. })
     }
 }
@@ -259,7 +261,7 @@ impl Host {
     fn exited(&self, change: &Change, exit: Exit, now: Timestamp) -> Outcome {
         let (frozen, limit) = (&self.wait.frozen, self.policy().deadlines.healthy);
         let reason = format!("{}{}", self.end_words(exit), frozen.words());
-        change.failed(frozen.blame(exit.blames(), limit, now), reason)
+        self.failed(change, frozen.blame(exit.blames(), limit, now), reason)
     }
 
     /// The host itself could not ask for as long as a service has to become healthy: that says nothing about it, and does not go on
@@ -332,7 +334,7 @@ impl Host {
         if SOAK_MISSES <= self.wait.misses && !frozen.excuses(deadlines.healthy, now) {
             let why = self.wait.miss.as_deref().unwrap_or("no answer");
             let reason = format!("the probe failed again after it had passed: {why}{}", frozen.words());
-            return Some(change.failed(frozen.blame(Cause::Release, deadlines.healthy, now), reason));
+            return Some(self.failed(change, frozen.blame(Cause::Release, deadlines.healthy, now), reason));
         }
         let flaps = SOAK_READINGS_IN_ALL <= self.wait.ever_not_in_service && !self.is_in_service();
         if (flaps || SOAK_READINGS <= self.wait.not_in_service)
@@ -348,7 +350,8 @@ impl Host {
         // The soak's end is looked at, too: what was read before may be from before the host had left at all.
         let looked = !self.setup.headful || self.wait.seen_after(self.wait.read, self.policy().soak);
         if self.has_soaked(now) && healthy && looked && self.is_in_service() {
-            return (!self.other_is_registered()).then_some(Outcome::Done);
+            let is_proven = !self.is_first_overlap() || self.has_outlived_other(now);
+            return (!self.other_is_registered() && is_proven).then_some(Outcome::Done);
         }
         let patience = self.policy().soak + deadlines.healthy.max(deadlines.join);
         if frozen.is_unfit_for(patience, now) && !change.is_stuck() {

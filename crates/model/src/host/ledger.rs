@@ -55,6 +55,19 @@ impl Ledger {
         [self.fence, change, migration].into_iter().flatten().max().map(|fence| fence.incarnation)
     }
 
+    /// The release that may be started after a reboot when nothing can be recorded: the one that served, unless a change or a drain is under way.
+    #[must_use]
+    pub fn last_served(&self) -> Option<&Release> {
+        self.serving.as_ref().filter(|_| self.change.is_none())
+    }
+
+    /// Whether no process of the service can be serving, so that any of its settings may change.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        let is_down = |change: &Change| change.order.replaces() && change.phase == Phase::Parked;
+        self.other().is_none() && self.change.as_ref().map_or(self.serving.is_none(), is_down)
+    }
+
     /// Replaces the release in service, and remembers the old one.
     pub(super) fn serve(&mut self, release: Option<Release>) {
         let Some(before) = std::mem::replace(&mut self.serving, release) else { return };
@@ -123,6 +136,9 @@ pub struct Change {
     /// The grant of a process that joins again without a start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rejoins: Option<Fence>,
+    /// It is done only when the new release has outlived the old process.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub first_overlap: bool,
 }
 
 impl Change {

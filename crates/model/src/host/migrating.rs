@@ -165,6 +165,10 @@ impl Host {
             return None;
         }
         let end = match self.migration_record(note) {
+            // The deadline may have caused it, which the ledger does not keep.
+            MigrationRun::Ended { exit: Exit::Signal(signal), .. } => MigrationEnd::Unknown {
+                reason: format!("killed by signal {signal}, perhaps at its deadline"),
+            },
             MigrationRun::Ended { exit, .. } => ended(exit),
             MigrationRun::Running { .. } => return None,
             MigrationRun::NotStarted => {
@@ -248,12 +252,12 @@ impl Host {
         }
     }
 
-    /// It was stopped at its deadline. On a host that was frozen again and again that says nothing of the release, and nobody knows how
-    /// far it came.
+    /// It was stopped at its deadline. A database goes on with a statement whose client is gone, and may still commit it.
     fn overdue(&self, frozen: Freezes) -> MigrationEnd {
+        let deadline = words(self.policy().deadlines.migrate);
         let reason =
-            format!("deadline of {} passed{}", words(self.policy().deadlines.migrate), frozen.words());
-        if frozen.are_too_many() { MigrationEnd::Unknown { reason } } else { MigrationEnd::Failed { reason } }
+            format!("deadline of {deadline} passed{}; it was stopped, but may still commit", frozen.words());
+        MigrationEnd::Unknown { reason }
     }
 
     fn end_migration(&mut self, end: MigrationEnd, now: Timestamp) {

@@ -19,6 +19,7 @@ mod outside;
 pub mod phase;
 mod registering;
 mod reports;
+mod restarts;
 mod retiring;
 mod seen;
 mod sides;

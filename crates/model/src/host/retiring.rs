@@ -24,6 +24,8 @@ use crate::{ReleaseId, Timestamp, fleet::Availability};
 /// Both sides get requests for half of the soak, and this long at most. Each node of a balancer checks health for itself, so the
 /// first "in service" may be early for some of them.
 const BOTH: Duration = Duration::from_secs(5);
+/// Time for the new release of a first overlap to notice that the old process has ended.
+const ALONE: Duration = Duration::from_secs(2);
 
 /// What is left on the other side.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -129,6 +131,23 @@ impl Host {
         self.ledger.change.as_ref().is_some_and(|change| !change.order.replaces() && change.phase.is_going())
     }
 
+    /// Whether the change under way is a first overlap on its way to the new release.
+    pub(super) fn is_first_overlap(&self) -> bool {
+        self.ledger.change.as_ref().is_some_and(|change| change.first_overlap && change.phase.is_going())
+    }
+
+    /// Whether a first overlap has soaked, and has still to show that the new release does not depend on the old process.
+    pub(super) fn awaits_old_end(&self, now: Timestamp) -> bool {
+        self.is_first_overlap() && self.front_serves() && self.has_soaked(now)
+    }
+
+    /// Whether the new release of a first overlap has run without the old process for long enough, and was probed after that.
+    pub(super) fn has_outlived_other(&self, now: Timestamp) -> bool {
+        let checked = if self.setup.probe { self.wait.probed } else { Some(now) };
+        let is_proven = |alone| checked.is_some_and(|checked| alone + ALONE <= checked);
+        self.ledger.other().is_none() && self.wait.alone.is_none_or(is_proven)
+    }
+
     /// Moves the other side on, and makes its calls.
     pub(super) fn retire(&mut self, now: Timestamp) {
         let Some(step) = self.retirement() else { return };
@@ -138,7 +157,9 @@ impl Host {
             Retirement::Serving if self.other_is_dead() && !self.may_step_back() => Some(Retirement::Leaving),
             // The balancer was taken out of the configuration meanwhile.
             Retirement::Leaving | Retirement::Draining if !self.setup.headful => Some(Retirement::Idle),
-            Retirement::Idle if settled && !self.may_step_back() => Some(Retirement::Stopping),
+            Retirement::Idle if settled && (!self.may_step_back() || self.awaits_old_end(now)) => {
+                Some(Retirement::Stopping)
+            }
             _ => None,
         };
         if let Some(next) = next {
@@ -151,9 +172,12 @@ impl Host {
             let ticket = self.ticket();
             self.calls.other_act.sent(ticket);
             let effect = match step {
-                Retirement::Stopping => {
-                    Effect::Stop { ticket, fence: self.newest_fence(side), grace: self.policy().stop_grace }
-                }
+                Retirement::Stopping => Effect::Stop {
+                    ticket,
+                    fence: self.newest_fence(side),
+                    grace: self.policy().stop_grace,
+                    close_socket: false,
+                },
                 _ => Effect::Leave { ticket, next: None },
             };
             self.emit(effect.on(side));
@@ -227,11 +251,15 @@ impl Host {
             Ok(observed) => {
                 self.calls.other_act.worked();
                 self.learn(observed, now);
-                let sides = &mut self.remember().sides;
-                sides.take_if(|sides| {
+                // A first overlap may still have to swap the sides.
+                let is_first = self.is_first_overlap();
+                self.remember().sides.take_if(|sides| {
                     sides.other = None;
-                    sides.front == Side::A
+                    sides.front == Side::A && !is_first
                 });
+                if is_first {
+                    self.wait.alone = Some(now);
+                }
                 return self.look_afresh(now);
             }
             Err(Denied::Fault(fault)) => fault.text,

@@ -58,6 +58,8 @@ pub(super) struct Wait {
     pub(super) misses: u32,
     /// Why the last one did not.
     pub(super) miss: Option<String>,
+    /// When the old process of a first overlap ended.
+    pub(super) alone: Option<Timestamp>,
     /// When the last reading that worked was asked for, by whoever was given the answer first.
     pub(super) read: Option<Timestamp>,
     /// When the last probe that was answered was sent.

@@ -192,6 +192,9 @@ impl Host {
             {
                 "the other port to leave the balancer"
             }
+            (_, Some(Step::Soaking)) if self.awaits_old_end(now) && self.ledger.other().is_some() => {
+                "the old release to drain and end, as this is the first overlap"
+            }
             (_, Some(Step::Soaking)) if self.has_soaked(now) => "the probe to pass",
             (_, Some(Step::Soaking)) => "the soak to be over",
             (_, Some(Step::Idle) | None) => "a new grant",

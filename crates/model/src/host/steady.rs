@@ -8,6 +8,7 @@ use super::{
     effect::Effect,
     event::{Denied, Ticket},
     outside::{Process, TargetHealth},
+    restarts::Restarts,
     seen::{Life, standing_words},
 };
 use crate::{
@@ -42,6 +43,7 @@ pub(super) struct Watch {
     pub(super) why: Option<(Cause, String)>,
     /// It was told to be out while nothing was held against its release, because the host had been frozen.
     acquitted: bool,
+    pub(super) restarts: Restarts,
 }
 
 /// How a steady service is found to be.
@@ -122,6 +124,11 @@ impl Host {
     /// Looks at what was observed, and tells the fleet when the host fell out of service or came back.
     pub(super) fn watch_over(&mut self, now: Timestamp) {
         self.keep_running(now);
+        let restarts = match self.process() {
+            Some(Process::Running { restarts, .. } | Process::Exited { restarts, .. }) => *restarts,
+            Some(Process::Stopped) | None => 0,
+        };
+        self.watch.restarts.note(restarts, now);
         if self.ledger.change.is_some() {
             return;
         }

@@ -46,8 +46,8 @@ impl CapacityBudget {
         news
     }
 
-    /// Takes a slot, and a share of the budget when the host is in service; refuses when there is none.
-    pub(super) fn take(&mut self, host: &HostId, here: &HostService, slots: u32) -> Result<(), Full> {
+    /// Whether there is a slot for the host, and a share of the budget if it is in service.
+    pub(super) fn check(&self, here: &HostService, slots: u32) -> Result<(), Full> {
         if !here.counts_toward_capacity() {
             return Ok(());
         }
@@ -59,6 +59,15 @@ impl CapacityBudget {
         let others = self.out.len() - usize::from(here.is_out());
         if may_serve && self.limit <= others {
             return Err(Full::Budget);
+        }
+        Ok(())
+    }
+
+    /// Takes what [`Self::check`] asks for.
+    pub(super) fn take(&mut self, host: &HostId, here: &HostService, slots: u32) -> Result<(), Full> {
+        self.check(here, slots)?;
+        if !here.counts_toward_capacity() {
+            return Ok(());
         }
         self.holders.push((host.clone(), PhaseKind::Granted));
         if here.availability == Availability::In {

@@ -1,4 +1,4 @@
-//! Hosts outside of rollouts: joiners (P7), hosts that come back, and maintenance.
+//! Hosts outside of rollouts: joiners (P7), and hosts that come back.
 
 use super::{ServicePlanner, Why};
 use crate::{
@@ -7,29 +7,12 @@ use crate::{
 };
 
 impl ServicePlanner<'_> {
-    /// Takes hosts out of service that an operator asked to drain.
-    pub(super) fn maintain(&mut self) {
-        let asked = self
-            .fleet
-            .declaring(self.name)
-            .filter(|(_, here)| here.parked.is_some() && here.change.is_none());
-        let slots = self.service.policy.max_unavailable.get();
-        for (host, here) in asked {
-            if !self.answers(None, host) {
-                continue;
-            }
-            if let Some(left) = self.sightings.retry_in(self.name, host, self.now) {
-                let reason = here.abandoned_reason.clone().unwrap_or_default();
-                self.hold_until(None, Why::RetryLater { host: host.clone(), reason }, Some(left));
-            } else if self.take_room(None, host, slots) {
-                self.steps.push(Step::Park { host: host.clone() });
-            }
-        }
-    }
-
     /// Moves hosts that no rollout cares for to the last completed release, or lets them take part in the new one once its canary wave
     /// has soaked.
     pub(super) fn join(&mut self) {
+        if self.service.stopped.is_some() {
+            return;
+        }
         let active = self.service.active().filter(|active| active.paused.is_none() && active.takes_joiners());
         let ahead = active.into_iter().flat_map(Self::ahead_of_joiners);
         if self.sightings.learns_for(ahead.clone(), self.now).is_some() {

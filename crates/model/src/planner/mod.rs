@@ -7,6 +7,7 @@ mod budget;
 mod handoff;
 pub mod hold;
 mod joining;
+mod maintenance;
 mod migrating;
 pub mod preview;
 mod rolling;
@@ -61,9 +62,13 @@ pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
     {
         plan.acts.push(Act::RaiseLevel { level });
     }
-    for (name, service) in &fleet.services {
-        let mut planner = ServicePlanner::new(fleet, name, service, sightings, &silent, now);
-        planner.decide();
+    let planner = |(name, service)| ServicePlanner::new(fleet, name, service, sightings, &silent, now);
+    let mut planners: Vec<ServicePlanner> = fleet.services.iter().map(planner).collect();
+    planners.iter_mut().for_each(ServicePlanner::lead);
+    let drains = maintenance::drain_hosts(fleet, &mut planners);
+    for mut planner in planners {
+        planner.follow_up();
+        let (name, service) = (planner.name, planner.service);
         plan.wake = earliest(plan.wake, planner.wake);
         plan.holds.append(&mut planner.holds);
         if let Some(active) =
@@ -79,6 +84,8 @@ pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
             });
         }
     }
+    // Last: they change their services, whose plans would then be refused.
+    plan.acts.extend(drains);
     plan
 }
 
@@ -97,6 +104,8 @@ struct ServicePlanner<'a> {
     budget: CapacityBudget,
     steps: Vec<Step>,
     next: handoff::Next,
+    /// Hosts whose drain needs slots of other services too.
+    drains_together: Vec<HostId>,
     holds: Vec<(Hold, Option<Duration>)>,
     /// The same, to be found at once: a large fleet has many.
     told: BTreeSet<Hold>,
@@ -123,13 +132,15 @@ impl<'a> ServicePlanner<'a> {
             budget,
             steps: Vec::new(),
             next: handoff::Next::default(),
+            drains_together: Vec::new(),
             holds: Vec::new(),
             told: BTreeSet::new(),
             wake: None,
         }
     }
 
-    fn decide(&mut self) {
+    /// Plans what has the first claim on slots: rollouts, then maintenance.
+    fn lead(&mut self) {
         self.learning();
         if let Some(active) = self.service.active() {
             self.checkpoint(active);
@@ -140,6 +151,10 @@ impl<'a> ServicePlanner<'a> {
             self.advance_next(next);
         }
         self.maintain();
+    }
+
+    /// Plans with the slots that are left.
+    fn follow_up(&mut self) {
         self.join();
         self.changing(self.service.active());
     }
@@ -284,7 +299,7 @@ impl<'a> ServicePlanner<'a> {
     /// Names every host that is in the middle of a change.
     fn changing(&mut self, rollout: Option<&Rollout>) {
         for (host, here) in self.fleet.declaring(self.name) {
-            let rests = |phase| phase == PhaseKind::Parked && here.parked.is_some();
+            let rests = |phase| phase == PhaseKind::Parked && here.is_wanted_out(self.service);
             if here.change.as_ref().is_some_and(|change| !rests(change.phase)) {
                 let why = self.why_changing(host, here);
                 self.hold(rollout, why);

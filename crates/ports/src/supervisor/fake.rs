@@ -323,6 +323,13 @@ fn end_of(text: &str, limit: usize) -> &str {
 const SIGTERM: i32 = 15;
 
 impl Supervisor for FakeSupervisor {
+    async fn close_socket(&self) {}
+
+    async fn rescue(&self, launch: &Launch) -> Result<Observation, SupervisorError> {
+        self.start(launch).await?;
+        self.keep_running(launch.fence, true).await
+    }
+
     async fn observe(&self) -> Result<Observation, SupervisorError> {
         self.call("observe", |state| Ok(state.observation()))
     }

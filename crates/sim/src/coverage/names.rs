@@ -74,6 +74,8 @@ words! {
     Act::Report { .. } => "report",
     Act::Plan { .. } => "plan",
     Act::Ask { .. } => "ask",
+    Act::DrainHost { .. } => "drain host",
+    Act::ParkHost { .. } => "park host",
     Act::RaiseLevel { .. } => "raise level",
     Act::GiveWay { .. } => "give way",
     Act::Key(_) => "key",
@@ -100,6 +102,8 @@ words! {
     Request::Include { .. } => "include",
     Request::Drain { .. } => "drain",
     Request::Admit { .. } => "admit",
+    Request::Stop => "stop",
+    Request::Start => "start",
     Request::Sign { .. } => "sign",
 }
 
@@ -164,6 +168,7 @@ words! {
     Refusal::AnotherHost { .. } => "another host",
     Refusal::ReasonMissing => "reason missing",
     Refusal::GivesWay { .. } => "gives way",
+    Refusal::Stopped { .. } => "stopped",
     Refusal::NotNow(_) => "not now",
 }
 
@@ -296,7 +301,6 @@ pub(crate) const UNMET: &[(Group, &str, &str)] = &[
     (Group::Command, "require tls", NO_TLS),
     (Group::Refusal, "not allowed", NO_TLS),
     (Group::Refusal, "second key", NO_TLS),
-    (Group::Request, "follow", "there are no channels: they are pushes whose answer is remembered"),
     (Group::Request, "break migration lock", "people break the grant that they were shown"),
     (Group::Request, "sign", "no host requires signatures"),
     (Group::Hold, "unsigned", "no host requires signatures"),

@@ -2,6 +2,7 @@
 //!
 //! Absent on purpose: any influence on what happens.
 
+mod intent;
 mod overridden;
 mod p01_capacity;
 mod p02_migrate_once;
@@ -45,6 +46,7 @@ pub(crate) struct Applied<'a> {
 
 /// All of them, with what they remember.
 pub(crate) struct Invariants {
+    intent: intent::Intent,
     overridden: overridden::Overridden,
     capacity: p01_capacity::Capacity,
     pub(crate) migrate_once: p02_migrate_once::MigrateOnce,
@@ -57,6 +59,7 @@ pub(crate) struct Invariants {
 impl Invariants {
     pub(crate) fn new(scenario: &Scenario) -> Self {
         Self {
+            intent: intent::Intent::default(),
             overridden: overridden::Overridden::default(),
             capacity: p01_capacity::Capacity::new(scenario.services.len()),
             migrate_once: p02_migrate_once::MigrateOnce::default(),
@@ -78,6 +81,7 @@ impl Invariants {
         p09_staged_first::applied(world, applied)?;
         self.waits.applied(world, applied)?;
         self.acknowledged.applied(applied)?;
+        self.intent.applied(applied)?;
         recorded::applied(applied)?;
         p12_caller::applied(world, &self.overridden, applied)
     }

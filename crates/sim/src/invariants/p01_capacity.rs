@@ -1,7 +1,7 @@
 //! P1 capacity: no act of ours takes a host of a service out while more than `max_unavailable` of its hosts would then be out.
 //!
 //! Twice: at every grant and every leave to begin, as the fleet machine counts; and in truth, whenever a host that serves is disturbed, over the
-//! hosts that are out because of us.
+//! hosts that are out because of us. The exception is `stop`, during which hosts only leave.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,24 +21,46 @@ pub(crate) struct Capacity {
     budget: Vec<u32>,
     /// Hosts that were known to be out when they got leave to go: that takes none of the budget, even when they are back before they go.
     known_out: BTreeSet<(ServiceNo, HostNo)>,
+    /// Changes that were under way while their service was stopped.
+    stopped: BTreeSet<(ServiceNo, Fence)>,
 }
 
 impl Capacity {
     pub(crate) fn new(services: usize) -> Self {
-        Self { taken: vec![BTreeMap::new(); services], budget: vec![0; services], known_out: BTreeSet::new() }
+        Self {
+            taken: vec![BTreeMap::new(); services],
+            budget: vec![0; services],
+            known_out: BTreeSet::new(),
+            stopped: BTreeSet::new(),
+        }
     }
 
     pub(crate) fn applied(&mut self, world: &World, applied: &Applied<'_>) -> Verdict {
         for (name, service) in &applied.after.services {
             if let Some(number) = world.service_number(name) {
-                let limit = service.policy.max_unavailable.get();
-                self.budget[number] =
-                    if self.taken[number].is_empty() { limit } else { self.budget[number].max(limit) };
+                self.follow_policy(applied.after, name, number);
             }
             self.note_known_out(world, applied, name);
+            if service.stopped.is_some() {
+                let changes = applied.after.declaring(name).filter_map(|(_, here)| here.change.as_ref());
+                let begun = changes.filter(|change| change.phase != PhaseKind::Granted);
+                self.stopped
+                    .extend(begun.filter_map(|change| Some((world.service_number(name)?, change.fence))));
+                stays_stopped(applied.after, name, service).map_err(|text| ("P1", text))?;
+                continue;
+            }
             as_counted(applied.before, applied.after, name, service).map_err(|text| ("P1", text))?;
         }
         Ok(())
+    }
+
+    /// A lower limit counts once those that began under the higher one are done. A change may begin long before it disturbs anything.
+    fn follow_policy(&mut self, fleet: &Fleet, name: &ServiceName, number: ServiceNo) {
+        let limit = fleet.services[name].policy.max_unavailable.get();
+        let mut changes = fleet.declaring(name).filter_map(|(_, here)| here.change.as_ref());
+        let has_begun = changes.any(|change| change.phase != PhaseKind::Granted);
+        let is_quiet = self.taken[number].is_empty() && !has_begun;
+        self.budget[number] = if is_quiet { limit } else { self.budget[number].max(limit) };
     }
 
     fn note_known_out(&mut self, world: &World, applied: &Applied<'_>, name: &ServiceName) {
@@ -76,10 +98,7 @@ impl Capacity {
             |host: HostNo| world.hosts[host].disks[service].ledger.change.as_ref().map(|change| change.fence);
         self.taken[service].retain(|host, fence| change(*host) == Some(*fence) && counts(*host));
         let Some(fence) = change(host) else { return Ok(()) };
-        let known = &world.fleet.services[&world.services[service]];
-        let limit = known.policy.max_unavailable.get();
-        self.budget[service] =
-            if self.taken[service].is_empty() { limit } else { self.budget[service].max(limit) };
+        self.follow_policy(&world.fleet, &world.services[service], service);
         if !counts(host)
             || !world.is_in_service(host, service)
             || self.taken[service].contains_key(&host)
@@ -87,7 +106,7 @@ impl Capacity {
         {
             return Ok(());
         }
-        if self.known_out.contains(&(service, host)) {
+        if self.known_out.contains(&(service, host)) || self.stopped.contains(&(service, fence)) {
             return Ok(());
         }
         let others = self.taken[service].keys().filter(|other| !overridden.contains(service, **other));
@@ -110,6 +129,19 @@ fn sums(here: &HostService) -> bool {
 
 fn is_out(here: &HostService) -> bool {
     here.availability != Availability::In || here.change.is_some()
+}
+
+fn stays_stopped(fleet: &Fleet, name: &ServiceName, service: &Service) -> Result<(), String> {
+    let starts = |here: &HostService| {
+        here.change
+            .as_ref()
+            .is_some_and(|change| change.phase == PhaseKind::Granted && change.purpose != Purpose::Park)
+    };
+    match (service.active, fleet.declaring(name).find(|(_, here)| starts(here))) {
+        (Some(rollout), _) => Err(format!("{rollout} is under way, and {name} is stopped")),
+        (None, Some((host, _))) => Err(format!("{host} may start {name}, which is stopped")),
+        (None, None) => Ok(()),
+    }
 }
 
 fn as_counted(before: &Fleet, after: &Fleet, name: &ServiceName, service: &Service) -> Result<(), String> {

@@ -2,7 +2,7 @@
 
 use model::{
     Fence, HostId,
-    fleet::{Act, Evidence, Fleet, Lock, MigrationLock, PhaseKind, Report, Request},
+    fleet::{Act, Evidence, Fleet, Lock, MigrationLock, PhaseKind, Report, Request, Step},
 };
 
 use super::{Applied, Verdict};
@@ -23,7 +23,10 @@ pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
             else {
                 continue;
             };
-            if holds(after, host, name, change.fence) || frees(act, host, change.fence) {
+            // An operator's stop gives a stuck host a new grant in the same slot.
+            let is_stopped =
+                service.stopped.is_some() && change.phase == PhaseKind::Stuck && parks(act, host);
+            if holds(after, host, name, change.fence) || frees(act, host, change.fence) || is_stopped {
                 continue;
             }
             return Err(("P5", format!("{host} loses the slot of fence {} by {act:?}", change.fence)));
@@ -49,6 +52,10 @@ fn is_so(world: &World, before: &Fleet, host: &HostId, evidence: &Evidence) -> b
 fn holds(fleet: &Fleet, host: &HostId, service: &model::ServiceName, fence: Fence) -> bool {
     let here = fleet.hosts.get(host).and_then(|record| record.services.get(service));
     here.and_then(|here| here.change.as_ref()).is_some_and(|change| change.fence == fence)
+}
+
+fn parks(act: &Act, host: &HostId) -> bool {
+    matches!(act, Act::Plan { steps, .. } if steps.contains(&Step::Park { host: host.clone() }))
 }
 
 fn frees(act: &Act, host: &HostId, of: Fence) -> bool {

@@ -1,7 +1,10 @@
 //! P13 no gap: no act of ours leaves a host that overlaps without a target in service. The old release runs until the new one has
 //! soaked, gets no new requests after that, and is gone in the end.
 
-use model::{Fence, fleet::Report};
+use model::{
+    Fence,
+    fleet::{PhaseKind, Report},
+};
 
 use super::Verdict;
 use crate::world::{Spot, World};
@@ -33,7 +36,12 @@ pub(crate) fn stops(world: &World, spot: Spot) -> Verdict {
     let ledger = world.ledger(spot);
     let unproven =
         ledger.change.as_ref().is_some_and(|change| !change.order.replaces() && change.phase.is_going());
-    if unproven && ledger.front() != spot.side {
+    // A first overlap stops the old process at the end of its soak, to see whether the new one needs it.
+    let is_tested = ledger
+        .change
+        .as_ref()
+        .is_some_and(|change| change.first_overlap && change.phase.kind() == PhaseKind::Soaking);
+    if unproven && !is_tested && ledger.front() != spot.side {
         return Err(("P13", format!("{spot} is stopped before its successor has soaked")));
     }
     Ok(())

@@ -35,6 +35,9 @@ impl Scenario {
         let mut scenario = Self { seed, hosts, services, items: Vec::new(), noise: noise(&mut chance) };
         scenario.items = items(&mut chance, &scenario);
         scenario.services.iter_mut().for_each(|service| overlap(&mut Chance::new(seed, 6), service));
+        let incidents = incidents(&mut Chance::new(seed, 8), &scenario);
+        scenario.items.extend(incidents);
+        scenario.items.sort_by_key(|(at, _)| *at);
         scenario
     }
 
@@ -186,6 +189,25 @@ fn items(chance: &mut Chance, scenario: &Scenario) -> Vec<(u64, Item)> {
     }
     items.sort_by_key(|(at, _)| *at);
     items
+}
+
+/// In half of the scenarios: a series of requests that belong together, a few seconds apart.
+fn incidents(chance: &mut Chance, scenario: &Scenario) -> Vec<(u64, Item)> {
+    let service = chance.index(scenario.services.len());
+    let [page, pointer] = [None, Some(RELEASES.len() - 1)].map(|release| Item::Channel { service, release });
+    let series = match chance.below(8) {
+        0 => vec![Item::Race { service, abort: chance.one_in(3) }],
+        1 => vec![pointer.clone(), Item::Rollback { service }, page.clone(), pointer.clone(), page, pointer],
+        2 => vec![Item::Stop { service }, Item::Again { service }, Item::Start { service }],
+        3 => (0..2).map(|_| Item::DrainHost { host: chance.index(scenario.hosts) }).collect(),
+        _ => Vec::new(),
+    };
+    let (mut at, apart) = (FIRST_PUSH + chance.below(60_000), *chance.pick(&[100, 5000, 30_000]));
+    let timed = series.into_iter().map(|item| {
+        at += 1 + chance.below(apart);
+        (at, item)
+    });
+    timed.collect()
 }
 
 fn ask(chance: &mut Chance, scenario: &Scenario) -> Item {

@@ -31,6 +31,16 @@ pub(crate) enum Item {
     Again { service: ServiceNo },
     /// An operator rolls back.
     Rollback { service: ServiceNo },
+    /// Two operators read the same status. One rolls back; the other one rolls back too, or aborts.
+    Race { service: ServiceNo, abort: bool },
+    /// The channel is read. It names this release, or shows an error page.
+    Channel { service: ServiceNo, release: Option<usize> },
+    /// An operator stops a service.
+    Stop { service: ServiceNo },
+    /// An operator starts it again.
+    Start { service: ServiceNo },
+    /// An operator drains all services of a host.
+    DrainHost { host: HostNo },
     /// An operator restarts.
     Restart { service: ServiceNo },
     /// An operator pauses.
@@ -233,6 +243,12 @@ words! {
     Item::Push { .. } => "push",
     Item::Again { .. } => "push again",
     Item::Rollback { .. } => "rollback",
+    Item::Race { .. } => "two operators at once",
+    Item::Channel { release: Some(_), .. } => "a channel names a release",
+    Item::Channel { release: None, .. } => "a channel shows an error page",
+    Item::Stop { .. } => "stop",
+    Item::Start { .. } => "start",
+    Item::DrainHost { .. } => "drain a whole host",
     Item::Restart { .. } => "restart",
     Item::Pause { .. } => "pause",
     Item::Resume { .. } => "resume",

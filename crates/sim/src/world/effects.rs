@@ -65,7 +65,7 @@ impl World {
                 let outlook = self.outlook(host, &releases);
                 self.answer(from, 1, Event::LookedAhead { ticket, outlook });
             }
-            Effect::Stop { ticket, fence, grace } => self.stop(from, ticket, fence, ms(grace)),
+            Effect::Stop { ticket, fence, grace, .. } => self.stop(from, ticket, fence, ms(grace)),
             Effect::VerifyAndStart { ticket, fence, release } => self.start(from, ticket, fence, &release),
             Effect::KeepRunning { ticket, fence, keep } => self.keep_running(from, ticket, fence, keep),
             Effect::Probe { ticket } => {

@@ -2,7 +2,7 @@
 
 use model::{
     ReleaseId, RolloutId,
-    fleet::{Act, Evidence, Lock, Operator, Reply, Request, Verdict},
+    fleet::{Act, Basis, ChannelWord, Evidence, Found, Lock, Operator, Reply, Request, Verdict},
 };
 
 use super::{From, Happening, World};
@@ -13,6 +13,8 @@ const RETRY: (u64, u32) = (500, 60);
 
 /// Longest time in which an operator thinks about what he was shown, in milliseconds.
 const THINKS: u64 = 6_000;
+
+const CHANNEL: &str = "https://example.com/stable";
 
 /// A push, and what its client was told.
 #[derive(Debug, Clone)]
@@ -93,6 +95,38 @@ impl World {
         let Some(release) = last.map(|pushed| pushed.release.clone()) else { return };
         let release = self.traits(service, &release).release();
         self.ask(service, Request::Push { release, policy: None, provenance: Default::default() });
+    }
+
+    /// Two operators decide from the same status, and their requests arrive in any order.
+    pub(super) fn race(&mut self, service: ServiceNo, abort: bool) {
+        let name = self.services[service].clone();
+        let active = self.fleet.services.get(&name).and_then(|known| known.active);
+        let basis = Some(Basis { revision: self.fleet.revision, active });
+        let second = if abort { Request::Abort { leave: false } } else { Request::Rollback };
+        for (who, request) in [("ann", Request::Rollback), ("bob", second)] {
+            let by = Operator { basis, ..Operator::new(who, "the alarm") };
+            let thinks = 1 + self.chance.below(THINKS);
+            self.somebody_later(thinks, Act::Ask { service: name.clone(), by, request }, None);
+        }
+    }
+
+    /// The leader reads the channel, and proposes what it finds.
+    pub(super) fn read_channel(&mut self, service: ServiceNo, release: Option<usize>) {
+        let known = self.fleet.services.get(&self.services[service]);
+        let before = known.and_then(|known| known.channels.get(CHANNEL)).map(|heard| heard.mark.clone());
+        let (mark, found) =
+            match release.map(|release| self.scenario.service(service).releases[release].release()) {
+                Some(release) => {
+                    (release.id.to_string(), Found::Release { release, provenance: Default::default() })
+                }
+                None => ("error page".to_owned(), Found::Unfit { reason: "it is no pointer".into() }),
+            };
+        self.ask(service, Request::Follow(ChannelWord { channel: CHANNEL.into(), before, mark, found }));
+    }
+
+    pub(super) fn drain_host(&mut self, host: HostNo) {
+        let (host, services) = (self.hosts[host].name.clone(), self.services.iter().cloned().collect());
+        self.somebody(Act::DrainHost { host, services, by: Operator::new("ann", "a reboot") }, None);
     }
 
     /// An operator breaks the slot that he was shown.

@@ -52,7 +52,7 @@ impl World {
 
     fn what_helps(&self, number: ServiceNo) -> Vec<Request> {
         let Some(service) = self.fleet.services.get(&self.services[number]) else { return Vec::new() };
-        let mut requests = Vec::new();
+        let mut requests: Vec<Request> = service.stopped.iter().map(|_| Request::Start).collect();
         for rollout in [service.active(), service.next()].into_iter().flatten() {
             let target = rollout.target.as_ref().map(|target| target.id.clone());
             match &rollout.phase {
@@ -132,7 +132,10 @@ impl World {
 
     fn is_settled(&self) -> bool {
         let services = (0..self.services.len()).all(|service| {
-            self.fleet.services.get(&self.services[service]).is_none_or(|known| known.active.is_none())
+            self.fleet
+                .services
+                .get(&self.services[service])
+                .is_none_or(|known| known.active.is_none() && known.stopped.is_none())
         });
         services
             && (0..self.hosts.len()).all(|host| {

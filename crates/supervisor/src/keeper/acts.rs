@@ -13,7 +13,7 @@ use ports::{
 use rustix::process::Signal;
 use tokio::sync::oneshot;
 
-use super::state::Keeper;
+use super::{held::HeldSocket, state::Keeper};
 use crate::{
     logs::Writer,
     processes,
@@ -28,7 +28,12 @@ impl Keeper {
     /// Does what was asked, and answers; a stop is answered when all is gone.
     pub(super) async fn asked(&mut self, request: Request, reply: oneshot::Sender<Reply>) {
         let answer = match request {
-            Request::Start(launch) | Request::StartInManner(launch) => self.start(*launch).await,
+            Request::Start(launch) | Request::StartInManner(launch) => self.start(*launch, false).await,
+            Request::Rescue(launch) => self.rescue(*launch).await,
+            Request::CloseSocket => {
+                self.socket = HeldSocket::default();
+                Ok(self.observed())
+            }
             Request::KeepRunning { fence, keep } => self.keep_running(fence, keep),
             Request::Migrate(launch) | Request::MigrateInManner(launch) => self.migrate(*launch).await,
             Request::Stop { fence, grace } => return self.stop(Writer::Service, fence, grace, reply).await,
@@ -49,7 +54,15 @@ impl Keeper {
         let _ = reply.send(answer.unwrap_or_else(|refusal| refusal));
     }
 
-    async fn start(&mut self, mut launch: Launch) -> Result<Reply, Reply> {
+    /// Starts the release that served before a reboot. It does nothing if the keeper knows of any process.
+    async fn rescue(&mut self, launch: Launch) -> Result<Reply, Reply> {
+        if self.record.service.is_some() {
+            return Ok(self.observed());
+        }
+        self.start(launch, true).await
+    }
+
+    async fn start(&mut self, mut launch: Launch, is_rescue: bool) -> Result<Reply, Reply> {
         self.is_welcome(Writer::Service, launch.fence)?;
         self.is_staying(&launch)?;
         if let Some(same) = self.running(Writer::Service, &launch)? {
@@ -65,7 +78,7 @@ impl Keeper {
         let run = Run { launch, stage: Stage::Begun { session: 0, ticks: 0 } };
         let before = self.record.service.replace(Service {
             run,
-            keep: false,
+            keep: is_rescue,
             restarts: 0,
             said: Said::default(),
             note: None,

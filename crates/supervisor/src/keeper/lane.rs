@@ -24,6 +24,8 @@ pub(super) struct ProcessSlot {
     pub(super) identity: Option<Identity>,
     /// Whether that process lives.
     pub(super) alive: bool,
+    /// The file that its output goes to.
+    pub(super) output: Option<std::fs::File>,
     /// Whether it is our child. An adopted one's exit cannot be seen, only its end.
     pub(super) owned: bool,
     /// Waits for an adopted process's end.
@@ -53,6 +55,7 @@ impl ProcessSlot {
         Self {
             identity: None,
             alive: false,
+            output: None,
             owned: false,
             vigil: None,
             environment: None,

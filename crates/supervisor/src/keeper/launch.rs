@@ -30,7 +30,7 @@ use crate::{
 };
 
 impl Keeper {
-    /// Starts what the lane's run says. Its record is on disk, as about to begin, before the program is.
+    /// Starts what the lane's run says. Its record is on disk, as about to begin, before the program is; only a service that is kept running goes without.
     /// When the program did not start, the caller puts the record right and publishes.
     pub(super) fn begin(&mut self, writer: Writer) -> Result<Identity, Reply> {
         let Some(launch) = self.run(writer).map(|run: &Run| run.launch.clone()) else {
@@ -58,9 +58,20 @@ impl Keeper {
         }
         let stage = begun().map_err(|e| Reply::fault(&attempted, &e))?;
         self.set_stage(writer, stage);
-        self.save().map_err(|e| Reply::fault(&attempted, &e))?;
-        let log = self.logs.create(writer, launch.fence, self.record.attempts, &launch.release);
+        // A service that is kept running has served before, and is better started unrecorded than left down. The record is written later.
+        let may_go_unrecorded =
+            writer == Writer::Service && self.record.service.as_ref().is_some_and(|it| it.keep);
+        self.save()
+            .or_else(|e| if may_go_unrecorded { Ok(()) } else { Err(Reply::fault(&attempted, &e)) })?;
+        let log = match self.logs.create(writer, launch.fence, self.record.attempts, &launch.release) {
+            Err(error) if may_go_unrecorded => {
+                tracing::error!(%error, "create a log; the output of this run is discarded");
+                std::fs::File::options().write(true).open("/dev/null")
+            }
+            log => log,
+        };
         let log = log.map_err(|e| Reply::fault(&attempted, &e))?;
+        self.lane_mut(writer).output = log.try_clone().ok();
         self.keep_room(writer);
         let ears = self.ears.as_ref().filter(|_| writer == Writer::Service);
         let borne = Borne::take_on(&launch.manner.limits).map_err(|e| Reply::fault(&attempted, &e))?;

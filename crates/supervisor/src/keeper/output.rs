@@ -4,9 +4,10 @@
 //! writes nothing wakes nobody; its next write does.
 
 use std::{
+    fs::File,
     io,
     mem::MaybeUninit,
-    os::fd::OwnedFd,
+    os::fd::{AsRawFd as _, OwnedFd},
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
@@ -105,11 +106,24 @@ impl Alarm {
         Ok(Self { notices, dir: dir.to_owned(), task })
     }
 
-    fn arm(&self) -> io::Result<()> {
+    /// `files` are watched too: they may have left the directory.
+    fn arm<'f>(&self, files: impl Iterator<Item = &'f File>) -> io::Result<()> {
+        for file in files {
+            inotify::add_watch(
+                self.notices.get_ref(),
+                path_of(file),
+                WatchFlags::MODIFY | WatchFlags::ONESHOT,
+            )?;
+        }
         let once = WatchFlags::MODIFY | WatchFlags::ONESHOT | WatchFlags::ONLYDIR;
         inotify::add_watch(self.notices.get_ref(), &self.dir, once)?;
         Ok(())
     }
+}
+
+/// A path that leads to an open file, whatever has become of its name.
+fn path_of(file: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
 /// What happens to a file that is removed, also while it is open.
@@ -146,7 +160,7 @@ impl Keeper {
     /// Cuts what is too long, and plans the next look.
     pub(super) fn look_at_logs(&mut self) {
         let limit = self.log_limit_bytes();
-        let bounded = self.logs.bound(limit);
+        let bounded = self.logs.bound(limit).map(|bytes| bytes + self.bound_open_files(limit));
         let _ = logs::bound(&self.dir.join(logs::OWN), OWN_LOG_LIMIT_BYTES);
         if bounded.as_ref().is_ok_and(|bytes| self.growth.is_new(*bytes)) {
             // Not when all is quiet: it would seem to be written to.
@@ -166,9 +180,19 @@ impl Keeper {
         self.logs_due = now + pause;
     }
 
+    /// Cuts the files that running programs write to, also if they were renamed or removed. Returns their bytes.
+    fn bound_open_files(&self, limit: u64) -> u64 {
+        self.open_files().map(|file| logs::bound(&path_of(file), limit).unwrap_or_default()).sum()
+    }
+
+    fn open_files(&self) -> impl Iterator<Item = &File> {
+        let lanes = Writer::ALL.into_iter().map(|writer| self.lane(writer));
+        lanes.filter(|lane| lane.alive).filter_map(|lane| lane.output.as_ref())
+    }
+
     /// Waits for the next write.
     fn quiet(&self) -> Duration {
-        match self.alarm.as_ref().map(Alarm::arm) {
+        match self.alarm.as_ref().map(|alarm| alarm.arm(self.open_files())) {
             Some(Ok(())) => WATCHED,
             // The system has only so many watches.
             Some(Err(_)) | None => UNWATCHED,

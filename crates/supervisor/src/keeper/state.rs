@@ -140,11 +140,8 @@ impl Keeper {
             keeper.service.plan_restart(now);
         }
         keeper.listen_again_to();
-        // Saved before anyone can look: a keeper that cannot write cannot keep a promise.
-        keeper.record.change += 1;
-        keeper.record.forget_environments();
-        keeper.save()?;
-        keeper.tell();
+        // Without a record it changes nothing and migrates nothing, but it can still bring back what served.
+        keeper.publish();
         Ok(keeper)
     }
 
@@ -170,6 +167,7 @@ impl Keeper {
         let stage = match (found, vigil) {
             (Some(identity), Some(vigil)) => {
                 tracing::info!(pid = identity.pid, "adopted");
+                self.lane_mut(writer).output = self.logs.open_newest(writer);
                 self.lane_mut(writer).up(identity, Some(vigil));
                 Stage::Running(identity)
             }

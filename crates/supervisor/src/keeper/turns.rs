@@ -60,8 +60,10 @@ impl Keeper {
     /// The head of a group ended. What it left is killed: a service is one thing, and half of it is not a service.
     async fn ended(&mut self, writer: Writer, exit: Exit) {
         tracing::info!(?writer, ?exit, "ended");
+        // The last cut while its file is still known.
+        self.look_at_logs();
         let lane = self.lane_mut(writer);
-        lane.alive = false;
+        (lane.alive, lane.output) = (false, None);
         if let Some(stopping) = &mut lane.stopping {
             stopping.exit = exit;
             // Those that it left behind have not been told yet.

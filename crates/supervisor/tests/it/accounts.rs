@@ -21,7 +21,7 @@ fn stranger() -> Account {
 fn is_root() -> bool {
     let root = rustix::process::geteuid().is_root();
     if !root {
-        skipped("only root can run a service as somebody else");
+        skipped("only root can run a service as another user");
     }
     root
 }

@@ -58,3 +58,19 @@ async fn a_writer_that_never_stops_is_bounded_while_it_writes_and_after_its_keep
     assert!(numbers.len() >= 3, "{tail}");
     assert!(numbers.windows(2).all(|pair| pair[1] == pair[0] + 1), "{numbers:?}");
 }
+
+#[tokio::test]
+async fn a_log_that_is_renamed_or_removed_keeps_its_limit() {
+    for change in ["mv \"$log\" \"$log.1\"", "rm \"$log\""] {
+        let world = World::new();
+        let done = world.dir().join("done");
+        let body = format!(
+            "log=$(readlink /proc/$$/fd/1)\n{change}\nhead -c 20000000 /dev/zero\necho $$ > {0}.new\nmv {0}.new {0}\nexec sleep 600",
+            done.display()
+        );
+        world.client.start(&world.launch(5, "a", &world.script("serve", &body))).await.unwrap();
+        let pid = until("the output is written", || fs::read_to_string(&done).ok()).await;
+        let bytes = || fs::metadata(format!("/proc/{}/fd/1", pid.trim())).unwrap().blocks() * 512;
+        until("the log is cut", || (bytes() <= LOG_LIMIT_BYTES).then_some(())).await;
+    }
+}

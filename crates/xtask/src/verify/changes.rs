@@ -19,7 +19,7 @@ const OUTSIDE: [(&str, &str); 1] = [("proto", "crates/api")];
 const OF_ALL: [&str; 2] = ["Cargo.toml", "Cargo.lock"];
 const CLUSTER_TESTS: &str = "tests/tests";
 
-/// What differs from a commit, untracked files included.
+/// The files that differ from a commit, untracked files included.
 #[derive(Debug)]
 pub(crate) struct Changes {
     root: PathBuf,

@@ -18,7 +18,7 @@ pub(crate) const LAB_SHARES: &[u8] = &[6, 7, 8];
 pub(crate) enum Tier {
     /// Formatting, lints and the tests of the changed crates.
     Quick(Changes),
-    /// What needs only Rust, without the slow tests.
+    /// The steps that need only Rust, without the slow tests.
     Default,
     /// The default, and one share of the rest.
     Landing(Share),

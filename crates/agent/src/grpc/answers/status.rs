@@ -5,7 +5,7 @@ use std::time::Duration;
 use api::{Stale, failed, millis, v1};
 use model::{
     Fence, HostId, ServiceName,
-    fleet::{Change, Fleet, HostService, MigrationState, PhaseKind, Purpose, Service},
+    fleet::{Availability, Change, Fleet, HostService, MigrationState, PhaseKind, Purpose, Service},
     host::{
         Sighting,
         health::{Health, Probe},
@@ -48,6 +48,8 @@ pub(in crate::grpc) fn status(
         plaintext: setups.plaintext(),
         other_roles: setups.other_roles(core.link.host()),
         wrong_clocks: setups.wrong_clocks(),
+        notices: setups.notices(),
+        fleet_level: fleet.level,
     })
 }
 
@@ -88,6 +90,15 @@ fn of_service(
             granted_at_ms: granted_at_ms(fleet, lock.fence),
         }),
         mixed: service.mixed,
+        stopped: service.stopped.clone().map(Into::into),
+        last_good_push: service
+            .rollouts
+            .values()
+            .rfind(|it| {
+                it.kind == model::fleet::RolloutKind::Push
+                    && it.outcome() == Some(&model::fleet::Outcome::Completed)
+            })
+            .map_or(0, |it| it.id.0),
         channel: channel(fleet, name, service, view),
     }
 }
@@ -145,6 +156,15 @@ fn of_host(
     // The fleet counts a host that overlaps as out, to be safe. Whether it is, only the host knows.
     let overlaps = here.change.as_ref().is_some_and(|change| !change.order.replaces());
     let own_word = seen.filter(|_| overlaps && view.is_some_and(|view| !view.silent.contains_key(host)));
+    // After a reboot the fleet has not been told yet, and a host that cannot write never tells it.
+    let is_down = same.is_some_and(|seen| {
+        seen.availability == Availability::Out || seen.health.up() == 0 && !seen.health.instances.is_empty()
+    });
+    let availability = match own_word {
+        Some(seen) => seen.availability,
+        None if here.availability == Availability::In && is_down => Availability::Out,
+        None => here.availability,
+    };
     let active = service.active();
     let target = active.and_then(|active| active.target.as_ref());
     let last_failure = here.failed.as_ref();
@@ -154,8 +174,7 @@ fn of_host(
         zone: record.and_then(|record| record.zone.clone()),
         current: here.current.clone().map(Into::into),
         change: here.change.as_ref().map(|change| of_change(fleet, change, same, quiet)),
-        availability: v1::Availability::from(own_word.map_or(here.availability, |seen| seen.availability))
-            .into(),
+        availability: v1::Availability::from(availability).into(),
         counted: here.counted,
         excluded: here.excluded.clone().map(Into::into),
         parked: here.parked.clone().map(Into::into),

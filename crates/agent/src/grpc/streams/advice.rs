@@ -30,15 +30,21 @@ fn again(rollout: &Rollout, outcome: &Outcome, why: &str) -> String {
     let fixed = "fix the release and push it again; this one is quarantined";
     let late =
         |(_, failure): &(_, Failure)| failure.phase == PhaseKind::Probing && failure.reason.contains(NO_TIME);
+    let release = rollout.target.as_ref().map_or("RELEASE", |target| target.id.as_str());
+    let lift =
+        format!("`deployinator quarantine release {release} --service {} --reason WHY`", rollout.service);
     let key = match outcome {
         Outcome::FailedInMigration if why.contains(NO_TIME) => "deadlines.migrate",
         _ if rollout.failures.iter().any(late) => "deadlines.healthy",
+        Outcome::FailedInMigration => {
+            return format!(
+                "{fixed}. If the cause was outside the release, such as a database outage: run {lift}, and push it again"
+            );
+        }
         _ => return fixed.to_owned(),
     };
-    let release = rollout.target.as_ref().map_or("RELEASE", |target| target.id.as_str());
     format!(
-        "if it only needs more time: set {key} higher in a policy file, lift the quarantine with \
-         `deployinator quarantine release {release} --service {} --reason WHY`, and push it again with `--policy FILE`; else {fixed}",
-        rollout.service
+        "if it only needs more time: set {key} higher in a policy file, lift the quarantine with {lift}, and push it again with \
+         `--policy FILE`; else {fixed}"
     )
 }

@@ -115,7 +115,16 @@ impl ChannelPoller {
                 (self.tag, self.open) = (said.tag, Some(new));
             }
         }
-        let Some(bytes) = self.open.clone() else { return Ok(()) };
+        // A pointer that changes while the service is stopped is pushed after `start`.
+        let is_stopped = self
+            .link
+            .node()
+            .state()
+            .borrow()
+            .services
+            .get(&self.service)
+            .is_some_and(|it| it.stopped.is_some());
+        let Some(bytes) = self.open.clone().filter(|_| !is_stopped) else { return Ok(()) };
         let mark = channel::mark(&bytes);
         let known = self.heard().filter(|heard| heard.mark == mark);
         if known.as_ref().is_some_and(|heard| !heard.open) {

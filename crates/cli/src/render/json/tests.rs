@@ -1,5 +1,6 @@
 //! What programs read of events and rollouts has the shapes that the fleet itself writes them in.
 
+use api::v1::event::Detail;
 use model::{
     Fence, Incarnation, Revision,
     fleet::{

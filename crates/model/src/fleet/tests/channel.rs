@@ -152,3 +152,15 @@ fn few_channels_are_remembered() {
     assert_eq!(lab.service().channels.len(), CHANNELS_KEPT);
     assert!(lab.service().channels.contains_key("file:/9"));
 }
+
+#[test]
+fn an_unchanged_pointer_is_not_pushed_again_after_error_pages() {
+    let mut lab = Lab::newest(1);
+    lab.stages_what_it_points_to("b");
+    lab.ask(Request::Abort { leave: false });
+    lab.says("maintenance", unfit());
+    lab.says("login", unfit());
+    assert_eq!(lab.points("b"), Reply::Done);
+    assert_eq!(lab.service().channels[CHANNEL].refused, None);
+    assert!(matches!(lab.points("c"), Reply::Accepted(_)));
+}

@@ -83,6 +83,14 @@ pub(super) fn every_act() -> Vec<Act> {
     acts.push(ask(super::signatures::sign("b", "x")));
     acts.extend(super::keyring::every_act());
     acts.push(ask(Request::Pause).asked_by(|| Caller::on(&h(1))));
+    let basis = Some(Basis { revision: Revision(39), active: Some(RolloutId(30)) });
+    acts.extend([
+        Act::Ask { service: web(), by: Operator { basis, ..by("because") }, request: Request::Rollback },
+        ask(Request::Stop),
+        ask(Request::Start),
+        Act::DrainHost { host: h(1), services: [web()].into(), by: by("because") },
+        Act::ParkHost { host: h(1) },
+    ]);
     acts
 }
 

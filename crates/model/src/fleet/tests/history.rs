@@ -1,6 +1,6 @@
 //! An old log means for ever what it meant: entry by entry the same answers, and the same state at the end.
 //!
-//! `history.golden` holds what this machine did at level 1, `history_2.golden` at level 2: one entry and its reply a line, and the state in the last one. When a change of
+//! `history.golden` holds what this machine did at level 1, `history_N.golden` at level N: one entry and its reply a line, and the state in the last one. When a change of
 //! `apply` breaks this test, replicas of two releases would differ: gate the change, as ARCHITECTURE says under *Changing what apply
 //! does*. What no release has applied yet may be recorded anew: `cargo test -p model played_again -- --nocapture`, which prints it.
 
@@ -12,7 +12,11 @@ use super::{
 };
 
 /// By the level that it was written at.
-const GOLDEN: [(u32, &str); 2] = [(1, include_str!("history.golden")), (2, include_str!("history_2.golden"))];
+const GOLDEN: [(u32, &str); 3] = [
+    (1, include_str!("history.golden")),
+    (2, include_str!("history_2.golden")),
+    (3, include_str!("history_3.golden")),
+];
 
 thread_local! {
     static RECORD: RefCell<Vec<(Command, Reply)>> = const { RefCell::new(Vec::new()) };

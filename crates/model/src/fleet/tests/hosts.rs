@@ -2,6 +2,9 @@
 
 use super::*;
 
+/// A level that this build does not know.
+const NEXT: u32 = SUPPORTED_LEVEL + 1;
+
 #[test]
 fn another_state_directory_under_the_same_name_is_refused() {
     let mut lab = Lab::serving(2);
@@ -143,32 +146,32 @@ fn departed_hosts_are_remembered_up_to_a_limit() {
 fn the_level_is_raised_only_when_every_host_supports_it() {
     let mut lab = Lab::bare(1);
     assert_eq!(lab.fleet.level, 1);
-    lab.apply(Act::Enrol(Enrolment { level: 4, ..enrolment(2, "state-2") }));
-    assert_refused(&lab.apply(Act::RaiseLevel { level: 3 }), "not now");
-    lab.apply(Act::Enrol(Enrolment { level: 3, ..enrolment(1, "state-1") }));
-    assert_eq!(lab.apply(Act::RaiseLevel { level: 3 }), Reply::Done);
+    lab.apply(Act::Enrol(Enrolment { level: NEXT + 1, ..enrolment(2, "state-2") }));
+    assert_refused(&lab.apply(Act::RaiseLevel { level: NEXT }), "not now");
+    lab.apply(Act::Enrol(Enrolment { level: NEXT, ..enrolment(1, "state-1") }));
+    assert_eq!(lab.apply(Act::RaiseLevel { level: NEXT }), Reply::Done);
     assert_eq!(lab.apply(Act::RaiseLevel { level: 1 }), Reply::Done);
-    assert_eq!(lab.fleet.level, 3, "it never falls");
+    assert_eq!(lab.fleet.level, NEXT, "it never falls");
 }
 
 #[test]
 fn an_agent_that_does_not_know_what_is_switched_on_is_refused_and_changes_nothing() {
     let mut lab = Lab::bare(2);
-    for (host, level) in [(1, 3), (2, 4)] {
+    for (host, level) in [(1, NEXT), (2, NEXT + 1)] {
         lab.apply(Act::Enrol(Enrolment { level, ..enrolment(host, &format!("state-{host}")) }));
     }
     assert_eq!(lab.fleet.is_known(), Ok(()));
-    assert_eq!(lab.apply(Act::RaiseLevel { level: 3 }), Reply::Done);
+    assert_eq!(lab.apply(Act::RaiseLevel { level: NEXT }), Reply::Done);
     let before = lab.fleet.clone();
     for old in [enrolment(1, "state-1"), enrolment(3, "state-3")] {
-        let refusal = Refusal::AgentTooOld { host: old.host.clone(), knows: 1, at: 3 };
+        let refusal = Refusal::AgentTooOld { host: old.host.clone(), knows: 1, at: NEXT };
         assert_eq!(lab.apply(Act::Enrol(Enrolment { level: 1, ..old })), Reply::Refused(refusal));
     }
     assert_eq!(lab.fleet.hosts, before.hosts);
     assert_eq!(lab.fleet.events, before.events);
     // This build does not know that level: it must not go on from here.
-    assert_eq!(lab.fleet.is_known(), Err(Outgrown { knows: SUPPORTED_LEVEL, at: 3 }));
-    lab.apply(Act::Enrol(Enrolment { level: 3, ..enrolment(3, "state-3") }));
+    assert_eq!(lab.fleet.is_known(), Err(Outgrown { knows: SUPPORTED_LEVEL, at: NEXT }));
+    lab.apply(Act::Enrol(Enrolment { level: NEXT, ..enrolment(3, "state-3") }));
     assert!(lab.fleet.hosts.contains_key(&h(3)));
 }
 
@@ -202,6 +205,7 @@ fn an_assignment_is_the_hosts_own_view() {
         park: false,
         revert: false,
         phase: PhaseKind::Granted,
+        first_overlap: false,
     };
     assert_eq!(view.change, Some(change));
     assert_eq!(view.keep, [id("a"), id("m1")].into());

@@ -1,6 +1,7 @@
 //! The fleet machine as tables of command and reply.
 
 mod admissions;
+mod basis;
 mod callers;
 mod capacity;
 mod changes;
@@ -13,6 +14,7 @@ mod history;
 mod hosts;
 mod joiners;
 mod keyring;
+mod maintenance;
 mod migration;
 mod operators;
 mod overlap;
@@ -104,6 +106,13 @@ impl Lab {
         let mut lab = Self::bare(hosts);
         lab.ask(Request::SetPolicy { policy });
         lab.completes("a");
+        lab
+    }
+
+    /// Hosts that serve `a` at the newest fleet level.
+    pub(super) fn newest(hosts: u32) -> Self {
+        let mut lab = Self::serving(hosts);
+        assert_eq!(lab.apply(Act::RaiseLevel { level: SUPPORTED_LEVEL }), Reply::Done);
         lab
     }
 

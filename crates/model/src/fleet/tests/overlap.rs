@@ -106,3 +106,22 @@ fn nothing_of_it_is_taken_while_an_older_agent_may_vote() {
     let policy = Policy { beside: false, ..policy(1) };
     assert_refused(&lab.ask(Request::SetPolicy { policy }), "not now");
 }
+
+#[test]
+fn a_port_is_proven_only_by_a_change_that_ran_both_releases_and_is_done() {
+    for warm in [true, false] {
+        let mut lab = with_ports(1, policy(1));
+        lab.apply(Act::RaiseLevel { level: LEVEL_3 });
+        lab.staged("b");
+        assert_eq!(order_of_first_host(&mut lab), Order::Trial);
+        let fence = lab.fence(1);
+        lab.report(
+            1,
+            Report::Moved { fence, from: PhaseKind::Granted, to: PhaseKind::Starting, reason: None },
+        );
+        lab.report(1, Report::Overlap(Overlap { port: Some(180), retiring: Some(id("a")), warm }));
+        assert!(lab.service().overlapped.is_empty());
+        assert_eq!(lab.report(1, Report::Changed { fence }), Reply::Done);
+        assert_eq!(lab.service().overlapped.contains(&180), warm);
+    }
+}

@@ -87,6 +87,10 @@ fn the_wait_for_signatures_outlasts_the_staging_deadline_and_many_unsigned_pushe
         sightings.hear(&h(1), now);
         let plan = plan(&lab.fleet, &sightings, now);
         assert_eq!(plan.holds[0].0.why.name(), name);
-        assert_eq!(plan.acts.is_empty(), !halts, "no time has passed for it: {plan:?}");
+        assert_eq!(
+            plan.acts.iter().any(|act| matches!(act, Act::Plan { .. })),
+            halts,
+            "no time has passed for it: {plan:?}"
+        );
     }
 }

@@ -56,7 +56,12 @@ fn a_migration_is_stopped_at_its_deadline() {
     assert_eq!(world.acts, ["migrate b"]);
     world.run(secs(15));
     assert_eq!(world.acts, ["migrate b", "stop migration"]);
-    assert_eq!(end(&world), Some(&MigrationEnd::Failed { reason: "deadline of 10m passed".into() }));
+    assert_eq!(
+        end(&world),
+        Some(&MigrationEnd::Unknown {
+            reason: "deadline of 10m passed; it was stopped, but may still commit".into()
+        })
+    );
 }
 
 #[test]

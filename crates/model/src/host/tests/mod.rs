@@ -89,6 +89,7 @@ fn grant(revision: u64, from: Option<&str>, to: Option<&str>) -> ChangeGrant {
         revert: false,
         phase: PhaseKind::Granted,
         order: Default::default(),
+        first_overlap: false,
     }
 }
 

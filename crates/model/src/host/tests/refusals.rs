@@ -174,6 +174,11 @@ fn a_migration_that_could_not_be_stopped_is_told_to_stop_again() {
         world.migrate("b", 5);
         world.run(secs(610));
         assert_eq!(world.acts, ["migrate b", "stop migration", "stop migration"]);
-        assert_eq!(end(&world), Some(&MigrationEnd::Failed { reason: "deadline of 10m passed".into() }));
+        assert_eq!(
+            end(&world),
+            Some(&MigrationEnd::Unknown {
+                reason: "deadline of 10m passed; it was stopped, but may still commit".into()
+            })
+        );
     }
 }

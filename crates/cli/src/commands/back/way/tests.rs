@@ -1,9 +1,11 @@
 use api::v1::{self, Outcome, RolloutWord};
 
+use model::fleet::Operator;
+
 use super::*;
 
 /// What completed, the oldest first: a push of `a`, a roll back to `<a`, a push to go back to `!a`, a push of `?a` that takes something back.
-fn history(words: &str) -> HistoryResponse {
+pub(in crate::commands::back) fn history(words: &str) -> HistoryResponse {
     let (word, outcome) = (RolloutWord::Ended.into(), Outcome::Completed.into());
     let over = v1::RolloutPhase { word, outcome, ..Default::default() };
     let rollout = |(at, word): (usize, &str)| {

@@ -1,0 +1,92 @@
+//! When each setting of a service may change.
+
+use model::{ServiceName, host::Ledger};
+
+use super::{Keys, Version, changed};
+
+/// How much of a service's settings may change at a moment. Each includes the ones before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Scope {
+    /// Settings of the agent's own work, such as the channel.
+    Agent,
+    /// Settings that only the next process sees.
+    Launch,
+    /// How a process is checked. The running one could fail another probe.
+    Checks,
+    /// Where it listens and is registered. The running one has to leave from where it is.
+    Placement,
+}
+
+impl Scope {
+    /// The scope of a key below `service.NAME`.
+    pub(crate) fn of(key: &str) -> Self {
+        match key.split('.').next().unwrap_or_default() {
+            "after" | "after_limit" | "channel" | "signatures" | "log_limit_bytes" => Self::Agent,
+            "probe" | "ready" => Self::Checks,
+            "port" | "address" | "beside" | "instances" | "balancer" | "socket" => Self::Placement,
+            _ => Self::Launch,
+        }
+    }
+
+    /// The scope that may change now; none in the middle of a step. `starts`: the service's process is about to be started.
+    pub(crate) fn at(ledger: &Ledger, starts: bool) -> Option<Self> {
+        match &ledger.change {
+            _ if ledger.is_idle() => Some(Self::Placement),
+            None => Some(Self::Launch),
+            Some(change) if !starts => change.is_stuck().then_some(Self::Checks),
+            Some(change) if change.order.replaces() && ledger.other().is_none() => Some(Self::Placement),
+            Some(_) => Some(Self::Checks),
+        }
+    }
+}
+
+/// The settings of one service.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Table {
+    pub(crate) settings: config::Service,
+    /// As they were written, by their names below `service.NAME`.
+    pub(crate) keys: Keys,
+}
+
+impl Table {
+    pub(crate) fn of(version: &Version, name: &ServiceName) -> Option<Self> {
+        let start = format!("service.{name}.");
+        let keys = version
+            .keys
+            .iter()
+            .filter_map(|(key, value)| Some((key.strip_prefix(&start)?.into(), value.clone())));
+        Some(Self { settings: version.settings.services.get(name)?.clone(), keys: keys.collect() })
+    }
+
+    /// This table, with as much of `wanted` as the scope allows.
+    pub(crate) fn towards(&self, wanted: &Self, scope: Scope) -> Self {
+        let (old, mut new) = (self.settings.clone(), wanted.settings.clone());
+        if self.keys.get("address") == wanted.keys.get("address") {
+            // Its default follows `agent.listen`, which changes only with a restart.
+            new.address.set_ip(old.address.ip());
+        }
+        if scope < Scope::Checks {
+            (new.probe, new.readiness) = (old.probe, old.readiness);
+        }
+        if scope < Scope::Placement {
+            (new.address, new.beside, new.instances) = (old.address, old.beside, old.instances);
+            (new.balancer, new.programs.holds_socket) = (old.balancer, old.programs.holds_socket);
+        }
+        let kept = self.keys.iter().filter(|(key, _)| scope < Scope::of(key));
+        let taken = wanted.keys.iter().filter(|(key, _)| Scope::of(key) <= scope);
+        Self {
+            settings: new,
+            keys: kept.chain(taken).map(|(key, value)| (key.clone(), value.clone())).collect(),
+        }
+    }
+
+    /// The keys of `on_disk` that are not in effect, with this table in use and a process that was started with `started`.
+    pub(crate) fn pending(&self, started: &Keys, on_disk: &Self) -> Vec<String> {
+        let of_process = changed(started, &on_disk.keys).filter(|key| Scope::of(key) == Scope::Launch);
+        let mut keys: Vec<String> =
+            changed(&self.keys, &on_disk.keys).chain(of_process).map(str::to_owned).collect();
+        keys.sort();
+        keys.dedup();
+        keys
+    }
+}

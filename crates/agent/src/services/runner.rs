@@ -1,0 +1,231 @@
+//! Runs the host machine of one service, and replaces it when the service's settings change.
+//!
+//! To the machine that is a restart of the agent: it goes on from its ledger, and no process is touched (P8).
+
+use std::{path::PathBuf, sync::Arc};
+
+use model::{
+    ServiceName,
+    host::{Host, Ledger, Sighting, ledger::MigrationProgress},
+};
+use ports::fault::Chain;
+use tokio::sync::watch;
+use tracing::{info, warn};
+
+use super::{
+    Running, ServiceError, Services,
+    worlds::{self, Ground, TheseWorlds, Wiring},
+};
+use crate::{
+    clock,
+    configuration::{
+        Keys, Version,
+        service::{Scope, Table},
+    },
+    durable,
+    leaving::Exit,
+    order::{Order, Sights},
+    shell::{self, MachineDeps, Moment, Reconfigure},
+    signatures::Guard,
+    state,
+};
+
+/// Keeps the keys with which the service's process was started, so that the next agent can name those that have changed since.
+const STARTED: &str = "started.json";
+
+/// The machine of one service, ready to run.
+pub(super) struct Runner {
+    settings: ServiceSettings,
+    machine: (Host, TheseWorlds),
+    order: Order,
+}
+
+/// The settings of one service: those in use, and those that wait for their moment.
+struct ServiceSettings {
+    services: Services,
+    name: ServiceName,
+    dir: PathBuf,
+    sighting: watch::Sender<Option<Sighting>>,
+    reloads: watch::Receiver<Arc<Version>>,
+    applied: Table,
+    /// None once a reload has removed the service.
+    wanted: Option<Table>,
+    /// The settings for the next machine.
+    next: Option<Table>,
+    /// Settings with which no machine could be made.
+    refused: Option<Table>,
+    started: Keys,
+}
+
+impl Runner {
+    pub(super) fn open(
+        services: Services,
+        name: ServiceName,
+        version: &Arc<Version>,
+        sighting: watch::Sender<Option<Sighting>>,
+        sights: &Sights,
+    ) -> Result<Self, ServiceError> {
+        let applied = Table::of(version, &name).expect("the name is of this version");
+        let order = Order::new(&name, &applied.settings, sights);
+        let dir = services.parts.state.service(&name)?;
+        let started =
+            durable::read(&dir.join(STARTED)).ok().flatten().unwrap_or_else(|| applied.keys.clone());
+        let mut reloads = services.parts.configuration.reloads();
+        reloads.mark_changed();
+        let (wanted, next, refused) = (Some(applied.clone()), None, None);
+        let settings = ServiceSettings {
+            services,
+            name,
+            dir,
+            sighting,
+            reloads,
+            applied,
+            wanted,
+            next,
+            refused,
+            started,
+        };
+        Ok(Self { machine: settings.build(&settings.applied)?, settings, order })
+    }
+
+    pub(super) async fn run(self) {
+        let Self { mut settings, mut machine, order } = self;
+        let parts = settings.services.parts.clone();
+        let say = |waits_for| {
+            let seen = machine.0.sighting(clock::now());
+            settings.sighting.send_replace(Some(Sighting { waits_for: Some(waits_for), ..seen }));
+        };
+        tokio::select! {
+            () = order.wait(machine.0.ledger(), &machine.1.first.supervisor, say) => (),
+            () = parts.stop.cancelled() => return,
+        }
+        let failure = loop {
+            if let Err(error) = shell::run(machine.0, machine.1, settings.deps(), &mut settings).await {
+                break ServiceError::from(error);
+            }
+            if parts.stop.is_cancelled() {
+                return;
+            }
+            let Some(next) = settings.next.take() else {
+                info!(service = %settings.name, "it was removed from the configuration; what runs of it runs on");
+                return settings.services.roster.send_modify(|roster| drop(roster.remove(&settings.name)));
+            };
+            machine = match settings.replace(next) {
+                Ok(machine) => machine,
+                Err(error) => break error,
+            };
+        };
+        // Without its ledger the machine must not act: the agent ends, and its services run on.
+        let cause = std::error::Error::source(&failure).unwrap_or(&failure);
+        parts.failed.send_replace(Some(format!("service {}: {}", settings.name, Chain(cause))));
+    }
+}
+
+impl ServiceSettings {
+    /// Makes a machine from the ledger on disk, and enters the service in the roster.
+    fn build(&self, table: &Table) -> Result<(Host, TheseWorlds), ServiceError> {
+        let Services { parts, link, assignments, roster, .. } = &self.services;
+        let ledger = shell::remembered(&state::ledger_of(&self.dir))?;
+        let mut settings = (*parts.configuration.settings()).clone();
+        settings.services.insert(self.name.clone(), table.settings.clone());
+        let guard = Guard::open(&settings, &self.name, &self.dir, &ledger, assignments.clone())?;
+        let ground = Ground {
+            settings: &settings,
+            store: &parts.store,
+            aws: parts.aws.as_ref(),
+            cgroups: &parts.cgroups,
+            open_files: parts.open_files,
+        };
+        let wiring = Wiring { link: Some(link), assignments: assignments.clone() };
+        let (worlds, setup) =
+            worlds::build(&ground, (&self.name, &table.settings), (&self.dir, &ledger), guard, &wiring)?;
+        let places =
+            std::iter::once(&worlds.first).chain(&worlds.second).filter_map(|it| it.balancer.clone());
+        let exit =
+            Exit { service: self.name.clone(), seen: self.sighting.subscribe(), places: places.collect() };
+        let running = Running { exit, table: table.clone(), started: self.started.clone() };
+        roster.send_modify(|roster| drop(roster.insert(self.name.clone(), running)));
+        Ok((Host::new(setup, ledger), worlds))
+    }
+
+    /// A machine with new settings, or with the old ones if the new ones cannot be used.
+    fn replace(&mut self, next: Table) -> Result<(Host, TheseWorlds), ServiceError> {
+        match self.build(&next) {
+            Ok(machine) => {
+                info!(service = %self.name, "new settings are in use");
+                if next.settings.address != self.applied.settings.address {
+                    machine.1.first.site.distrust_listeners();
+                }
+                self.applied = next;
+                Ok(machine)
+            }
+            Err(error) => {
+                warn!(service = %self.name, error = %Chain(&error), "the old settings stay");
+                self.refused = Some(next);
+                self.build(&self.applied)
+            }
+        }
+    }
+
+    fn deps(&self) -> MachineDeps {
+        let Services { parts, link, assignments, moved, .. } = self.services.clone();
+        MachineDeps {
+            service: self.name.clone(),
+            ledger: state::ledger_of(&self.dir),
+            link,
+            assignments,
+            sighting: self.sighting.clone(),
+            moved,
+            stop: parts.stop.clone(),
+        }
+    }
+
+    fn note_start(&mut self) {
+        let file = self.dir.join(STARTED);
+        if self.started == self.applied.keys && file.exists() {
+            return;
+        }
+        self.started = self.applied.keys.clone();
+        self.services.roster.send_modify(|roster| {
+            roster.entry(self.name.clone()).and_modify(|running| running.started = self.started.clone());
+        });
+        if let Err(error) = durable::write(&file, &self.started) {
+            warn!(error = %Chain(&error), "record the settings of a start");
+        }
+    }
+}
+
+impl Reconfigure for ServiceSettings {
+    async fn changed(&mut self) {
+        // The sender lives as long as `services` does.
+        let _ = self.reloads.changed().await;
+        self.wanted = Table::of(&self.reloads.borrow_and_update(), &self.name);
+    }
+
+    fn ends_machine(&mut self, ledger: &Ledger, moment: Moment) -> bool {
+        if moment != Moment::Between && self.wanted.is_some() {
+            let (disk, _) = self.services.parts.configuration.on_disk();
+            self.wanted = Table::of(&disk, &self.name).or(self.wanted.take());
+        }
+        let scope = Scope::at(ledger, moment == Moment::Start);
+        let ends = match (&self.wanted, scope) {
+            (_, None) => false,
+            (Some(wanted), Some(_)) if *wanted == self.applied => false,
+            (Some(wanted), Some(scope)) => {
+                let next = Some(self.applied.towards(wanted, scope));
+                self.next = next.filter(|next| *next != self.applied && self.refused.as_ref() != Some(next));
+                self.next.is_some()
+            }
+            // The fleet would wait for the end of what is under way.
+            (None, Some(_)) => {
+                let migrates =
+                    ledger.migration.as_ref().is_some_and(|it| it.state != MigrationProgress::Ended);
+                (ledger.change.is_none() || ledger.is_idle()) && !migrates && ledger.reports.is_empty()
+            }
+        };
+        if !ends && moment == Moment::Start {
+            self.note_start();
+        }
+        ends
+    }
+}

@@ -1,0 +1,146 @@
+//! Whether a service is well, judged from its status. It needs no field that released agents lack.
+
+use std::fmt;
+
+use crate::v1::{Availability, HostPhase, HostStatus, ServiceStatus};
+
+/// How a service is, in one word.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Condition {
+    /// Every host that should serve does, or is in the middle of an orderly change.
+    Ok,
+    /// An operator has stopped it.
+    Stopped,
+    /// Some hosts that should serve do not.
+    Degraded,
+    /// None does.
+    Down,
+}
+
+/// A service's condition, with the numbers behind it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Capacity {
+    /// The verdict.
+    pub condition: Condition,
+    /// Hosts in service.
+    pub serving: usize,
+    /// Hosts that should be: those that have a release or have failed to start one, and are neither drained nor excluded.
+    pub expected: usize,
+}
+
+impl Condition {
+    /// The word for programs.
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Stopped => "stopped",
+            Self::Degraded => "degraded",
+            Self::Down => "down",
+        }
+    }
+
+    /// Whether `status --check` fails for it.
+    #[must_use]
+    pub fn is_alarming(self) -> bool {
+        matches!(self, Self::Degraded | Self::Down)
+    }
+}
+
+impl fmt::Display for Capacity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{}, {} of {} in service",
+            self.condition.word().to_uppercase(),
+            self.serving,
+            self.expected
+        )
+    }
+}
+
+impl ServiceStatus {
+    /// How many hosts serve, and whether that is enough.
+    #[must_use]
+    pub fn capacity(&self) -> Capacity {
+        // While another host serves, one that is still fetching its first release raises no alarm.
+        let is_dark = self.completed.is_some() && !self.hosts.iter().any(HostStatus::serves);
+        let should_serve = |host: &&HostStatus| {
+            let has_release = host.current.is_some()
+                || (self.completed.is_some() && (host.counted || host.last_failure.is_some()));
+            (has_release || is_dark) && host.parked.is_none() && host.excluded.is_none()
+        };
+        let hosts: Vec<&HostStatus> = self.hosts.iter().filter(should_serve).collect();
+        let serving = hosts.iter().filter(|host| host.serves()).count();
+        let failing = hosts.iter().filter(|host| !host.serves() && !host.changes_in_order()).count();
+        let condition = match (failing, serving) {
+            _ if self.stopped.is_some() => Condition::Stopped,
+            _ if is_dark && self.hosts.is_empty() => Condition::Down,
+            (0, _) => Condition::Ok,
+            (_, 0) => Condition::Down,
+            _ => Condition::Degraded,
+        };
+        Capacity { condition, serving, expected: hosts.len() }
+    }
+}
+
+impl HostStatus {
+    fn serves(&self) -> bool {
+        let is_looping = self.health.as_ref().is_some_and(|health| health.crash_loop);
+        self.availability() == Availability::In && self.silent_ms.is_none() && !is_looping
+    }
+
+    fn changes_in_order(&self) -> bool {
+        let is_orderly = |phase| !matches!(phase, HostPhase::Granted | HostPhase::Stuck);
+        self.phase().is_some_and(is_orderly) && self.silent_ms.is_none()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::v1;
+
+    fn host(word: &str) -> HostStatus {
+        let change = |phase: HostPhase| Some(v1::Change { phase: phase.into(), ..Default::default() });
+        let out = HostStatus {
+            current: Some(v1::Release::default()),
+            availability: Availability::Out.into(),
+            ..Default::default()
+        };
+        let serving = HostStatus { availability: Availability::In.into(), ..out.clone() };
+        match word {
+            "in" => serving,
+            "looping" => {
+                HostStatus { health: Some(v1::Health { crash_loop: true, ..Default::default() }), ..serving }
+            }
+            "silent" => HostStatus { silent_ms: Some(9_000), ..serving },
+            "changing" => HostStatus { change: change(HostPhase::Probing), ..out },
+            "stuck" => HostStatus { change: change(HostPhase::Stuck), ..out },
+            "drained" => HostStatus { parked: Some(v1::Operator::default()), ..out },
+            "new" => HostStatus { current: None, ..out },
+            _ => out,
+        }
+    }
+
+    #[test]
+    fn only_hosts_that_should_serve_and_do_not_raise_an_alarm() {
+        for (hosts, expected) in [
+            ("in changing drained new", "OK, 1 of 2 in service"),
+            ("changing", "OK, 0 of 1 in service"),
+            ("drained", "OK, 0 of 0 in service"),
+            ("new new", "DOWN, 0 of 2 in service"),
+            ("", "DOWN, 0 of 0 in service"),
+            ("in out", "DEGRADED, 1 of 2 in service"),
+            ("in silent", "DEGRADED, 1 of 2 in service"),
+            ("out looping stuck", "DOWN, 0 of 3 in service"),
+        ] {
+            let service = ServiceStatus {
+                hosts: hosts.split_whitespace().map(host).collect(),
+                completed: Some(v1::Release::default()),
+                ..Default::default()
+            };
+            assert_eq!(service.capacity().to_string(), expected, "{hosts}");
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! Decides what `rollback` does, from a service's status and history.
+
+use api::{
+    Exit,
+    v1::{HistoryResponse, HostStatus, Release, Rollout, RolloutKind, RolloutWord, ServiceStatus},
+};
+use model::{RolloutId, ServiceName};
+
+use super::way::{Way, goes_back, way};
+use crate::{commands::naming, failure::Failure, render::short};
+
+/// The state that the decision is made from.
+#[derive(Clone, Copy)]
+pub(super) struct Seen<'a> {
+    pub(super) service: &'a ServiceName,
+    pub(super) now: Option<&'a ServiceStatus>,
+    pub(super) history: &'a HistoryResponse,
+}
+
+#[derive(Debug, PartialEq)]
+pub(super) enum Plan<'a> {
+    /// The service has left this release already.
+    Left(&'a Release),
+    /// This rollout does what is asked for.
+    Join(&'a Rollout),
+    /// Abort this rollout.
+    GiveUp(&'a Rollout),
+    /// Begin a rollout.
+    Go(Way),
+}
+
+impl<'a> Seen<'a> {
+    fn active(self) -> Option<&'a Rollout> {
+        self.now?.active.as_ref()
+    }
+
+    /// The release that a plain `rollback` leaves.
+    pub(super) fn present(self) -> Option<&'a Release> {
+        self.active().map_or(self.now?.completed.as_ref(), |active| active.target.as_ref())
+    }
+
+    pub(super) fn plan(self, to: Option<&str>, from: Option<&str>) -> Result<Plan<'a>, Failure> {
+        match (from, to, self.active()) {
+            (Some(from), ..) => self.leave(from, to),
+            // Asked again, the fleet would give up this one, and go to the release that it comes from.
+            (None, None, Some(active)) if goes_back(active) => Ok(Plan::Join(active)),
+            (None, None, Some(active)) => Ok(Plan::GiveUp(active)),
+            (None, ..) => Ok(Plan::Go(way(self.service, self.now, self.history, to)?)),
+        }
+    }
+
+    fn leave(self, typed: &str, to: Option<&str>) -> Result<Plan<'a>, Failure> {
+        let Self { service, now, history } = self;
+        let what = format!("roll back {service}");
+        let look = format!("`deployinator history {service}` shows what there was");
+        let named = naming::known_releases(now, history, typed, &what, &look)?;
+        // Of several builds of one revision, the one in use is meant.
+        let running =
+            now.into_iter().flat_map(|now| now.hosts.iter().filter_map(|host| host.current.as_ref()));
+        let mut in_use = self.present().into_iter().chain(running);
+        let from = in_use.find(|used| named.iter().any(|release| release.id == used.id)).unwrap_or(named[0]);
+        let is_it = |release: Option<&Release>| release.is_some_and(|release| release.id == from.id);
+        let refuse = |why: String, next: String| {
+            Err(Failure::new(Exit::Rejected, format!("{what}: {why}"), Some(&next)))
+        };
+        if let Some(next) = now.and_then(|now| now.next.as_ref()).filter(|next| is_it(next.target.as_ref())) {
+            let why = format!("{} has not begun: it waits in {}", short(&from.id), RolloutId(next.id));
+            return refuse(why, format!("`deployinator rollback {service} --to RELEASE` takes its place"));
+        }
+        let runs_it = |host: &HostStatus| {
+            let goes_there = host.change.as_ref().is_some_and(|change| is_it(change.to.as_ref()));
+            host.parked.is_none() && host.excluded.is_none() && (is_it(host.current.as_ref()) || goes_there)
+        };
+        let still_runs = now.is_some_and(|now| now.hosts.iter().any(runs_it));
+        let completed = now.and_then(|now| now.completed.as_ref());
+        match self.active() {
+            Some(active) if !is_it(active.target.as_ref()) => {
+                // If it fails, the service goes back to the release before it.
+                let may_return = !active.is_rollback() && is_it(active.before.as_ref());
+                match to {
+                    _ if !still_runs && !may_return => Ok(Plan::Left(from)),
+                    Some(_) => Ok(Plan::Go(way(service, now, history, to)?)),
+                    None if active.paused.is_some() || active.phase_word() == RolloutWord::Halted => {
+                        let why = format!(
+                            "{} would replace {}, but it stands still",
+                            RolloutId(active.id),
+                            short(&from.id)
+                        );
+                        refuse(why, format!("`deployinator status {service}` says what it waits for"))
+                    }
+                    None => Ok(Plan::Join(active)),
+                }
+            }
+            Some(active) if goes_back(active) && !is_it(completed) && to.is_none() => {
+                let why = format!("{} is taking it back to {}", RolloutId(active.id), short(&from.id));
+                refuse(
+                    why,
+                    format!(
+                        "wait for its end, or name the target with `deployinator rollback {service} --to RELEASE`"
+                    ),
+                )
+            }
+            Some(active) if !is_it(completed) && to.is_none() => Ok(Plan::GiveUp(active)),
+            None if !is_it(completed) && !still_runs => Ok(Plan::Left(from)),
+            // Only some hosts run it, after `abort --leave` or a failed roll back.
+            None if !is_it(completed) && to.is_none() => Ok(Plan::Go(Way {
+                from: Some(from.id.clone()),
+                to: completed.cloned(),
+                plain: completed.is_none(),
+            })),
+            _ => Ok(Plan::Go(way(service, now, history, to)?)),
+        }
+    }
+
+    /// Says what the plan does.
+    pub(super) fn describe(self, plan: &Plan) -> Vec<String> {
+        let service = self.service;
+        match plan {
+            Plan::Left(from) => {
+                vec![format!(
+                    "{service} has left {} already, and is on {}: nothing to do",
+                    short(&from.id),
+                    name(self.present())
+                )]
+            }
+            Plan::Join(active) => vec![self.joins(active)],
+            Plan::GiveUp(active) => {
+                let to = name(active.before.as_ref());
+                vec![format!(
+                    "gives up {}, which is under way: {service} goes back to {to}",
+                    RolloutId(active.id)
+                )]
+            }
+            Plan::Go(Way { from, to, .. }) => {
+                let to = to.as_ref().filter(|to| from.as_ref() != Some(&to.id));
+                let from = from.as_ref().map(|from| format!(" from {from}")).unwrap_or_default();
+                to.map(|to| format!("{service} goes back{from} to {}", to.id)).into_iter().collect()
+            }
+        }
+    }
+
+    fn joins(self, active: &Rollout) -> String {
+        let (service, to) = (self.service, name(active.target.as_ref()));
+        let back = if goes_back(active) { " back" } else { "" };
+        let mut text = format!("{} takes {service}{back} to {to} already", RolloutId(active.id));
+        if let Some(next) = self.now.and_then(|now| now.next.as_ref()) {
+            text += &format!("; then {} moves it to {}", RolloutId(next.id), name(next.target.as_ref()));
+            if active.target.is_some() {
+                text += &format!(", unless you type `deployinator rollback {service} --to {to}`");
+            }
+        }
+        text
+    }
+
+    /// The notice for a plain `rollback` after a rollout that failed: it goes back one release further than its caller may expect.
+    pub(super) fn already_back(self) -> Option<String> {
+        let mut rollouts = self.history.rollouts.iter().filter(|it| !it.is_rollback());
+        let last =
+            rollouts.next().filter(|last| last.exit_code() == Some(1) && last.kind() == RolloutKind::Push)?;
+        let (service, failed, present) = (self.service, name(last.target.as_ref()), name(self.present()));
+        self.now.filter(|now| now.active.is_none() && !now.mixed && now.completed.is_some())?;
+        Some(format!(
+            "the fleet is back already: {} to {failed} did not complete, and {service} is on {present}. A plain roll back leaves {present} \
+             too; `deployinator rollback {service} --from {failed}` would do nothing",
+            RolloutId(last.id)
+        ))
+    }
+}
+
+impl Plan<'_> {
+    /// The release that the service ends on.
+    pub(super) fn target(&self) -> Option<&Release> {
+        match self {
+            Plan::Left(_) => None,
+            Plan::Join(active) => active.target.as_ref(),
+            Plan::GiveUp(active) => active.before.as_ref(),
+            Plan::Go(way) => way.to.as_ref(),
+        }
+    }
+
+    /// The word for programs.
+    pub(super) fn word(&self) -> &'static str {
+        match self {
+            Plan::Left(_) => "nothing",
+            Plan::Join(_) => "join",
+            Plan::GiveUp(_) => "abort",
+            Plan::Go(_) => "roll_back",
+        }
+    }
+}
+
+fn name(release: Option<&Release>) -> String {
+    release.map_or_else(|| "nothing".to_owned(), |release| short(&release.id))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::way::tests::history, *};
+
+    fn release(id: &str) -> Option<Release> {
+        Some(Release { id: id.into(), ..Release::default() })
+    }
+
+    /// The plan of `--from` after r1 and r2 have completed, with hosts on these releases and this rollout under way.
+    fn leaves(from: &str, hosts: &str, active: Option<(RolloutKind, &str)>) -> String {
+        let mut history = history("r1 r2");
+        let active = active.map(|(kind, to)| Rollout {
+            id: 9,
+            kind: kind.into(),
+            target: release(to),
+            before: release("r2"),
+            ..Rollout::default()
+        });
+        history.rollouts.splice(..0, active.clone());
+        let hosts =
+            hosts.split(' ').map(|id| HostStatus { current: release(id), ..HostStatus::default() }).collect();
+        let now = ServiceStatus { completed: release("r2"), active, hosts, ..ServiceStatus::default() };
+        let seen = Seen { service: &"web".parse().unwrap(), now: Some(&now), history: &history };
+        match seen.plan(None, Some(from)) {
+            Ok(plan) => format!("{} {}", plan.word(), name(plan.target())),
+            Err(failure) => failure.text,
+        }
+    }
+
+    #[test]
+    fn from_leaves_only_the_release_that_it_names() {
+        use RolloutKind::{Push, Restart, Rollback};
+        assert_eq!(leaves("r2", "r2 r2", None), "roll_back r1");
+        assert_eq!(leaves("r1", "r2 r2", None), "nothing nothing");
+        assert_eq!(leaves("r3", "r3 r2", None), "roll_back r2", "a mixed fleet has not left it");
+        assert_eq!(leaves("r3", "r3 r2", Some((Push, "r3"))), "abort r2");
+        assert_eq!(leaves("r2", "r3 r3", Some((Push, "r3"))), "join r3");
+        assert_eq!(leaves("r1", "r3 r2", Some((Push, "r3"))), "nothing nothing");
+        assert_eq!(leaves("r2", "r1 r2", Some((Rollback, "r1"))), "join r1");
+        assert_eq!(leaves("r2", "r2 r2", Some((Restart, "r2"))), "roll_back r1");
+        assert!(leaves("r1", "r1 r2", Some((Rollback, "r1"))).contains("r9 is taking it back to r1"));
+        assert!(leaves("x", "r2 r2", None).contains("no release that is known here"));
+    }
+}

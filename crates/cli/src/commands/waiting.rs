@@ -1,0 +1,185 @@
+//! Waits until hosts have left service or have joined it.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use api::{
+    ClientError, Exit,
+    v1::{Availability, HostPhase, HostStatus, ServiceStatus, StatusResponse},
+    word,
+};
+use tokio::time::{Instant, sleep};
+
+use super::Context;
+use crate::failure::Failure;
+
+/// Time between two status requests.
+const LOOK: Duration = Duration::from_millis(500);
+/// Longest time without an answer, when there is no time-out.
+const NO_ANSWER: Duration = Duration::from_secs(60);
+/// Advice after an unfinished wait.
+const WAITS: &str = "`deployinator status` says what it waits for, and who is missing";
+
+/// Where a host is to be.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Goal {
+    Out,
+    In,
+}
+
+/// A service on a host that has not reached its goal.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Pending {
+    host: String,
+    service: String,
+    why: String,
+}
+
+impl Goal {
+    /// None when the host is there.
+    pub(super) fn pending(self, service: &ServiceStatus, host: &HostStatus) -> Option<Pending> {
+        let migrates = migrates(service, &host.host);
+        let phase = host.phase();
+        let has_nothing = host.current.is_none() && service.completed.is_none();
+        let reached = match self {
+            Self::Out if service.stopped.is_some() && phase.is_none() => host.current.is_none() && !migrates,
+            // A host that was let in again is still parked until it hears of that.
+            Self::Out => {
+                phase == Some(HostPhase::Parked)
+                    && host.change.as_ref().is_some_and(|it| it.park)
+                    && !migrates
+            }
+            Self::In => phase.is_none() && (host.availability() == Availability::In || has_nothing),
+        };
+        let hold = service.holds.iter().find(|hold| {
+            hold.host.as_ref() == Some(&host.host)
+                || hold.name == "no_free_slot"
+                || hold.name == "budget_spent"
+        });
+        let why = match (&host.change, hold) {
+            _ if reached => return None,
+            _ if migrates && self == Self::Out => "bin/migrate still runs there".to_owned(),
+            (Some(change), _) => format!("{}{}", word::<HostPhase>(change.phase), after(&host.waits_for)),
+            (None, Some(hold)) => hold.text.clone(),
+            (None, None) => format!("waits for its turn{}", after(&host.trouble)),
+        };
+        Some(Pending { host: host.host.clone(), service: service.service.clone(), why })
+    }
+}
+
+pub(super) fn migrates(service: &ServiceStatus, host: &str) -> bool {
+    service.migration_lock.as_ref().is_some_and(|lock| lock.host == host)
+}
+
+fn after(words: &str) -> String {
+    if words.is_empty() { String::new() } else { format!(": {words}") }
+}
+
+/// The failure when another operator has undone what is waited for.
+pub(super) fn reversed(subject: &str, service: &str) -> Failure {
+    let text = format!("wait for {subject}: another operator has asked for the opposite meanwhile");
+    Failure::new(Exit::Failed, text, Some(&format!("`deployinator events --service {service}` says who")))
+}
+
+/// Reads the status until nothing is pending, and prints what changes meanwhile.
+pub(super) async fn until(
+    context: &mut Context,
+    subject: &str,
+    timeout: Option<Duration>,
+    pending: impl Fn(&StatusResponse) -> Result<Vec<Pending>, Failure>,
+) -> Result<(), Failure> {
+    let gave_up = async {
+        match timeout {
+            Some(limit) => sleep(limit).await,
+            None => std::future::pending().await,
+        }
+    };
+    let mut heard = Heard::now(timeout.is_none());
+    let code = tokio::select! {
+        reached = poll(context, subject, pending, &mut heard) => return reached,
+        () = gave_up => Exit::GaveUp,
+        _ = tokio::signal::ctrl_c() => Exit::Interrupted,
+    };
+    let (code, why) = match (code, heard.lacks()) {
+        (Exit::GaveUp, Some(missing)) => {
+            (Exit::Unavailable, format!("the time-out has passed, and nobody can say how it goes: {missing}"))
+        }
+        (Exit::GaveUp, None) => (code, "the time-out has passed".to_owned()),
+        _ => (code, "interrupted".to_owned()),
+    };
+    Err(Failure::new(code, format!("wait for {subject}: {why}; what was asked for still holds"), Some(WAITS)))
+}
+
+async fn poll(
+    context: &mut Context,
+    subject: &str,
+    pending: impl Fn(&StatusResponse) -> Result<Vec<Pending>, Failure>,
+    heard: &mut Heard,
+) -> Result<(), Failure> {
+    let mut said = BTreeSet::new();
+    loop {
+        heard.asked = Some(Instant::now());
+        let answer = context.client.status(None).await;
+        heard.asked = None;
+        match answer {
+            Ok(status) if status.stale => {
+                heard.nothing(subject, format!("no quorum: {}", status.stale_reason))?;
+            }
+            Err(error) if is_passing(&error) => heard.nothing(subject, error.to_string())?,
+            Err(error) => return Err(error.into()),
+            Ok(status) => {
+                (heard.at, heard.missing) = (Instant::now(), None);
+                let now: BTreeSet<Pending> = pending(&status)?.into_iter().collect();
+                if now.is_empty() {
+                    return Ok(());
+                }
+                for Pending { host, service, why } in now.difference(&said) {
+                    context.printer.waits(host, service, why);
+                }
+                said = now;
+            }
+        }
+        sleep(LOOK).await;
+    }
+}
+
+fn is_passing(error: &ClientError) -> bool {
+    matches!(
+        error,
+        ClientError::NoQuorum { .. } | ClientError::Unreachable { .. } | ClientError::AnswerLost { .. }
+    )
+}
+
+/// When the fleet was heard of last.
+struct Heard {
+    at: Instant,
+    /// When the question was asked that has no answer yet.
+    asked: Option<Instant>,
+    /// Why there is no current status, while that is so.
+    missing: Option<String>,
+    /// Without a time-out, the wait ends after [`NO_ANSWER`] without an answer.
+    gives_up: bool,
+}
+
+impl Heard {
+    /// Of a fleet that has just answered.
+    fn now(gives_up: bool) -> Self {
+        Self { at: Instant::now(), asked: None, missing: None, gives_up }
+    }
+
+    /// Why there is no current status: the last request failed, or the next answer is late.
+    fn lacks(self) -> Option<String> {
+        let waited = self.asked.map(|asked| asked.elapsed()).filter(|waited| LOOK <= *waited);
+        let unanswered = || waited.map(|waited| format!("no answer for {:.1} s", waited.as_secs_f32()));
+        self.missing.or_else(unanswered)
+    }
+
+    /// Records a failed request; an error when there has been no answer for too long.
+    fn nothing(&mut self, subject: &str, why: String) -> Result<(), Failure> {
+        if self.gives_up && NO_ANSWER <= self.at.elapsed() {
+            let text = format!("wait for {subject}: {why}; what was asked for still holds");
+            return Err(Failure::new(Exit::Unavailable, text, Some(WAITS)));
+        }
+        self.missing = Some(why);
+        Ok(())
+    }
+}

@@ -1,0 +1,64 @@
+//! Detects a crash loop. A service in one can look healthy between two exits.
+
+use std::{collections::VecDeque, time::Duration};
+
+use crate::Timestamp;
+
+/// So many restarts within [`WINDOW`] are a crash loop.
+const LOOP_RESTARTS: usize = 3;
+const WINDOW: Duration = Duration::from_secs(5 * 60);
+/// A crash loop is over when the service has run for so long.
+const STABLE: Duration = Duration::from_secs(60);
+
+/// The times of the keeper's latest restarts of the service.
+#[derive(Debug, Default)]
+pub(super) struct Restarts {
+    /// The keeper's count; none before it was read, as earlier restarts have no time.
+    count: Option<u32>,
+    times: VecDeque<Timestamp>,
+}
+
+impl Restarts {
+    pub(super) fn note(&mut self, count: u32, now: Timestamp) {
+        match self.count.replace(count) {
+            Some(before) if before < count => self.times.push_back(now),
+            // A change has started another process.
+            Some(before) if count < before => self.times.clear(),
+            _ => (),
+        }
+        if LOOP_RESTARTS < self.times.len() {
+            self.times.pop_front();
+        }
+    }
+
+    pub(super) fn is_loop(&self, now: Timestamp) -> bool {
+        let (Some(first), Some(last)) = (self.times.front(), self.times.back()) else { return false };
+        self.times.len() == LOOP_RESTARTS && last.since(*first) < WINDOW && now.since(*last) < STABLE
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(secs: u64) -> Timestamp {
+        Timestamp::default() + Duration::from_secs(secs)
+    }
+
+    fn restarted_at(times: &[u64]) -> Restarts {
+        let mut restarts = Restarts::default();
+        restarts.note(40, at(0));
+        (41..).zip(times).for_each(|(count, secs)| restarts.note(count, at(*secs)));
+        restarts
+    }
+
+    #[test]
+    fn three_restarts_in_five_minutes_are_a_loop_until_it_has_run_for_a_minute() {
+        assert!(!restarted_at(&[1, 2]).is_loop(at(3)));
+        assert!(!restarted_at(&[1, 200, 400]).is_loop(at(401)));
+        let mut restarts = restarted_at(&[1, 500, 510, 520]);
+        assert_eq!([579, 580].map(|secs| restarts.is_loop(at(secs))), [true, false]);
+        restarts.note(0, at(521));
+        assert!(!restarts.is_loop(at(522)), "a new release runs");
+    }
+}

@@ -1,0 +1,69 @@
+//! Drains of hosts, and stops of services.
+
+use std::collections::BTreeSet;
+
+use super::{ServicePlanner, Why};
+use crate::{
+    HostId,
+    fleet::{Act, Fleet, HostService, LEVEL_3, Step},
+};
+
+/// Plans the drains of hosts that have to leave several services: each takes all of its slots, or none.
+pub(super) fn drain_hosts(fleet: &Fleet, planners: &mut [ServicePlanner]) -> Vec<Act> {
+    let hosts: BTreeSet<HostId> =
+        planners.iter().flat_map(|planner| planner.drains_together.clone()).collect();
+    let mut acts = Vec::new();
+    for host in hosts {
+        let services = fleet.awaiting_drain(&host);
+        let mut concerned: Vec<_> = planners.iter_mut().filter(|it| services.contains(&it.name)).collect();
+        // Each one is asked, so that each says why it waits.
+        let ready =
+            concerned.iter_mut().map(|planner| planner.could_drain(&host)).filter(|could| *could).count();
+        if ready == concerned.len() {
+            for planner in concerned {
+                planner.take_room(None, &host, planner.service.policy.max_unavailable.get());
+            }
+            acts.push(Act::ParkHost { host });
+        }
+    }
+    acts
+}
+
+impl ServicePlanner<'_> {
+    /// Takes hosts out of service that an operator asked to drain, or all of them if the service is stopped.
+    pub(super) fn maintain(&mut self) {
+        let slots = self.service.policy.max_unavailable.get();
+        for (host, here) in self.fleet.declaring(self.name) {
+            if self.service.stopped.is_some() {
+                if here.awaits_stop() && self.may_leave(host, here) {
+                    self.steps.push(Step::Park { host: host.clone() });
+                }
+            } else if here.parked.is_none() || here.change.is_some() {
+                // It stays in service, has its slot, or finishes another change first.
+            } else if LEVEL_3 <= self.fleet.level && 1 < self.fleet.awaiting_drain(host).len() {
+                self.drains_together.push(host.clone());
+            } else if self.may_leave(host, here) && self.take_room(None, host, slots) {
+                self.steps.push(Step::Park { host: host.clone() });
+            }
+        }
+    }
+
+    /// Whether the host could have a slot now; takes none.
+    fn could_drain(&mut self, host: &HostId) -> bool {
+        let Some(here) = self.here(host).filter(|here| here.change.is_none()) else { return false };
+        let slots = self.service.policy.max_unavailable.get();
+        self.may_leave(host, here)
+            && (self.budget.check(here, slots).is_ok() || self.take_room(None, host, slots))
+    }
+
+    /// Whether the host answers and is not between two attempts; otherwise says so.
+    fn may_leave(&mut self, host: &HostId, here: &HostService) -> bool {
+        if !self.answers(None, host) {
+            return false;
+        }
+        let Some(left) = self.sightings.retry_in(self.name, host, self.now) else { return true };
+        let reason = here.abandoned_reason.clone().unwrap_or_default();
+        self.hold_until(None, Why::RetryLater { host: host.clone(), reason }, Some(left));
+        false
+    }
+}
