@@ -4,9 +4,9 @@
   inputs.nixpkgs.url = "github:NixOS/nixpkgs/nixos-26.11";
 
   outputs =
-    { self, nixpkgs, ... }:
+    { nixpkgs, ... }@inputs:
     let
-      commit = self.rev or "";
+      commit = inputs.self.rev or "";
       each =
         make:
         nixpkgs.lib.genAttrs [ "x86_64-linux" "aarch64-linux" ] (
