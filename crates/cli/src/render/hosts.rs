@@ -114,17 +114,15 @@ fn host_words(host: &HostStatus, target: Option<&str>, holds: &[Hold], paint: Pa
         other.map(|other| paint.faint(&format!("beside {} ({})", short(&other.release), other.step))),
     );
     parts.extend(host.silent_ms.map(|silent| paint.bad(&format!("silent for {}", seconds(silent)))));
+    // The count of signatures is printed once, below the hosts.
+    let is_unsigned =
+        holds.iter().any(|hold| hold.name == "unsigned" && hold.host.as_ref() == Some(&host.host));
+    let counts_signatures = |text: &str| is_unsigned && text.contains("too few signatures");
     if let Some(trouble) = &host.stage_trouble {
-        // The reason is printed once, below the hosts.
-        let is_told =
-            holds.iter().any(|hold| hold.host.as_ref() == Some(&host.host) && hold.text.contains(trouble));
-        parts.push(paint.bad(&if is_told {
-            "not staged".to_owned()
-        } else {
-            format!("not staged: {trouble}")
-        }));
+        let why = if counts_signatures(trouble) { "unsigned" } else { trouble };
+        parts.push(paint.bad(&format!("not staged: {why}")));
     }
-    if !host.trouble.is_empty() {
+    if !host.trouble.is_empty() && !counts_signatures(&host.trouble) {
         parts.push(paint.bad(&host.trouble));
     } else if !host.waits_for.is_empty() && !is_parked(host) {
         parts.push(paint.faint(&format!("waits for {}", host.waits_for)));

@@ -86,7 +86,7 @@ fn wrap_line(line: &str, width: usize, indent: usize) -> String {
     let (mut out, mut used, mut fresh) = (String::new(), 0, true);
     for word in words(line) {
         let needed = columns(word) + usize::from(!fresh);
-        if !fresh && width < used + needed && 0 < columns(word) {
+        if !out.trim().is_empty() && width < used + needed && 0 < columns(word) {
             let kept = out.trim_end_matches(' ').len();
             out.truncate(kept);
             out.push('\n');
@@ -139,6 +139,7 @@ mod tests {
     fn a_command_is_never_broken() {
         let command = "`deployinator rollback web --to dir-0123456789abcdef`";
         assert_eq!(wrap(&format!("run {command} now"), Some(30), 2), format!("run\n  {command}\n  now"));
+        assert_eq!(wrap(&format!("    {command}"), Some(30), 2), format!("    {command}"));
         assert!(
             wrap(&format!("it`s open {}", "x ".repeat(30)), Some(30), 2).lines().all(|line| line.len() <= 30)
         );

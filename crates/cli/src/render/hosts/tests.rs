@@ -94,3 +94,16 @@ fn how_far_staging_is_is_told_of_each_host_and_of_a_group_together() {
     assert_eq!(text.lines().count(), 1, "{text}");
     assert!(text.contains("staging 190 of 800 paths, 380.0 of 1600.0 MB  h1, h2"), "{text}");
 }
+
+#[test]
+fn the_count_of_signatures_is_left_to_the_hold() {
+    let why = "too few signatures: 0 of 2 people signed";
+    let h1 = HostStatus {
+        stage_trouble: Some(why.into()),
+        trouble: format!("b is not staged: {why}"),
+        ..host("h1")
+    };
+    let holds = vec![Hold { name: "unsigned".into(), host: Some("h1".into()), ..Default::default() }];
+    let text = told(&ServiceStatus { holds, ..service(vec![h1]) }, HOW);
+    assert!(text.trim_end().ends_with("not staged: unsigned"), "{text}");
+}
