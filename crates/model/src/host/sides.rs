@@ -104,14 +104,18 @@ impl Change {
 impl Host {
     /// The present step has failed. A release that fails when the old process ends may have used something of that process, which is no fault of its own.
     pub(super) fn failed(&self, change: &Change, cause: Cause, reason: String) -> Outcome {
-        let has_old_ended = self.ledger.other().is_none_or(|old| old.step == Retirement::Stopping);
-        if self.is_first_overlap() && has_old_ended && cause == Cause::Release {
+        if self.is_first_overlap() && self.is_other_ending() && cause == Cause::Release {
             let doubt =
                 "it failed when the old process ended, and may depend on something that the first copy owns";
             let reason = format!("{reason}; {doubt} (a policy with beside = false stops it first)");
             return change.failed(Cause::Surroundings, reason);
         }
         change.failed(cause, reason)
+    }
+
+    /// Whether the other side's process is being stopped, or is gone.
+    fn is_other_ending(&self) -> bool {
+        self.ledger.other().is_none_or(|old| old.step == Retirement::Stopping)
     }
 
     /// What the supervisor said last of the front side.
@@ -200,8 +204,7 @@ impl Host {
         if change.order.replaces() {
             return next;
         }
-        let is_ending = self.ledger.other().is_none_or(|old| old.step == Retirement::Stopping);
-        let runs = self.runs_behind(from).filter(|_| !(change.first_overlap && is_ending));
+        let runs = self.runs_behind(from).filter(|_| !(change.first_overlap && self.is_other_ending()));
         let next = match (next, runs) {
             (Phase::Reverting { why, .. }, Some(_)) => Phase::Reverting { step: Step::Probing, why },
             (Phase::Reverting { why, .. }, None) => Phase::Reverting { step: Step::Leaving, why },
