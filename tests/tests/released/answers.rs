@@ -73,8 +73,8 @@ fn lost(old: &Value, new: &Value, at: &str) -> Vec<String> {
     }
 }
 
-/// What an answer of today lacks, line by line: of those of one kind one has to have all that there was. An event may have come in an answer
-/// before, as it is chance which ones are told before a watch ends.
+/// The fields of a recorded answer that today's answer lacks. For each recorded line, one line of the same kind must have all its fields.
+/// Earlier answers count too, as timing decides which events a watch prints before it ends.
 pub(super) fn lacks(old: &Answer, new: &Answer, before: &[Value]) -> BTreeSet<String> {
     let kind = |line: &Value| (line.get("item").cloned(), line.get("kind").cloned());
     let mut lacks = BTreeSet::new();

@@ -107,7 +107,7 @@ impl Runner {
                 return;
             }
             let Some(next) = settings.next.take() else {
-                info!(service = %settings.name, "it was removed from the configuration; what runs of it runs on");
+                info!(service = %settings.name, "the service is not in the configuration; its processes keep running");
                 return settings.services.roster.send_modify(|roster| drop(roster.remove(&settings.name)));
             };
             machine = match settings.replace(next) {

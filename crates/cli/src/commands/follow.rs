@@ -97,7 +97,7 @@ pub(super) async fn follow(
     let again = format!("`{}` follows it again", what.again());
     let (code, why) = match (code, missing.quorum.or(missing.agent)) {
         (Exit::GaveUp, Some(missing)) => {
-            let why = format!("the time-out has passed, and nobody can say how it goes: {missing}");
+            let why = format!("the time-out has passed, and the status is unknown: {missing}");
             (Exit::Unavailable, why)
         }
         (Exit::GaveUp, None) => (code, "the time-out has passed; the rollout goes on".to_owned()),

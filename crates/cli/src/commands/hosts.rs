@@ -134,7 +134,7 @@ fn pending(
     for name in services {
         let service = status.service(name.as_str());
         let Some((service, found)) = service.and_then(|it| Some((it, it.host(host.as_str())?))) else {
-            let text = format!("wait for {host}: it no longer declares {name}");
+            let text = format!("wait for {host}: it does not declare {name}");
             return Err(Failure::new(
                 Exit::Failed,
                 text,

@@ -101,7 +101,7 @@ pub(super) async fn until(
     };
     let (code, why) = match (code, heard.lacks()) {
         (Exit::GaveUp, Some(missing)) => {
-            (Exit::Unavailable, format!("the time-out has passed, and nobody can say how it goes: {missing}"))
+            (Exit::Unavailable, format!("the time-out has passed, and the status is unknown: {missing}"))
         }
         (Exit::GaveUp, None) => (code, "the time-out has passed".to_owned()),
         _ => (code, "interrupted".to_owned()),

@@ -85,7 +85,7 @@ pub enum Act {
         host: HostId,
         /// Its services.
         services: BTreeSet<ServiceName>,
-        /// Who asks, and why.
+        /// The operator, and the reason.
         by: Operator,
     },
     /// The planner gives a host the slots of all services that it is to leave, or none.

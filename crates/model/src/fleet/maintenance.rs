@@ -105,8 +105,8 @@ impl ServiceContext<'_> {
         let here = self.host_mut(host)?;
         if let Some(change) = here.change.as_mut().filter(|change| change.purpose == Purpose::Park) {
             change.purpose = Purpose::Converge;
-            // What was condemned is not started again (P6), nor what is just being taken back everywhere (P12). From nothing the host gets
-            // what has completed, under a slot of its own.
+            // A quarantined release is not started again (P6), nor one that is being rolled back (P12). The host then gets the completed
+            // release under a new slot.
             change.to.take_if(|_| condemned || taken_back);
         }
         self.goes_back_too(host);

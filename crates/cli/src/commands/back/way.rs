@@ -76,7 +76,7 @@ pub(super) fn way(
 #[derive(Debug, Default)]
 struct Past<'a> {
     present: Option<&'a Release>,
-    /// What was there before, the newest last, without what was rolled away from.
+    /// Earlier releases, the newest last, except those that were rolled back.
     before: Vec<&'a Release>,
     /// All but the present one, by the time of their last completion, as the fleet goes back through them.
     completed: Vec<&'a Release>,
