@@ -24,6 +24,16 @@ let
       type = types.attrsOf types.str;
       description = "Added to the service's environment. `PATH`, `LOCALE_ARCHIVE` and `TZDIR` are those of the system, unless they are set here.";
     };
+    options.user = mkOption {
+      type = types.nullOr types.str;
+      default = null;
+      description = "The account that the service runs as, from `users.users`. Without it, that is the agent's: root.";
+    };
+    options.metadata = mkOption {
+      type = types.nullOr types.bool;
+      default = null;
+      description = "`false` keeps `user` from EC2's metadata service, and so from the instance's credentials.";
+    };
     config.environment = lib.mapAttrs (_: lib.mkDefault) surroundings;
   };
 
@@ -35,7 +45,9 @@ let
   hasAdmin = builtins.any isAdmin (builtins.attrValues (settings.people or { }));
 
   # TOML has no null.
-  written = toml.generate "10-nixos.toml" (lib.filterAttrsRecursive (_: value: value != null) settings);
+  given = lib.filterAttrsRecursive (_: value: value != null) settings;
+  # An older agent refuses the table `access`, even an empty one.
+  written = toml.generate "10-nixos.toml" (if given.access == { } then removeAttrs given [ "access" ] else given);
   # The agent itself reads it while the system is built. Exit code 64 stands for a wrong configuration; any other failure is about the machine that
   # builds, such as a metadata service that is not there.
   checked = pkgs.runCommandLocal "10-nixos.toml" { } ''
@@ -71,7 +83,7 @@ in
       example = lib.literalExpression ''
         {
           agent = { host = "h1"; listen = "10.0.0.1:7100"; };
-          service.web = { port = 8080; probe.kind = "http"; };
+          service.web = { port = 8080; probe.kind = "http"; user = "web"; };
         }
       '';
       type = types.submodule {
@@ -80,6 +92,16 @@ in
           type = types.nullOr (types.strMatching ".+:[0-9]+");
           default = null;
           description = "Where the agent listens, as `IP:PORT`.";
+        };
+        options.access.unlisted = mkOption {
+          type = types.nullOr (types.strMatching "viewer|none");
+          default = null;
+          description = "The role of callers who are not in `people`. Without it, they are viewers, and can read logs.";
+        };
+        options.access.local_accounts = mkOption {
+          type = types.nullOr (types.strMatching "all|root");
+          default = null;
+          description = "Without TLS: the accounts of this machine that are admins of the agent. Without it, all are.";
         };
         options.service = mkOption {
           type = types.attrsOf (types.submodule service);
@@ -149,6 +171,8 @@ in
         config.nix.package
         # ssh-keygen verifies the signatures of releases.
         pkgs.openssh
+        # For services with `metadata = false`.
+        pkgs.nftables
       ];
       restartTriggers = [ source ];
       # By default it would be stopped before everything else is activated, and started after that.

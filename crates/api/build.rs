@@ -2,10 +2,10 @@
 //!
 //! Answers are written as JSON by what is derived here: a field has its own name there, and a word of a closed list is a word.
 
-use std::{env, fs, path::PathBuf};
+use std::{env, fmt::Write as _, fs, path::PathBuf};
 
 use prost::Message as _;
-use prost_types::{FileDescriptorSet, field_descriptor_proto::Type};
+use prost_types::{DescriptorProto, FileDescriptorSet, field_descriptor_proto::Type};
 use tonic_prost_build::Builder;
 
 /// Messages that are one value in JSON. The crate says which.
@@ -24,6 +24,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = protox::compile(&files, [&root])?;
     let out = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
+    let messages = descriptors.file.iter().flat_map(|file| &file.message_type);
+    fs::write(out.join("texts.rs"), messages.map(texts).collect::<String>())?;
     as_json(tonic_prost_build::configure(), &descriptors).compile_fds(descriptors)?;
     Ok(())
 }
@@ -54,4 +56,35 @@ fn as_json(mut builder: Builder, descriptors: &FileDescriptorSet) -> Builder {
         builder = builder.field_attribute(format!("Provenance.{part}"), said);
     }
     builder.field_attribute("Operator.caller", "#[serde(skip_serializing_if = \"Option::is_none\")]")
+}
+
+/// The implementation of `Texts` for a message.
+fn texts(message: &DescriptorProto) -> String {
+    let name = message.name();
+    let module: String = name
+        .chars()
+        .flat_map(|letter| letter.is_uppercase().then_some('_').into_iter().chain(letter.to_lowercase()))
+        .skip(1)
+        .collect();
+    let mut body = String::new();
+    for field in message.field.iter().filter(|field| matches!(field.r#type(), Type::String | Type::Message)) {
+        let own = field.name();
+        let oneof = field.oneof_index.filter(|_| !field.proto3_optional());
+        let _ = match oneof.and_then(|at| message.oneof_decl.get(usize::try_from(at).ok()?)) {
+            Some(oneof) => {
+                let (group, kind, variant) = (oneof.name(), camel_case(oneof.name()), camel_case(own));
+                writeln!(
+                    body,
+                    "if let Some(v1::{module}::{kind}::{variant}(it)) = &mut self.r#{group} {{ it.edit_texts({own:?}, edit); }}"
+                )
+            }
+            None => writeln!(body, "self.r#{own}.edit_texts({own:?}, edit);"),
+        };
+    }
+    let edit = if body.is_empty() { "_" } else { "edit" };
+    format!("impl Texts for v1::{name} {{ fn edit_texts(&mut self, _: &str, {edit}: Edit) {{\n{body}}} }}\n")
+}
+
+fn camel_case(name: &str) -> String {
+    name.split('_').map(|word| word[..1].to_uppercase() + &word[1..]).collect()
 }

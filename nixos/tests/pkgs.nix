@@ -41,4 +41,4 @@ in
     made = import file ({ inherit lib; rustPlatform.buildRustPackage = made: made; } // arguments);
   };
 }
-// lib.genAttrs [ "awscli2" "busybox" "jq" "nix" "openssh" ] package
+// lib.genAttrs [ "awscli2" "busybox" "jq" "nftables" "nix" "openssh" ] package

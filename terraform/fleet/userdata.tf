@@ -20,6 +20,11 @@ locals {
     var.admin_ca == null ? [] : ["ca = \"${local.admin_ca_file}\" # ${sha256(var.admin_ca)}"],
   )
 
+  access = var.unlisted == null ? [] : ["[access]\nunlisted = \"${var.unlisted}\"\n"]
+
+  users     = distinct(compact([for service in var.services : service.user]))
+  needs_nft = anytrue([for service in var.services : service.metadata == false])
+
   people = [for name, person in var.people : concat(
     ["[people.${name}]", "role = \"${person.role}\""],
     person.services == null ? [] : ["services = ${jsonencode(person.services)}"],
@@ -49,13 +54,17 @@ locals {
     [store]
     ${join("\n", local.store)}
     EOT
-  ], [for lines in local.people : "${join("\n", lines)}\n"], [for service in var.services : "${trimspace(service.config)}\n"]))
+  ], local.access, [for lines in local.people : "${join("\n", lines)}\n"], [for service in var.services : "${trimspace(service.config)}\n"]))
 
   common = join("", [
     file("${path.module}/userdata/common.sh"),
     var.admin_ca == null ? "" : templatefile("${path.module}/userdata/admin-ca.sh.tftpl", {
       pem  = trimspace(var.admin_ca)
       file = local.admin_ca_file
+    }),
+    var.nixos != null || length(local.users) == 0 ? "" : templatefile("${path.module}/userdata/accounts.sh.tftpl", {
+      users     = join(" ", local.users)
+      needs_nft = local.needs_nft
     }),
   ])
 

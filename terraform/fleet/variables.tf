@@ -87,6 +87,17 @@ variable "people" {
   }
 }
 
+variable "unlisted" {
+  type        = string
+  default     = null
+  description = "The role of callers who are not in `people`: none, or viewer. Without it, every role and user of the account is a viewer, and can read logs."
+
+  validation {
+    condition     = contains(["viewer", "none"], coalesce(var.unlisted, "viewer"))
+    error_message = "The role of unlisted callers is viewer or none."
+  }
+}
+
 variable "admin_ca" {
   type        = string
   default     = null
@@ -197,6 +208,8 @@ variable "services" {
     security_group_ids = optional(list(string), [])
     channel            = optional(string)
     secrets            = optional(list(string), [])
+    user               = optional(string)
+    metadata           = optional(bool)
   }))
   default     = {}
   description = "What runs on the hosts: the output `fleet` of the module `service` for each, by its name."

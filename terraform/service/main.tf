@@ -92,6 +92,8 @@ locals {
     var.beside == null ? "" : "beside = ${var.beside}",
     "probe = { kind = \"http\", path = ${jsonencode(var.health_path)} }",
     "balancer = { kind = \"aws\", target_groups = [{ arn = \"${aws_lb_target_group.service.arn}\" }] }",
+    var.user == null ? "" : "user = \"${var.user}\"",
+    var.metadata == null ? "" : "metadata = ${var.metadata}",
     var.channel == null ? "" : "channel = { url = ${jsonencode(var.channel)} }",
   ], values(local.tables), [trimspace(var.settings)])))
 }

@@ -13,6 +13,8 @@ output "fleet" {
     security_group_ids = var.load_balancer_security_group_ids
     channel            = var.channel
     secrets            = values(var.secrets)
+    user               = var.user
+    metadata           = var.metadata
   }
 
   # Agents find no load balancer before it has a listener or rule.

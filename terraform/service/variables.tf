@@ -136,10 +136,32 @@ variable "secrets" {
   }
 }
 
+variable "user" {
+  type        = string
+  default     = null
+  description = "The account that the service runs as. Without it that is root. The module `fleet` creates the account, except on NixOS, whose system must have it."
+
+  validation {
+    condition     = var.user == null || can(regex("^[a-z_][a-z0-9_-]{0,31}$", var.user))
+    error_message = "The name of an account has up to 32 lower-case letters, digits, - and _, and begins with no digit."
+  }
+}
+
+variable "metadata" {
+  type        = bool
+  default     = null
+  description = "false keeps the service from the metadata service, and so from the credentials of the hosts' role. Otherwise it can use them."
+
+  validation {
+    condition     = var.metadata != false || (var.user != null && var.user != "root")
+    error_message = "metadata = false needs a user other than root: the firewall rule matches that user."
+  }
+}
+
 variable "settings" {
   type        = string
   default     = ""
-  description = "More lines of TOML for [service.NAME], such as `user = \"web\"`. Any program on the hosts can read them: no secrets."
+  description = "More lines of TOML for [service.NAME], such as `instances = 2`. Any program on the hosts can read them: no secrets."
 }
 
 variable "tags" {

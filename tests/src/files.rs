@@ -31,6 +31,7 @@ struct Inner {
     breaks_off: usize,
     rests: usize,
     answered: usize,
+    token: Option<String>,
 }
 
 impl Files {
@@ -114,6 +115,11 @@ impl Files {
         self.with(|inner| inner.answered)
     }
 
+    /// From now on it wants this token, in the header `private-token` or the parameter `private_token`.
+    pub fn require(&self, token: &str) {
+        self.with(|inner| inner.token = Some(token.to_owned()));
+    }
+
     fn with<T>(&self, then: impl FnOnce(&mut Inner) -> T) -> T {
         then(&mut self.inner.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -129,7 +135,8 @@ impl Files {
                 line => lines.push(line.to_owned()),
             }
         }
-        let path = lines.first()?.split(' ').nth(1)?.to_owned();
+        let target = lines.first()?.split(' ').nth(1)?;
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let header = |name: &str| {
             lines.iter().find_map(|line| {
                 let (found, value) = line.split_once(": ")?;
@@ -139,7 +146,12 @@ impl Files {
         let condition = header("if-range").or_else(|| header("if-match"));
         let (head, body) = self.with(|inner| {
             inner.answered += 1;
-            let Some(file) = inner.files.get(&path) else {
+            let shown =
+                header("private-token").or_else(|| query.strip_prefix("private_token=").map(str::to_owned));
+            if inner.token.is_some() && shown != inner.token {
+                return ("HTTP/1.1 401 Unauthorized\r\ncontent-length: 0\r\n\r\n".to_owned(), Vec::new());
+            }
+            let Some(file) = inner.files.get(path) else {
                 return ("HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n".to_owned(), Vec::new());
             };
             let mut hasher = DefaultHasher::new();

@@ -113,7 +113,7 @@ fn a_host_gets_a_configuration_that_the_agent_takes_and_runs_it_by_the_packaged_
     let units = bench.evaluated(&module, "systemd.services")?;
     let agent = &units["deployinatord"];
     assert_eq!(agent["wantedBy"], json!(["multi-user.target"]));
-    assert_eq!(agent["path"], json!([programs, "/programs/nix", "/programs/openssh"]));
+    assert_eq!(agent["path"], json!([programs, "/programs/nix", "/programs/openssh", "/programs/nftables"]));
     assert_eq!(agent["restartTriggers"], json!([file]), "another configuration restarts the agent");
     assert_eq!(agent["stopIfChanged"], false);
     let holder = &units["deployinator-services"];

@@ -1,9 +1,21 @@
 //! Who may speak to agents, and for whom.
 
+mod bans;
 mod broken_host;
+mod certificates;
+mod defaults;
+mod forwarding;
+mod limits;
+mod output;
 mod people;
+mod sources;
+mod stock_clients;
 
-use std::{fs, os::unix::fs::MetadataExt as _, path::Path};
+use std::{
+    fs,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
+    path::Path,
+};
 
 use anyhow::{Context, Result, ensure};
 use api::v1::{
@@ -13,6 +25,36 @@ use demo::{programs::Released, releases::Recipe, trust};
 use serde_json::json;
 use tests::{PATIENCE, Stage, done, ends_with, policy, typed, within};
 use tonic::{Code, Streaming, codegen::tokio_stream::iter, transport::Endpoint};
+
+/// Makes a new key and certificate for a person in `folder`. Returns the environment of a command line that uses it.
+fn person(stage: &Stage, name: &str, folder: &str) -> Result<Vec<(String, String)>> {
+    let folder = stage.dir().join(folder);
+    trust::person(name, &folder)?;
+    Ok(vec![("DEPLOYINATOR_TLS".into(), folder.display().to_string())])
+}
+
+/// The audit lines of one agent for one call.
+fn audited(stage: &Stage, number: usize, call: &str) -> Result<Vec<serde_json::Value>> {
+    let log = fs::read_to_string(&stage.fleet.agents[number].log)?;
+    let lines = log.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
+    Ok(lines.filter(|line| line["audit"] == call).collect())
+}
+
+/// Starts all agents, and waits for their cluster.
+async fn started(mut stage: Stage) -> Result<Stage> {
+    stage.fleet.start_all()?;
+    stage.fleet.formed().await?;
+    Ok(stage)
+}
+
+/// A release whose `bin/serve` is this script.
+fn script_release(stage: &Stage, name: &str, script: &str) -> Result<String> {
+    let root = stage.dir().join(name);
+    fs::create_dir_all(root.join("bin"))?;
+    fs::write(root.join("bin/serve"), format!("#!/bin/sh\n{script}\n"))?;
+    fs::set_permissions(root.join("bin/serve"), fs::Permissions::from_mode(0o755))?;
+    Ok(root.display().to_string())
+}
 
 /// `deployinator ARGUMENTS` with the certificate in this folder, or with none.
 async fn asked(stage: &Stage, folder: Option<&Path>, arguments: &str) -> Result<(i32, String)> {

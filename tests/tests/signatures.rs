@@ -113,3 +113,22 @@ async fn what_a_host_ran_before_counts_there_and_a_new_host_needs_signatures() -
     done(&stage, &[new], &sign(&stage, &what, "bob")).await?;
     stage.all_on(&first).await.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_person_with_two_keys_counts_once_and_a_host_without_the_rule_is_named() -> Result<()> {
+    let Some(mut stage) = stage()? else { return Ok(()) };
+    let public = |file| fs::read_to_string(stage.dir().join(file));
+    let (laptop, desk) = (public("ann.pub")?, public("eve.pub")?);
+    fs::write(stage.dir().join("signers"), format!("ann@home {laptop}ann@work {laptop}ann@work {desk}"))?;
+    stage.fleet.add()?;
+    ensure!(require(&stage, 0)?.checks().await?.said.contains("lets only 1 sign"));
+    stage.fleet.start_all()?;
+    stage.fleet.formed().await?;
+    tests::says(&stage, "status", "h2: runs unsigned releases of web").await?;
+    let push = stage.push(&stage.release(&Recipe::good("release-1"))?, policy()).await?;
+    waits(&mut stage, "0 of 2").await?;
+    for key in ["ann", "eve"] {
+        done(&stage, &[0], &sign(&stage, &format!("r{} --yes", push.rollout), key)).await?;
+    }
+    waits(&mut stage, "ann@work is the same person as ann@home").await
+}

@@ -16,7 +16,7 @@ async fn a_stopped_service_stays_stopped_through_reboots_and_new_hosts_until_it_
         ends_with(&stage, &[], 0, "stop web --reason audit --yes --wait", (0, "web is stopped")).await?;
     let nothing_runs = |stage: &Stage| stage.fleet.agents.iter().all(|agent| service_pids(agent).is_empty());
     assert!(nothing_runs(&stage), "{said}");
-    ends_with(&stage, &[], 0, "status --check", (0, "stopped by ann: audit")).await?;
+    ends_with(&stage, &[], 0, "status --check", (0, "stopped by engineer (as ann): audit")).await?;
     let second = stage.release(&Recipe::good("release-2"))?;
     ends_with(&stage, &[], 0, &format!("push {second}"), (5, "`deployinator start web`")).await?;
 

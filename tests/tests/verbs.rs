@@ -73,7 +73,9 @@ async fn hosts_are_listed_drained_admitted_excluded_and_included_and_services_re
     assert!(silent.is_none(), "nobody is silent: {silent:#?}");
     let said = done(&stage, "hosts list").await?;
     assert!(
-        said.contains("drained by ann: disk") && said.contains("leader") && said.contains("voter"),
+        said.contains("drained by engineer (as ann): disk")
+            && said.contains("leader")
+            && said.contains("voter"),
         "{said}"
     );
     let said = done(&stage, "locks list").await?;
@@ -125,10 +127,7 @@ async fn a_silent_holder_loses_its_slot_to_whoever_breaks_it_and_a_gone_host_is_
     let ended = stage.watch_without(&push, &[number]).ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (Outcome::Completed, 0), "{ended:#?}");
     let events = done(&stage, "events --service web").await?;
-    assert!(
-        events.contains("broken, by ann (certificate engineer") && events.contains("): hangs"),
-        "{events}"
-    );
+    assert!(events.contains("broken, by engineer (as ann): hangs"), "{events}");
     Ok(())
 }
 
@@ -212,7 +211,7 @@ async fn a_migration_whose_end_nobody_saw_is_resolved_as_the_command_line_tells(
     assert!(resolved.contains("is failed, on your word"), "{resolved}");
     let over = run(&stage, &watch).await?;
     assert!(over.code == 1 && over.out.contains("failed in migration"), "{over:#?}");
-    assert!(done(&stage, "quarantine list").await?.contains("ann said so"));
+    assert!(done(&stage, "quarantine list").await?.contains("engineer (as ann) said so"));
     assert_eq!(stage.migrations_of("release-2"), 1, "it was not tried again");
     Ok(())
 }

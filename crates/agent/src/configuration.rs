@@ -17,7 +17,7 @@ use tracing::{error, info};
 use crate::outside;
 
 /// Keys that a reload takes up, by their beginnings. All others need a restart of the agent.
-const RELOADED: [&str; 3] = ["service.", "people.", "inventory.hosts"];
+const RELOADED: [&str; 4] = ["service.", "people.", "access.", "inventory.hosts"];
 
 /// Keys by their dotted names, with their values.
 pub(crate) type Keys = BTreeMap<String, String>;
@@ -110,11 +110,17 @@ impl Configuration {
             (Inventory::Static { .. }, hosts @ Inventory::Static { .. }) => hosts,
             (inventory, _) => inventory.clone(),
         };
-        let settings = Settings { people: new.people, services: new.services, inventory, ..started.clone() };
+        let settings = Settings {
+            people: new.people,
+            access: new.access,
+            services: new.services,
+            inventory,
+            ..started.clone()
+        };
         Ok(Version { settings: Arc::new(settings), keys: files.keys() })
     }
 
-    /// Takes up services, people and the list of hosts.
+    /// Takes up services, people, access and the list of hosts.
     pub(crate) fn reload(&self) {
         match self.on_disk() {
             (_, Some(problem)) => error!("the old settings stay: the configuration {problem}"),

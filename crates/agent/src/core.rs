@@ -23,6 +23,7 @@ use crate::{
     keys::Trust,
     leader::Leadership,
     link::Link,
+    masks::ServiceMasks,
     members::Members,
     outside::{Aws, Inventories},
     recovery::successor::Successor,
@@ -57,6 +58,8 @@ pub struct Parts {
     pub cgroups: Result<Delegation, NoCgroups>,
     /// Room for streams.
     pub stream_limits: StreamLimits,
+    /// The secret values that no output may contain.
+    pub masks: ServiceMasks,
     /// This run of the agent.
     pub proposer: String,
     /// The limit of open files that this run was given: what it starts has that one.

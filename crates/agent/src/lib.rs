@@ -52,7 +52,10 @@ pub mod stream_limits;
 mod installed;
 mod leaving;
 mod leftovers;
+mod log_writer;
 mod look;
+mod masks;
+mod metadata;
 mod moved;
 mod order;
 mod outside;
@@ -62,6 +65,7 @@ mod pair;
 mod people;
 mod services;
 mod signatures;
+mod sources;
 mod taken;
 
 use model::{HostId, fleet::Declaration};

@@ -12,6 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use crate::leader::Leadership;
 use model::{ClusterId, HostId, fleet::Fleet};
 use raft::{Node, Role};
 use tokio::{sync::mpsc, time::timeout};
@@ -70,6 +71,8 @@ pub struct LinkDeps {
     pub channels: Channels,
     /// Who is told of a cluster that took the place of this one.
     pub requests: mpsc::Sender<FormingRequest>,
+    /// What this agent knows while it leads.
+    pub leadership: Leadership,
 }
 
 /// An agent's way to the fleet machine. Clones share it.
@@ -95,6 +98,8 @@ struct Inner {
     told: Mutex<Option<(Instant, Vec<String>)>>,
     /// Who is next, while this agent leads.
     successors: Mutex<model::planner::Successors>,
+    /// Held from the check of a ban to its commit: two bans that each pass could cost the majority together.
+    banning: tokio::sync::Mutex<()>,
 }
 
 impl Link {
@@ -127,6 +132,7 @@ impl Link {
                 is_large: AtomicBool::new(false),
                 told: Mutex::default(),
                 successors: Mutex::default(),
+                banning: tokio::sync::Mutex::default(),
             }),
         }
     }

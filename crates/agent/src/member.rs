@@ -106,6 +106,7 @@ async fn begin(parts: Arc<Parts>, cluster: ClusterId) -> Result<Core, MemberErro
         members: members.clone(),
         channels: channels.clone(),
         requests: parts.requests.clone(),
+        leadership: leadership.clone(),
     };
     let link = Link::new(host.clone(), parts.proposer.clone(), cluster, node.clone(), deps);
     let (assign, assigned) = watch::channel(Arc::new(Assignment::default()));
@@ -287,6 +288,20 @@ async fn once(mut taken: watch::Receiver<bool>, then: impl Future<Output = ()>) 
     }
 }
 
+fn own_setup(parts: &Parts, roster: &Roster) -> Setup {
+    let (settings, credentials) =
+        (parts.configuration.settings(), parts.trust.as_ref().map(|trust| &trust.credentials));
+    let signed = settings.services.iter().filter(|(_, service)| service.signatures.is_some());
+    Setup {
+        roles: credentials.map(|_| people::digest(&settings)).unwrap_or_default(),
+        notices: services::notices(parts, roster),
+        ahead_ms: Some(0),
+        keys: credentials.map(tls::Credentials::keys).unwrap_or_default(),
+        expiries: credentials.map(tls::Credentials::expiries).unwrap_or_default(),
+        signed_services: signed.map(|(name, _)| name.to_string()).collect(),
+    }
+}
+
 async fn send_sightings(parts: Arc<Parts>, link: Link, running: watch::Receiver<Roster>, moved: Arc<Notify>) {
     let (interval, mut reloads) = (parts.settings.timers.sighting, parts.configuration.reloads());
     let (mut setup, mut looked) = (Setup::default(), None);
@@ -294,12 +309,13 @@ async fn send_sightings(parts: Arc<Parts>, link: Link, running: watch::Receiver<
         let is_reloaded = reloads.borrow_and_update().has_changed();
         if is_reloaded || looked.is_none_or(|at| NOTICES_INTERVAL <= clock::now().since(at)) {
             looked = Some(clock::now());
-            let roles = parts.trust.as_ref().map(|_| people::digest(&parts.configuration.settings().people));
-            let notices = services::notices(&parts, &running.borrow().clone());
-            setup = Setup { roles: roles.unwrap_or_default(), notices, ahead_ms: Some(0) };
+            setup = own_setup(&parts, &running.borrow().clone());
         }
         let seen = |(service, it): (&ServiceName, &Running)| {
-            Some((service.clone(), it.exit.seen.borrow().clone()?.into()))
+            let mut seen = it.exit.seen.borrow().clone()?;
+            seen.health.status =
+                seen.health.status.map(|status| parts.masks.of(service).known().excerpt(&status));
+            Some((service.clone(), seen.into()))
         };
         let now: Seen = running.borrow().iter().filter_map(seen).collect();
         // A leader needs no connection to itself.

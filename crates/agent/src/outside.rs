@@ -7,6 +7,7 @@ mod absent;
 #[cfg(feature = "aws")]
 mod aws;
 mod channel;
+mod headers;
 mod instance;
 mod origin;
 mod registrations;
@@ -28,6 +29,7 @@ pub(crate) use absent::{Arriving, Aws, AwsChannel, Ec2, Groups, ScalingGroup, Se
 #[cfg(feature = "aws")]
 pub(crate) use aws::{Arriving, Aws, AwsChannel, Ec2, Groups, ScalingGroup, SecretSource, Witness};
 pub(crate) use channel::AnyChannel;
+pub(crate) use headers::headers_for;
 pub(crate) use instance::{AT_START, FOR_A_CHECK, Unsettled, settled};
 pub(crate) use origin::Origins;
 

@@ -104,6 +104,12 @@ pub(crate) async fn two(dir: &Path) -> (Link, Arc<AtomicBool>) {
     let (host, cluster) = ("h1".parse().unwrap(), "blue".parse().unwrap());
     let members = Members::open(dir.join("peers.json"));
     let (requests, _) = tokio::sync::mpsc::channel(1);
-    let deps = LinkDeps { me: one, members, channels: Channels::default(), requests };
+    let deps = LinkDeps {
+        me: one,
+        members,
+        channels: Channels::default(),
+        requests,
+        leadership: crate::leader::Leadership::default(),
+    };
     (Link::new(host, "h1.run".to_owned(), cluster, first, deps), away)
 }

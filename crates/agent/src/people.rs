@@ -2,8 +2,13 @@
 
 use std::{collections::BTreeSet, fmt::Write as _};
 
-use config::People;
-use model::{Role, ServiceName, key::Owner};
+use config::Settings;
+use model::{
+    Role, ServiceName,
+    fleet::Ban,
+    key::{Owner, Verified},
+    time::WallTime,
+};
 use sha2::{Digest as _, Sha256};
 use tls::{Identity, Kind};
 
@@ -21,19 +26,35 @@ pub(crate) struct Person {
 }
 
 impl Person {
-    /// Anyone with a certificate of the fleet, or of the hosts' own account, may look.
-    pub(crate) fn recognise(people: &People, identity: &Identity) -> Result<Self, String> {
+    /// The person with this identity, unless its name is banned or its proof is older than its lifetime.
+    pub(crate) fn admit(
+        settings: &Settings,
+        identity: &Identity,
+        is_banned: impl Fn(&Ban) -> bool,
+        now: WallTime,
+    ) -> Result<Self, String> {
+        let person = Self::recognise(settings, identity)?;
+        let ban = Ban::Person(person.name.clone());
+        if is_banned(&ban) {
+            return Err(format!("{ban} is banned"));
+        }
+        match identity {
+            Identity::Proven(verified) if has_lapsed(settings, verified, now) => {
+                Err(format!("the key's proof is older than people.{}.lifetime", person.name))
+            }
+            _ => Ok(person),
+        }
+    }
+
+    fn recognise(settings: &Settings, identity: &Identity) -> Result<Self, String> {
         let (name, listed, known_by, identity) = match identity {
             Identity::Certified(name) if name.kind == Kind::Person => {
-                (name.own.clone(), people.get(&name.own), "certificate", name.to_string())
+                (name.own.clone(), settings.people.get(&name.own), "certificate", name.to_string())
             }
             Identity::Certified(name) => return Err(format!("{name} is a host, not a person")),
-            Identity::Proven(owner) => {
+            Identity::Proven(Verified { owner, .. }) => {
                 let known_by = if matches!(owner, Owner::Token { .. }) { "oidc" } else { "aws" };
-                let fitting = people.iter().filter(|(_, person)| person.is(owner));
-                let closest =
-                    fitting.max_by_key(|(_, person)| person.oidc.as_ref().map(|oidc| oidc.claims.len()));
-                let (name, listed) = match (closest, owner) {
+                let (name, listed) = match (closest(settings, owner), owner) {
                     (Some((name, person)), _) => (name.clone(), Some(person)),
                     (None, Owner::Aws { name, is_local: true, .. }) => (format!("aws.{name}"), None),
                     (None, _) => return Err(format!("no people.NAME.{known_by} fits {owner}")),
@@ -41,6 +62,9 @@ impl Person {
                 (name, listed, known_by, owner.to_string())
             }
         };
+        if listed.is_none() && settings.access.unlisted_may_view == Some(false) {
+            return Err(format!("{identity} is not in `people`, and access.unlisted is \"none\""));
+        }
         let (role, services) =
             listed.map_or((Role::Viewer, BTreeSet::new()), |it| (it.role, it.services.clone()));
         Ok(Self { name, known_by, identity, role, services })
@@ -66,9 +90,20 @@ impl Person {
     }
 }
 
+fn closest<'s>(settings: &'s Settings, owner: &Owner) -> Option<(&'s String, &'s config::Person)> {
+    let fitting = settings.people.iter().filter(|(_, person)| person.is(owner));
+    fitting.max_by_key(|(_, person)| person.oidc.as_ref().map(|oidc| oidc.claims.len()))
+}
+
+/// Whether a key has to be proven again, because of its owner's `lifetime`.
+pub(crate) fn has_lapsed(settings: &Settings, verified: &Verified, now: WallTime) -> bool {
+    let lifetime = closest(settings, &verified.owner).and_then(|(_, person)| person.lifetime);
+    lifetime.is_some_and(|lifetime| api::millis(lifetime) <= now.0.saturating_sub(verified.at.0))
+}
+
 /// The same on two hosts that give everybody the same role. Agents of different releases compare it.
-pub(crate) fn digest(people: &People) -> String {
-    let facts = people.iter().map(|(name, person)| {
+pub(crate) fn digest(settings: &Settings) -> String {
+    let facts = settings.people.iter().map(|(name, person)| {
         let oidc = person.oidc.as_ref().map(|oidc| (&oidc.issuer, &oidc.claims));
         serde_json::json!([
             name,
@@ -78,7 +113,12 @@ pub(crate) fn digest(people: &People) -> String {
             oidc
         ])
     });
-    let digest = Sha256::digest(facts.collect::<serde_json::Value>().to_string());
+    // Keys that older agents lack count only where they are set.
+    let lifetimes =
+        settings.people.iter().filter_map(|(name, person)| Some(serde_json::json!([name, person.lifetime?])));
+    let closed = (settings.access.unlisted_may_view == Some(false)).then(|| "unlisted: none".into());
+    let digest =
+        Sha256::digest(facts.chain(lifetimes).chain(closed).collect::<serde_json::Value>().to_string());
     digest[..8].iter().fold(String::new(), |mut text, byte| {
         let _ = write!(text, "{byte:02x}");
         text

@@ -1,5 +1,6 @@
 //! What the configuration asks of this host and does not get. None of it stops the agent: each stops a start, or is left out.
 
+mod exposure;
 mod unintended;
 
 use std::{net::SocketAddr, ops::RangeInclusive, path::Path};
@@ -46,6 +47,7 @@ pub fn warnings(settings: &Settings) -> Vec<String> {
         .chain(places)
         .chain(of_services)
         .chain(unintended::warnings(settings))
+        .chain(exposure::warnings(settings, rustix::process::geteuid().is_root()))
         .chain(crate::leftovers::notices(settings).into_iter().map(|notice| format!("this host {notice}")))
         .collect()
 }
@@ -186,14 +188,18 @@ mod tests {
 
     fn settings(state_dir: &Path, service: &str) -> Settings {
         let text = format!("[agent]\nstate_dir = {state_dir:?}\n[service.web]\nport = 9\n{service}");
-        let sources = [("1.toml".to_owned(), config::EXAMPLE.to_owned()), ("2.toml".to_owned(), text)];
+        let sources = [
+            ("1.toml".to_owned(), config::EXAMPLE.replace("user = \"web\"\n", "")),
+            ("2.toml".to_owned(), text),
+        ];
         config::parse("test", &sources).unwrap()
     }
 
     #[test]
     fn nothing_is_wanting_where_nothing_is_asked_for() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(warnings(&settings(dir.path(), "")), [""; 0]);
+        let own = if rustix::process::geteuid().is_root() { "user = 'root'" } else { "" };
+        assert_eq!(warnings(&settings(dir.path(), own)), [""; 0]);
     }
 
     #[test]

@@ -19,6 +19,7 @@ use tokio::{
 
 use crate::{
     configuration::Configuration,
+    log_writer::Record,
     outside::{self, Unsettled},
     run::Ended,
 };
@@ -120,7 +121,7 @@ fn check(settings: &Settings, asked: Option<Runtime>) -> ExitCode {
     let asked = asked.or_else(|| has_secrets.then(waiting)?.ok());
     let outside = asked.map(|runtime| runtime.block_on(about_outside(settings))).unwrap_or_default();
     for warning in crate::preflight::warnings(settings).into_iter().chain(outside) {
-        eprintln!("warning: {warning}");
+        eprintln!("warning: {}", model::output::redact(&warning));
     }
     let agent = &settings.agent;
     let zone = agent.zone.as_ref().map(|zone| format!(" in {zone}")).unwrap_or_default();
@@ -240,8 +241,9 @@ fn log(settings: &Settings) {
     // openraft tells every message at info, and every one that is lost as a warning. Who wants that names it in the filter.
     let quiet = if settings.agent.log.contains("openraft") { "" } else { ",openraft=error" };
     let filter = tracing_subscriber::EnvFilter::new(format!("{}{quiet}", settings.agent.log));
-    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
-    match settings.agent.log_format {
+    let format = settings.agent.log_format;
+    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(move || Record::new(format));
+    match format {
         LogFormat::Text => builder.with_ansi(false).init(),
         LogFormat::Json => builder.json().init(),
     }

@@ -28,6 +28,7 @@ use crate::{
     grpc::{self, Backend, ListenError, Pictures, Reception, Strangers},
     keys::Trust,
     leader::Leadership,
+    masks::ServiceMasks,
     members::Members,
     outside::{self, Aws, Inventories, OutsideError},
     preflight,
@@ -108,12 +109,18 @@ async fn rescue(settings: &Settings, state: &StateDir, open_files: Option<u64>) 
     let needs_aws = settings.services.values().any(|service| !service.secrets.is_empty());
     let aws = if needs_aws { outside::open(settings).await } else { Ok(None) };
     let opened = aws.map_err(RunError::from).and_then(|aws| {
-        Ok((Arc::new(Stores::open(&settings.store, state, aws.clone()).map_err(RunError::Store)?), aws))
+        Ok((Arc::new(Stores::open(settings, state, aws.clone()).map_err(RunError::Store)?), aws))
     });
     match opened {
         Ok((store, aws)) => {
-            let ground =
-                Ground { settings, store: &store, aws: aws.as_ref(), cgroups: &cgroups(), open_files };
+            let ground = Ground {
+                settings,
+                store: &store,
+                aws: aws.as_ref(),
+                cgroups: &cgroups(),
+                open_files,
+                masks: &ServiceMasks::default(),
+            };
             services::rescue(&ground, state).await;
         }
         Err(error) => warn!(error = %ports::fault::Chain(&error), "services that are down cannot be started"),
@@ -155,6 +162,7 @@ async fn serve(
         configuration: configuration.clone(),
         members: parts.members.clone(),
         strangers: Strangers::default(),
+        leadership: parts.leadership.clone(),
     };
     let cell = Cell::new(parts);
     let (driver, forming) = Driver::open(cell.clone(), requested)?;
@@ -223,7 +231,7 @@ fn parts(
 ) -> Result<Parts, RunError> {
     let (Ends { failed, stop, requests }, settings) = (ends, configuration.settings());
     let record: Record = durable::read(&state.forming())?.unwrap_or_default();
-    let store = Stores::open(&settings.store, &state, aws.clone()).map_err(RunError::Store)?;
+    let store = Stores::open(&settings, &state, aws.clone()).map_err(RunError::Store)?;
     let members = Members::open(state.peers());
     let credentials = trust.as_ref().map(|trust| trust.credentials.clone());
     let channels = Channels::of(settings.agent.listen.ip(), security::connector(credentials, &settings));
@@ -246,6 +254,7 @@ fn parts(
         leadership: Leadership::default(),
         store: Arc::new(store),
         stream_limits: StreamLimits::default(),
+        masks: ServiceMasks::default(),
         open_files,
         predecessors: record.predecessors,
         requests,

@@ -59,15 +59,8 @@ impl Secrets {
         state: &Path,
         service: &ServiceName,
     ) -> Self {
-        let root = in_memory();
-        let file = root.join(state.strip_prefix("/").unwrap_or(state)).join(format!("{service}.env"));
-        let kept = Kept { wanted, root, file };
+        let kept = Kept { wanted, root: in_memory(), file: file_of(state, service) };
         Self { service: service.clone(), source, kept, last: Mutex::default() }
-    }
-
-    /// The environment file with the last ones.
-    pub(crate) fn file(&self) -> &Path {
-        &self.kept.file
     }
 
     /// Reads them, unless that was done no longer ago than `age`.
@@ -117,6 +110,21 @@ impl Secrets {
         });
         join_all(read).await
     }
+}
+
+fn file_of(state: &Path, service: &ServiceName) -> PathBuf {
+    in_memory().join(state.strip_prefix("/").unwrap_or(state)).join(format!("{service}.env"))
+}
+
+/// The environment files of a service, followed by the one with its secrets.
+pub(crate) fn environment_files(
+    state: &Path,
+    service: &ServiceName,
+    mine: &config::Service,
+) -> Vec<EnvironmentFile> {
+    let secrets = (!mine.secrets.is_empty())
+        .then(|| EnvironmentFile { path: file_of(state, service), optional: false });
+    mine.programs.environment_files.iter().cloned().chain(secrets).collect()
 }
 
 /// A folder in memory, where secrets outlive the agent.

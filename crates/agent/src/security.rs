@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use config::{Settings, Tls};
 use model::Role;
 use ports::fault::Chain;
-use tls::{Book, Connector, Credentials, FilesError, Kind, Name, OwnKey, Sources};
+use tls::{Book, Connector, Credentials, FilesError, Kind, Name, OwnKey, Sources, WARNING_PERIOD};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
@@ -19,8 +19,7 @@ use crate::{
 
 /// Time between two looks at the files.
 const LOOK: Duration = Duration::from_secs(10);
-/// A certificate that ends sooner is worth a warning, once a day.
-const SOON: Duration = Duration::from_secs(14 * 24 * 60 * 60);
+/// Time between two warnings of an expiry.
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Why this host's certificate cannot be used.
@@ -47,7 +46,9 @@ pub enum SecurityError {
 /// See [`SecurityError`].
 pub(crate) fn from_files(settings: &Settings) -> Result<Option<Credentials>, SecurityError> {
     let Some(Tls { folder, ca, .. }) = &settings.transport.tls else { return Ok(None) };
-    ca.as_deref().map(|ca| tls::ca_warning(ca, settings.cluster.name.as_str(), SOON)).transpose()?;
+    ca.as_deref()
+        .map(|ca| tls::ca_warning(ca, settings.cluster.name.as_str(), WARNING_PERIOD))
+        .transpose()?;
     let Some(folder) = folder else { return Ok(None) };
     let credentials = Credentials::open(folder)?;
     let (name, host) = (credentials.name(), settings.agent.host.clone());
@@ -101,7 +102,7 @@ pub(crate) fn warnings(settings: &Settings) -> Vec<String> {
     }
     // The agent does not start with files that it cannot use, and says so itself.
     let files = from_files(settings).ok().flatten();
-    let ends = files.and_then(|credentials| credentials.ends_within(SOON)).map(|end| ends(&end));
+    let ends = files.as_ref().map(expiries).unwrap_or_default();
     let open = insecure.then(|| {
         "transport.insecure = true: hosts of the fleet may still speak plaintext; once all of them have transport.tls, `deployinator cluster require-tls` ends that".to_owned()
     });
@@ -125,7 +126,7 @@ pub(crate) fn warnings(settings: &Settings) -> Vec<String> {
     };
     let spare = settings.transport.tls.as_ref().and_then(|tls| {
         let cluster = &settings.cluster.name;
-        let why = tls::ca_warning(tls.ca.as_ref()?, cluster.as_str(), SOON).ok()??;
+        let why = tls::ca_warning(tls.ca.as_ref()?, cluster.as_str(), WARNING_PERIOD).ok()??;
         Some(format!(
             "transport.ca {why}, so no admin certificate will work while AWS is down; `deployinator ca new {cluster}` makes another one"
         ))
@@ -133,10 +134,14 @@ pub(crate) fn warnings(settings: &Settings) -> Vec<String> {
     ends.into_iter().chain(open).chain(nobody).chain(locked_out).chain(spare).collect()
 }
 
-fn ends(end: &str) -> String {
-    format!(
-        "the certificate of transport.tls ends at {end}: others refuse this host then. Put a newer one there; it is read within seconds"
-    )
+fn expiries(credentials: &Credentials) -> Vec<String> {
+    let tls::Expiries { certificate, ca } = credentials.expiries();
+    let renew = "and other hosts refuse an expired one. Put a newer one there; it is read within seconds";
+    let certificate = certificate.map(|expiry| format!("the certificate of transport.tls {expiry}, {renew}"));
+    let replace =
+        "which ends all its certificates. Replace it, as the guide's page on certificates describes";
+    let ca = ca.map(|expiry| format!("a CA of transport {expiry}, {replace}"));
+    certificate.into_iter().chain(ca).collect()
 }
 
 /// Reads the files again when they change, and says in time that a certificate ends.
@@ -161,11 +166,11 @@ pub(crate) async fn renew(credentials: Credentials, stop: CancellationToken) {
                 }
             }
         }
-        if told.is_none_or(|told| DAY <= told.elapsed())
-            && let Some(end) = credentials.ends_within(SOON)
-        {
-            told = Some(Instant::now());
-            warn!("{}", ends(&end));
+        if told.is_none_or(|told| DAY <= told.elapsed()) {
+            for warning in expiries(&credentials) {
+                told = Some(Instant::now());
+                warn!("{warning}");
+            }
         }
     }
 }

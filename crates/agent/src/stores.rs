@@ -1,9 +1,14 @@
 //! The release store that the configuration asks for, as one service uses it.
 
-use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
-use config::{NixStore, Programs, Store as Settings};
-use model::{Release, ReleaseId, ServiceName, StageProgress, fleet::Assignment};
+use config::{NixStore, Settings, Store};
+use model::{Release, ReleaseId, ServiceName, StageProgress, fleet::Assignment, host::Ledger};
 use ports::{
     Fault, FaultKind, ReleaseStore,
     store::{NotARelease, Progress},
@@ -13,6 +18,7 @@ use tokio::sync::watch;
 
 use crate::{
     outside::{Aws, Origins},
+    sources,
     state::StateDir,
 };
 
@@ -38,9 +44,30 @@ struct User {
     assignments: watch::Receiver<Arc<Assignment>>,
     user: Option<String>,
     group: Option<String>,
+    sources: Vec<String>,
+    /// The releases that it has run, or staged from one of its sources. Others in the store are other services'.
+    own: Arc<Mutex<BTreeSet<ReleaseId>>>,
 }
 
 impl User {
+    fn own(&self) -> MutexGuard<'_, BTreeSet<ReleaseId>> {
+        self.own.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The agent that took the push may not have this service, and so not know its sources.
+    fn admit(&self, release: &Release) -> Result<(), Fault> {
+        let mut own = self.own();
+        match sources::outside(&self.sources, &self.service, &release.source) {
+            Some(why) if !own.contains(&release.id) => {
+                Err(Fault::new(FaultKind::Permanent, format!("stage {}", release.source), why))
+            }
+            _ => {
+                own.extend((!self.sources.is_empty()).then(|| release.id.clone()));
+                Ok(())
+            }
+        }
+    }
+
     /// The number of the user; none is the agent's own. Looked up each time: it may be made while the agent runs.
     async fn number(&self) -> Result<Option<u32>, Fault> {
         let (user, group) = (self.user.clone(), self.group.clone());
@@ -60,12 +87,13 @@ impl Stores {
     /// # Errors
     /// Its folders cannot be used.
     pub fn open(settings: &Settings, state: &StateDir, aws: Option<Aws>) -> Result<Self, Fault> {
-        let kind = match settings {
-            Settings::Directory { keep_releases } => {
+        let kind = match &settings.store {
+            Store::Directory { keep_releases } => {
                 let directories = directory::Store::open(state.releases(), *keep_releases);
-                directories.map(|store| Kind::Directory(directory::Archives::new(store, Origins::new(aws))))
+                let origins = Origins::new(aws, settings.headers.clone());
+                directories.map(|store| Kind::Directory(directory::Archives::new(store, origins)))
             }
-            Settings::Nix(settings) => nixstore::Store::open(options(settings, state)).map(Kind::Nix),
+            Store::Nix(settings) => nixstore::Store::open(options(settings, state)).map(Kind::Nix),
         };
         Ok(Self { kind: kind?, user: None })
     }
@@ -75,11 +103,14 @@ impl Stores {
     pub fn used_by(
         &self,
         service: &ServiceName,
-        programs: &Programs,
+        mine: &config::Service,
+        ledger: &Ledger,
         assignments: watch::Receiver<Arc<Assignment>>,
     ) -> Arc<Self> {
-        let (user, group) = (programs.user.clone(), programs.group.clone());
-        let user = User { service: service.clone(), assignments, user, group };
+        let (user, group) = (mine.programs.user.clone(), mine.programs.group.clone());
+        let own = Arc::new(Mutex::new(ledger.ran().cloned().collect()));
+        let user =
+            User { service: service.clone(), assignments, user, group, sources: mine.sources.clone(), own };
         Arc::new(Self { kind: self.kind.clone(), user: Some(user) })
     }
 }
@@ -111,6 +142,7 @@ impl ReleaseStore for Stores {
     }
 
     async fn stage(&self, release: &Release, progress: &Progress) -> Result<(), Fault> {
+        self.user.as_ref().map_or(Ok(()), |user| user.admit(release))?;
         match &self.kind {
             Kind::Directory(store) => {
                 store.stage(release, progress).await?;
@@ -150,10 +182,14 @@ impl ReleaseStore for Stores {
     }
 
     async fn staged(&self) -> Result<BTreeSet<ReleaseId>, Fault> {
-        match &self.kind {
-            Kind::Directory(store) => store.staged().await,
-            Kind::Nix(store) => store.staged().await,
-        }
+        let staged = match &self.kind {
+            Kind::Directory(store) => store.staged().await?,
+            Kind::Nix(store) => store.staged().await?,
+        };
+        Ok(match self.user.as_ref().filter(|user| !user.sources.is_empty()) {
+            Some(user) => &staged & &user.own(),
+            None => staged,
+        })
     }
 
     /// First what has failed or was never finished, and only then what has completed: an operator may want to go back to it.

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use model::fleet::{Caller, Operator};
 use model::{Fence, Policy, RolloutId, fleet::Provenance};
 use serde::{Serialize, Serializer};
 
@@ -63,6 +64,7 @@ dated! {
     StatusResponse answered_by,
     HistoryResponse answered_by,
     ClusterShowResponse answered_by,
+    ListBansResponse answered_by,
     Backup taken_by,
 }
 
@@ -209,6 +211,15 @@ fn exit_of(outcome: i32, said: Option<u32>) -> u8 {
 /// A code that this version does not know is a failure.
 fn known_exit(code: u32) -> u8 {
     u8::try_from(code).ok().filter(|code| *code <= Exit::Superseded.code()).unwrap_or(Exit::Failed.code())
+}
+
+impl v1::Operator {
+    /// The verified caller, followed by the typed name if that differs.
+    #[must_use]
+    pub fn attribution(&self) -> String {
+        let caller = self.caller.as_ref().map(|it| Box::new(Caller::new(&it.known_by, &it.name)));
+        Operator { caller, ..Operator::new(&self.name, "") }.attribution()
+    }
 }
 
 /// `git 1a2b3c4 by ann, https://ci.example.com/12`.

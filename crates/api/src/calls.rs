@@ -113,6 +113,9 @@ table! {
     ClusterBackup      Admin     LeaderOrStale  Question  false   60
     ClusterRecover     Admin     Asked          Never     true    60
     RequireTls         Admin     Leader         Freely    false   10
+    AddBan             Admin     Leader         Freely    false   10
+    LiftBan            Admin     Leader         Freely    false   5
+    ListBans           Viewer    LeaderOrStale  Question  false   5
     ClusterShow        Viewer    LeaderOrStale  Question  false   5
     WhoAmI             Viewer    Asked          Question  false   5
 }
@@ -124,10 +127,28 @@ impl Call {
         Self::ALL.iter().copied().find(|call| call.rules().name == name)
     }
 
-    /// Whether it becomes an entry of the log, so that its caller signs it.
+    /// The call at this path of HTTP.
+    pub(crate) fn at(path: &str) -> Option<Self> {
+        path.rsplit('/').next().and_then(Self::named)
+    }
+
+    /// Whether it becomes an entry of the log.
+    #[must_use]
+    pub fn is_proposed(self) -> bool {
+        self.rules().answers == Answers::Leader && self.rules().repeat != Repeat::Question
+    }
+
+    /// Whether an agent may pass the call itself on to another one.
+    #[must_use]
+    pub fn is_forwarded(self) -> bool {
+        self == Self::ClusterRecover
+            || (self.rules().repeat == Repeat::Question && self.rules().answers != Answers::Asked)
+    }
+
+    /// Whether its caller signs it, because another agent may have to check the caller's role.
     #[must_use]
     pub fn is_signed(self) -> bool {
-        self.rules().answers == Answers::Leader && self.rules().repeat != Repeat::Question
+        Role::Viewer < self.rules().role && (self.is_proposed() || self.is_forwarded())
     }
 }
 
@@ -154,6 +175,8 @@ macro_rules! operations {
             admit_host HostRequest AdmitHost,
             remove_host RemoveHostRequest RemoveHost,
             require_tls RequireTlsRequest RequireTls,
+            add_ban BanRequest AddBan,
+            lift_ban BanRequest LiftBan,
         }
     };
 }

@@ -316,6 +316,13 @@ impl v1::deployinator_server::Deployinator for Playing {
         Ok(Response::new(v1::WhoAmIResponse { name, known_by, role, answered_by, ..Default::default() }))
     }
 
+    async fn list_bans(&self, _: Request<v1::ListBansRequest>) -> Answer<v1::ListBansResponse> {
+        let by = Some(model::fleet::Operator::new("ann", "lost laptop").into());
+        let [kind, name, note] = ["person", "bob", "deployer"].map(str::to_owned);
+        let bans = vec![v1::Ban { kind, name, by, at_ms: 0, note }];
+        Ok(Response::new(v1::ListBansResponse { bans, answered_by: "h1".into(), ..Default::default() }))
+    }
+
     async fn statement(&self, _: Request<v1::StatementRequest>) -> Answer<v1::StatementResponse> {
         Err(unscripted())
     }

@@ -17,11 +17,13 @@ pub mod exit;
 #[cfg(any(test, feature = "fake"))]
 pub mod fake;
 pub mod kept;
+pub mod limits;
 mod logs;
 mod operation;
 pub mod refusal;
 #[cfg(test)]
 mod released;
+mod texts;
 pub mod warrant;
 mod words;
 
@@ -39,6 +41,7 @@ pub use cursor::InvalidCursor;
 pub use exit::Exit;
 pub use logs::{LogPlaces, LogSpot};
 pub use operation::Operation;
+pub use texts::{Edit, Texts};
 pub use warrant::Signing;
 pub use words::{code, word};
 

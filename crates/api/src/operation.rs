@@ -1,7 +1,7 @@
 //! What is asked of the fleet and answered with "done": everything but what begins a rollout.
 
 use model::{
-    fleet::{Act, Evidence, Lock, Operator, Request},
+    fleet::{Act, Ban, Evidence, Lock, Operator, Request},
     signature::Signature,
 };
 use tonic::{Response, Status};
@@ -11,7 +11,7 @@ use crate::{
     calls::Call,
     convert::{Given as _, Invalid, asker, named, needed, read},
     operations,
-    v1::{self, break_lock_request, deployinator_client::DeployinatorClient},
+    v1::{self, ban_request::Subject, break_lock_request, deployinator_client::DeployinatorClient},
 };
 
 macro_rules! define {
@@ -90,6 +90,8 @@ impl Operation {
             Self::Start(it) => (&it.service, format!("start {}", it.service)),
             Self::DrainServices(it) => return (None, format!("drain {}", it.host)),
             Self::RemoveHost(it) => return (None, format!("remove host {}", it.host)),
+            Self::AddBan(it) => return (None, format!("ban {}", subject(it))),
+            Self::LiftBan(it) => return (None, format!("lift the ban of {}", subject(it))),
             Self::RequireTls(it) => {
                 return (None, if it.undo { "allow plaintext" } else { "require TLS" }.into());
             }
@@ -155,11 +157,37 @@ impl TryFrom<Operation> for Act {
                 let host = named("host", &it.host)?;
                 return Ok(Self::Depart { host, evidence: Evidence::Removed(asker(it.by)?) });
             }
+            Operation::AddBan(it) => return Ok(Self::Ban { ban: banned(it.subject)?, by: asker(it.by)? }),
+            Operation::LiftBan(it) => {
+                return Ok(Self::LiftBan { ban: banned(it.subject)?, by: asker(it.by)? });
+            }
             Operation::RequireTls(it) => {
                 return Ok(Self::RequireTls { required: !it.undo, by: asker(it.by)? });
             }
         };
         Ok(Self::Ask { service: named("service", &service)?, by: asker(by)?, request })
+    }
+}
+
+fn banned(subject: Option<Subject>) -> Result<Ban, Invalid> {
+    match needed("subject", subject)? {
+        Subject::Person(name) => Ban::person(&name).map_err(|error| Invalid::new("person", error.problem)),
+        Subject::Host(host) => named("host", &host).map(Ban::Host),
+        Subject::Key(key) => named("key", &key).map(Ban::Key),
+    }
+}
+
+fn subject(request: &v1::BanRequest) -> String {
+    banned(request.subject.clone()).map_or_else(|_| "an invalid subject".into(), String::from)
+}
+
+impl From<Ban> for Subject {
+    fn from(ban: Ban) -> Self {
+        match ban {
+            Ban::Person(name) => Self::Person(name),
+            Ban::Host(host) => Self::Host(host.into()),
+            Ban::Key(key) => Self::Key(key.into()),
+        }
     }
 }
 

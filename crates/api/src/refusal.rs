@@ -1,6 +1,8 @@
 //! How "no" travels: a gRPC status with the exit code and the next step in its metadata.
 
-use model::{ServiceName, fleet::Refusal};
+use std::net::SocketAddr;
+
+use model::{ServiceName, fleet::Refusal, output::redact};
 use tonic::{Code, Status, metadata::MetadataValue};
 
 use crate::{answers::Stale, convert::Invalid, exit::Exit};
@@ -12,6 +14,8 @@ pub const NEXT_KEY: &str = "deployinator-next";
 
 /// Metadata key that an answer has when what was asked for may still be done: a leader may have taken it, and its answer was lost.
 pub const UNSURE_KEY: &str = "deployinator-unsure";
+/// Metadata key of the address of the agent that takes the call without a signature.
+pub const ASK_KEY: &str = "deployinator-ask";
 
 /// Longest text of a refusal. It travels in a header, and clients take 16 KiB of these at most, each byte that is not ASCII as three.
 const TEXT_LIMIT_BYTES: usize = 4096;
@@ -27,11 +31,11 @@ fn bounded(mut text: String) -> String {
 /// "No", with an exit code and, where there is one, a next step.
 #[must_use]
 pub fn status(code: Code, exit: Exit, text: impl Into<String>, next: Option<&str>) -> Status {
-    let mut status = Status::new(code, bounded(text.into()));
+    let mut status = Status::new(code, bounded(redact(&text.into()).into_owned()));
     let metadata = status.metadata_mut();
     metadata.insert(EXIT_KEY, MetadataValue::from(u32::from(exit.code())));
     let ascii: Option<String> =
-        next.map(|next| next.chars().map(|c| if matches!(c, ' '..='~') { c } else { '?' }).collect());
+        next.map(|next| redact(next).chars().map(|c| if matches!(c, ' '..='~') { c } else { '?' }).collect());
     if let Some(Ok(next)) = ascii.map(|ascii| ascii.parse()) {
         metadata.insert(NEXT_KEY, next);
     }
@@ -90,6 +94,15 @@ pub fn unknown(text: impl Into<String>, next: &str) -> Status {
 #[must_use]
 pub fn rejected(text: impl Into<String>, next: Option<&str>) -> Status {
     status(Code::FailedPrecondition, Exit::Rejected, text, next)
+}
+
+/// Adds the agent to ask instead.
+#[must_use]
+pub fn asking(agent: SocketAddr, mut status: Status) -> Status {
+    if let Ok(address) = agent.to_string().parse() {
+        status.metadata_mut().insert(ASK_KEY, address);
+    }
+    status
 }
 
 impl From<Invalid> for Status {

@@ -1,4 +1,4 @@
-//! Signed calls. A change reaches the leader through any agent, so its caller signs it: that agent can then neither make one up nor alter it.
+//! Signed calls. A call reaches the leader through any agent, so its caller signs it: that agent can then neither make one up nor alter it.
 
 use std::{
     task::{Context, Poll},
@@ -60,25 +60,34 @@ impl Service<http::Request<Body>> for Signing {
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         // It is this one that is ready, not its clone.
         let Self { mut channel, credentials } = std::mem::replace(self, self.clone());
-        let call =
-            request.uri().path().rsplit('/').next().and_then(Call::named).filter(|call| call.is_signed());
+        let call = Call::at(request.uri().path()).filter(|call| call.is_signed());
         Box::pin(async move {
             let Some((call, credentials)) = call.zip(credentials) else {
                 return Ok(channel.call(request).await?);
             };
             let (mut head, body) = request.into_parts();
             let body = body.collect().await?.to_bytes();
-            let message = body.get(PREFIX_BYTES..).filter(|message| message.len() <= REQUEST_LIMIT_BYTES);
+            let message = first_message(&body).filter(|message| message.len() <= REQUEST_LIMIT_BYTES);
             if let Some(warrant) =
                 message.and_then(|message| sign(&credentials, call, message, SystemTime::now()))
             {
                 let mut metadata = MetadataMap::from_headers(head.headers);
-                metadata.insert_bin(KEY, MetadataValue::from_bytes(&warrant.encode_to_vec()));
+                attach(&warrant, &mut metadata);
                 head.headers = metadata.into_headers();
             }
             Ok(channel.call(http::Request::from_parts(head, Body::new(Full::new(body)))).await?)
         })
     }
+}
+
+pub(crate) fn first_message(body: &[u8]) -> Option<&[u8]> {
+    let ([_, length @ ..], rest) = body.split_first_chunk::<PREFIX_BYTES>()?;
+    rest.get(..usize::try_from(u32::from_be_bytes(*length)).ok()?)
+}
+
+/// Adds a warrant to a call.
+pub fn attach(warrant: &v1::Warrant, metadata: &mut MetadataMap) {
+    metadata.insert_bin(KEY, MetadataValue::from_bytes(&warrant.encode_to_vec()));
 }
 
 /// Signs the encoded request of a call.
@@ -102,7 +111,7 @@ pub fn of(metadata: &MetadataMap) -> Option<v1::Warrant> {
 }
 
 /// What a key has signed. Whose key that is, and what its owner may do, is not known yet.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Signed {
     /// The key.
     pub key: KeyId,
@@ -125,6 +134,11 @@ impl Signed {
         let ticket =
             (number.len() <= NUMBER_LIMIT_BYTES).then_some(Ticket { ends: WallTime(ends_ms), number })?;
         Some(Self { key, fleet, call: Call::named(&call)?, ticket, request })
+    }
+
+    /// Whether this is the request that was signed.
+    pub fn is_for<M: Message + Default + PartialEq>(&self, request: &M) -> bool {
+        M::decode(&self.request[..]).is_ok_and(|signed| signed == *request)
     }
 
     /// What the fleet is to do. A push names only a source: `release` says what that stands for.

@@ -12,7 +12,7 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use ports::{
     Channel, Fault, FaultKind,
-    channel::{LIMIT_BYTES, Poll, Said, Web},
+    channel::{Headers, LIMIT_BYTES, Poll, Said, Web},
 };
 use tokio::{net::TcpStream, time::timeout};
 
@@ -23,6 +23,7 @@ pub(crate) const LIMIT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone)]
 pub struct Http {
     web: Web,
+    headers: Headers,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -57,7 +58,13 @@ impl Http {
     /// At this address.
     #[must_use]
     pub fn new(web: &Web) -> Self {
-        Self { web: web.clone() }
+        Self { web: web.clone(), headers: Headers::default() }
+    }
+
+    /// The same, with these headers in each request.
+    #[must_use]
+    pub fn with_headers(self, headers: Headers) -> Self {
+        Self { headers, ..self }
     }
 
     async fn get(&self, known: Option<&str>) -> Result<Poll, Failed> {
@@ -81,6 +88,8 @@ impl Http {
             .header(header::USER_AGENT, "deployinator")
             .header(header::CONNECTION, "close");
         let request = headers.iter().fold(request, |request, (name, value)| request.header(name, *value));
+        let request =
+            self.headers.0.iter().fold(request, |request, (name, value)| request.header(name, value));
         let request = request.body(Empty::<Bytes>::new());
         let request = request.map_err(|error| Failed::Ask(authority.clone(), error.into()))?;
         sender.send_request(request).await.map_err(broken)

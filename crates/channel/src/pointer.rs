@@ -104,6 +104,9 @@ impl Pointer {
         } else {
             Self { source: text.to_owned(), provenance: Provenance::default() }
         };
+        if pointer.source.is_empty() {
+            return Err(Unfit::Empty);
+        }
         if SOURCE_LIMIT_BYTES < pointer.source.len() || pointer.source.contains(char::is_control) {
             return Err(Unfit::Path);
         }
@@ -124,6 +127,32 @@ pub fn mark(said: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_empty_path_is_no_pointer() {
+        assert_eq!(Pointer::read(br#"{"path": ""}"#), Err(Unfit::Empty));
+    }
+
+    #[test]
+    fn fuzzed_pointers_are_refused_or_are_one_bounded_line() {
+        let json = r#"{"path": "/nix/store/a-b", "git_rev": "ü\u001b", "run": [7], "author": null}"#;
+        let utf16: Vec<u8> = "\u{feff}/srv/1\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let seeds = [
+            json.as_bytes(),
+            b"s3://b/k.tar.zst\n",
+            br#"[{"outputs": {"out": "/a"}}]"#,
+            br#"{"path": "a"}"#,
+            &utf16,
+        ];
+        ports::fuzz::Fuzzer::run(5000, |fuzzer| {
+            let seed = fuzzer.pick(&seeds);
+            let Ok(Pointer { source, provenance }) = Pointer::read(&fuzzer.mutate(seed)) else { return };
+            assert!((1..=SOURCE_LIMIT_BYTES).contains(&source.len()), "{source:?}");
+            let labels = [provenance.git_rev, provenance.ci_run, provenance.author];
+            assert!(labels.iter().all(|label| label.len() <= PROVENANCE_LIMIT_BYTES));
+            assert!(!(source + &labels.concat()).contains(char::is_control));
+        });
+    }
 
     const PATH: &str = "/nix/store/mxgjd2a4zyan9szh09sv6kyxp21zyv6h-web-1.2";
 

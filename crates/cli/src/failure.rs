@@ -3,6 +3,7 @@
 use std::io::Write as _;
 
 use api::{ClientError, Exit};
+use model::output::{neutral_json, redact};
 use serde_json::json;
 
 use crate::render;
@@ -27,7 +28,7 @@ impl Failure {
         if json {
             let text = json!({ "error": self.text, "next": self.next, "exit_code": self.exit.code() });
             // The exit code says it all the same.
-            let _ = writeln!(std::io::stdout(), "{text}");
+            let _ = writeln!(std::io::stdout(), "{}", neutral_json(&redact(&text.to_string())));
             return;
         }
         eprintln!("{}", render::for_errors(&format!("deployinator: {}", self.text)));

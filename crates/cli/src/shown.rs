@@ -119,7 +119,11 @@ pub(crate) fn unchecked_agents() -> Failure {
 
 fn of_folder(folder: &Path, pinned: &[KeyId]) -> Result<Credentials, Failure> {
     let next = "`deployinator ca person NAME` makes a folder with ca.crt, tls.crt and tls.key";
-    let credentials = Credentials::open(folder).map_err(|error| usage(Chain(&error).to_string(), next))?;
+    let replace =
+        "the fleet needs a new CA, and you a certificate of it: see the guide's page on certificates";
+    let credentials = Credentials::open(folder).map_err(|error| {
+        usage(Chain(&error).to_string(), if error.is_expired_ca() { replace } else { next })
+    })?;
     // Agents that this user has checked by AWS are known without it.
     let mut agents = pinned.to_vec();
     for (fleets, fleet) in Fleets::of_user().iter().zip(credentials.fleets()) {

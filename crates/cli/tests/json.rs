@@ -141,6 +141,7 @@ fn examples() -> Vec<Example> {
         example("locks break", "locks break h2 --service web --reason it_burned --yes", script()),
         example("hosts list", "hosts list", script()),
         example("whoami", "whoami", script()),
+        example("ban list", "ban list", script()),
         drained("hosts drain --wait", "hosts drain h4 --wait"),
         example("hosts admit", "hosts admit h4", script()),
         example("hosts exclude", "hosts exclude h3 --reason broken_fan --yes", script()),

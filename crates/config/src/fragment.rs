@@ -6,7 +6,7 @@ use model::{ClusterId, HostId, ServiceName};
 use toml::Value;
 
 use crate::{
-    People, logged, people,
+    Access, HeaderFile, People, access, logged, people,
     policy::POLICY_KEYS,
     problem::Place,
     section::{Field, Section},
@@ -28,6 +28,8 @@ pub(crate) struct Fragment {
     pub(crate) store: StoreFragment,
     pub(crate) timers: TimersFragment,
     pub(crate) people: Option<People>,
+    pub(crate) access: Option<Access>,
+    pub(crate) headers: Option<Vec<HeaderFile>>,
     pub(crate) services: Vec<(ServiceName, ServiceFragment)>,
 }
 
@@ -94,12 +96,22 @@ const HOSTS_LIMIT: usize = 10_000;
 
 /// Reads every key there is, and refuses all others.
 pub(crate) fn read(mut root: Section<'_>) -> Fragment {
+    let (agent, cluster) = (agent(root.section("agent")), cluster(root.section("cluster")));
+    let transport = transport(root.section("transport"));
+    let is_insecure = transport.insecure.given().is_some_and(|(insecure, _)| *insecure);
+    let inventory = inventory::read(root.section("inventory"));
+    let mut store_section = root.section("store");
+    let headers = store_section.list("headers").or(Vec::new()).map(|sections| {
+        sections.into_iter().map(|section| access::header_file(section, !is_insecure)).collect::<Vec<_>>()
+    });
     let fragment = Fragment {
-        agent: agent(root.section("agent")),
-        cluster: cluster(root.section("cluster")),
-        transport: transport(root.section("transport")),
-        inventory: inventory::read(root.section("inventory")),
-        store: store(root.section("store")),
+        agent,
+        cluster,
+        inventory,
+        store: store(store_section),
+        headers: headers.and_then(|headers| headers.into_iter().collect()),
+        access: access::read(root.section("access"), is_insecure && transport.tls.given().is_none()),
+        transport,
         timers: timers(root.section("timers")),
         people: people::read(root.named_sections("people")),
         services: root.named_sections("service").into_iter().filter_map(service).collect(),

@@ -17,6 +17,7 @@
 //! - defaults for `inventory.kind` and `store.kind`: no kind is right for every fleet;
 //! - the policy of a rollout, which is a replicated [`model::Policy`] and never one host's choice.
 
+mod access;
 mod files;
 mod fragment;
 mod instance;
@@ -32,6 +33,7 @@ mod settle;
 mod tree;
 mod values;
 
+pub use access::{Access, HeaderFile};
 pub use files::{Files, load};
 pub use instance::{Instance, Loaded, Partial};
 pub use logged::unknown_levels;

@@ -3,16 +3,20 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
+    time::Duration,
 };
 
-use model::{Role, ServiceName, key::Owner};
+use model::{
+    Role, ServiceName,
+    key::{Owner, PERSON_MS},
+};
 use toml::Value;
 
 use crate::{
     Principal,
     fragment::service::names,
-    section::Section,
-    values::{one_of, text},
+    section::{Field, Section},
+    values::{duration, one_of, text},
 };
 
 /// People and CI jobs, by name.
@@ -29,6 +33,8 @@ pub struct Person {
     pub aws: Option<Principal>,
     /// Which tokens stand for this name.
     pub oidc: Option<Oidc>,
+    /// How long a key counts after a proof by AWS or a token, if less than the fleet keeps it.
+    pub lifetime: Option<Duration>,
 }
 
 /// The tokens of one issuer that have all of these claims.
@@ -91,6 +97,13 @@ fn person(mut section: Section<'_>, before: &People) -> Option<Person> {
         }
     });
     let oidc = section.optional_section("oidc").map(|section| oidc(section, before)).optional();
+    let lifetime =
+        section.read("lifetime", duration(Duration::from_secs(1)..=Duration::from_millis(PERSON_MS)));
+    if let (Some((_, place)), Field::Absent(_), Some(None)) = (lifetime.given(), &aws, &oidc) {
+        section
+            .sink()
+            .at(place, "is for `aws` and `oidc`: a certificate counts until it expires or is banned");
+    }
     section.finish(|_| None);
     let oidc = match oidc? {
         Some(read) => Some(read?),
@@ -100,6 +113,7 @@ fn person(mut section: Section<'_>, before: &People) -> Option<Person> {
         role: role?,
         services: services.or(Vec::new())?.into_iter().collect(),
         aws: aws.optional()?,
+        lifetime: lifetime.optional()?,
         oidc,
     })
 }

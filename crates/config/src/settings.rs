@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use crate::People;
+use crate::{Access, HeaderFile, People};
 use model::{ClusterId, HostId, ServiceName};
 use ports::{
     Listed, ProbeSpec, Secret,
@@ -30,8 +30,12 @@ pub struct Settings {
     pub store: Store,
     /// How fast things are noticed.
     pub timers: Timers,
-    /// What people may do, by the names in their certificates. Everybody else who has one may look.
+    /// What people may do, by name.
     pub people: People,
+    /// The rights of all other callers.
+    pub access: Access,
+    /// Headers for web servers with archives or channels.
+    pub headers: Vec<HeaderFile>,
     /// The services of this host.
     pub services: BTreeMap<ServiceName, Service>,
 }
@@ -198,6 +202,8 @@ pub struct Service {
     pub channel: Option<Channel>,
     /// Who must sign a release before this host runs it.
     pub signatures: Option<Signatures>,
+    /// The directories and addresses below which its releases must lie; any if empty.
+    pub sources: Vec<String>,
     /// How its programs are run.
     pub programs: Programs,
     /// What is added to its environment. Neither `PORT` nor anything that starts with `DEPLOYINATOR_`.
@@ -251,6 +257,8 @@ pub struct Programs {
     pub kill_mode: KillMode,
     /// The keeper listens, and hands the socket to `bin/serve`.
     pub holds_socket: bool,
+    /// Whether they may reach the cloud's metadata service. They may unless this is false.
+    pub metadata: Option<bool>,
     /// What each of them may use at most.
     pub limits: Limits,
 }

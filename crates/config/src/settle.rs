@@ -68,6 +68,8 @@ pub(crate) fn settle(fragment: Fragment, instance: Option<&Instance>, sink: &Sin
         store: store?,
         timers: timers?,
         people: fragment.people?,
+        access: fragment.access?,
+        headers: fragment.headers?,
         services: services?,
     })
 }

@@ -42,6 +42,7 @@ fn the_example_means_what_it_says() {
     };
     let service = Service {
         beside: None,
+        sources: Vec::new(),
         signatures: None,
         address: address("127.0.0.1:8080"),
         instances: 1,
@@ -54,7 +55,7 @@ fn the_example_means_what_it_says() {
             timeout: Duration::from_secs(2),
         }),
         readiness: ports::supervisor::Readiness::Up,
-        programs: Programs::default(),
+        programs: Programs { user: Some("web".into()), ..Programs::default() },
         balancer: Some(Balancer::Local { url: "http://127.0.0.1:7500".into(), group: "web".into() }),
         channel: None,
         environment: BTreeMap::from([("DATABASE_URL".into(), "postgres:///shop".into())]),
@@ -62,6 +63,8 @@ fn the_example_means_what_it_says() {
         log_limit_bytes: 16 * 1024 * 1024,
     };
     let expected = Settings {
+        access: crate::Access::default(),
+        headers: Vec::new(),
         agent: Agent {
             host: "h1".parse().unwrap(),
             state_dir: Path::new("/var/lib/deployinator").into(),
@@ -277,6 +280,7 @@ fn a_table_and_a_value_are_told_apart() {
     );
 }
 
+mod access;
 mod aws;
 mod beside;
 mod channel;
@@ -297,6 +301,7 @@ fn how_programs_are_run_is_read_and_what_is_wrong_with_it_is_said() {
     let settings = read(&[("10.toml", EXAMPLE), ("20.toml", more)]).unwrap();
     let file = |path: &str, optional| EnvironmentFile { path: path.into(), optional };
     let expected = Programs {
+        metadata: None,
         user: Some("www".into()),
         group: Some("33".into()),
         working_directory: Some("/srv".into()),

@@ -10,7 +10,7 @@ use tonic::transport::{Channel, Endpoint};
 /// The person.
 pub const PERSON: &str = "engineer";
 /// How long certificates are good for.
-const DAYS: u32 = 30;
+const DAYS: u32 = 90;
 
 /// Longest wait for a connection.
 const CONNECT: Duration = Duration::from_secs(3);

@@ -51,7 +51,7 @@ impl Archive {
             None => (source, None),
         };
         if is_signed(address) {
-            let words = "its address holds a signature or a token, which expires and would be shown to everybody: let hosts read it without";
+            let words = "its address holds a signature or a token, which expires and would be shown to everybody: let hosts read it without, or with a header from store.headers";
             return Err(words.to_owned());
         }
         let address: Address = address.parse().map_err(|error| format!("its address {error}"))?;

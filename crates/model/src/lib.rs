@@ -13,6 +13,7 @@ pub mod host;
 pub mod ids;
 pub mod key;
 pub mod notice;
+pub mod output;
 pub mod planner;
 pub mod policy;
 pub mod release;

@@ -81,6 +81,25 @@ impl Web {
     }
 }
 
+/// Headers for a web server. They are credentials, so they have no `Debug` output.
+#[derive(Clone, Default)]
+pub struct Headers(pub Vec<(String, String)>);
+
+impl fmt::Debug for Headers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Headers")
+    }
+}
+
+/// Whether an address is `prefix` or lies below it. A server may resolve `..` in any spelling, so an address with one never does.
+#[must_use]
+pub fn is_below(address: &str, prefix: &str) -> bool {
+    let path = address.split(['?', '#']).next().unwrap_or_default();
+    let Some(rest) = path.strip_prefix(prefix.trim_end_matches('/')) else { return false };
+    let decoded = rest.to_ascii_lowercase().replace("%25", "%").replace("%2e", ".");
+    (rest.is_empty() || rest.starts_with('/')) && !decoded.contains("..")
+}
+
 /// Why something is no address of a channel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NoAddress {
@@ -168,6 +187,16 @@ impl fmt::Display for Address {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_address_is_below_a_prefix_only_at_a_slash_and_without_dots() {
+        let below = |address| is_below(address, "https://h/web/");
+        assert!(["https://h/web", "https://h/web/1.tar.zst?a=..#sha256=0"].into_iter().all(below));
+        let outside =
+            ["https://h/web2/a", "http://h/web/a", "https://h/web/../api/a", "https://h/web/%2E%2e%2fapi"];
+        assert!(!outside.into_iter().any(below));
+        assert!(!is_below("https://h.evil/a", "https://h/"));
+    }
 
     #[test]
     fn addresses_are_read_and_shown_as_they_were_written() {

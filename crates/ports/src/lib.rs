@@ -7,6 +7,7 @@
 pub mod balancer;
 pub mod channel;
 pub mod fault;
+pub mod fuzz;
 pub mod inventory;
 pub mod origin;
 pub mod prober;

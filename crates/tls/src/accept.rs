@@ -7,12 +7,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-use model::key::{KeyId, Owner};
+use model::{
+    HostId,
+    fleet::Ban,
+    key::{KeyId, Verified},
+};
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::{TlsAcceptor, TlsStream, rustls::pki_types::CertificateDer};
 
 use crate::{
     credentials::{Credentials, Loaded},
+    expiry::Expiry,
     handshake::{BY_CA, BY_KEY},
     introduction::{Meeting, Side},
     key::key_of,
@@ -36,7 +41,18 @@ pub enum Identity {
     /// As a CA says.
     Certified(Name),
     /// As it has proven.
-    Proven(Owner),
+    Proven(Verified),
+}
+
+impl Identity {
+    /// The host, if it is one.
+    #[must_use]
+    pub fn host(&self) -> Option<HostId> {
+        match self {
+            Self::Certified(name) => name.host(),
+            Self::Proven(verified) => verified.owner.host().cloned(),
+        }
+    }
 }
 
 /// What a caller showed.
@@ -61,16 +77,37 @@ impl Shown {
         self.chain.iter().map(|certificate| certificate.to_vec()).collect()
     }
 
+    /// Its public key.
+    #[must_use]
+    pub fn key(&self) -> Option<KeyId> {
+        self.key
+    }
+
     /// Who it is, as of now.
     ///
     /// # Errors
-    /// Its certificate does not do, and its key is not known.
+    /// Its certificate is invalid and its key unknown, or the key or host is banned.
     pub fn identity(&self) -> Result<Identity, Distrust> {
-        self.certified().map(Identity::Certified).or_else(|distrust| {
+        let identity = self.certified().map(Identity::Certified).or_else(|distrust| {
             let notary = self.credentials.sources.notary.as_ref();
             let known = notary.and_then(|notary| notary.book().get(self.key?, self.at));
-            known.map(|entry| Identity::Proven(entry.verified.owner)).ok_or(distrust)
-        })
+            known.map(|entry| Identity::Proven(entry.verified)).ok_or(distrust)
+        })?;
+        self.credentials.check_bans(self.key, identity.host()).map(|()| identity)
+    }
+
+    /// Whether the fleet has this ban. [`Self::identity`] checks keys and hosts; the name of a person is the agent's to find.
+    #[must_use]
+    pub fn has_ban(&self, ban: &Ban) -> bool {
+        self.credentials.sources.notary.as_ref().is_some_and(|notary| notary.book().has_ban(ban))
+    }
+
+    /// The host that it names, if the certificate has expired and is otherwise valid.
+    #[must_use]
+    pub fn expired_host(&self) -> Option<(HostId, Expiry)> {
+        let Err(Distrust::Ended(last_valid)) = self.certified() else { return None };
+        let name = self.credentials.now().certified.as_ref()?.1.caller(&self.chain, last_valid.0).ok()?;
+        Some((name.host()?, self.chain.iter().filter_map(Expiry::of).min()?))
     }
 
     fn certified(&self) -> Result<Name, Distrust> {

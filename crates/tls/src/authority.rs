@@ -13,10 +13,13 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose, SanType,
 };
-use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, pem::PemObject as _};
 use webpki::EndEntityCert;
 
-use crate::name::{Kind, Name};
+use crate::{
+    expiry::Expiry,
+    name::{Kind, Name},
+};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// How long a CA is good for.
@@ -58,6 +61,27 @@ pub struct Authority {
     fleet: String,
     certificate: String,
     key: KeyPair,
+    addresses: Vec<Address>,
+}
+
+/// A DNS name or IP address of a host. Agents ignore it; stock TLS clients compare it with the address that they call.
+#[derive(Debug, Clone)]
+pub struct Address(SanType);
+
+impl std::str::FromStr for Address {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        const INVALID: &str = "must be a DNS name or an IP address, without a port";
+        match ServerName::try_from(text) {
+            Ok(ServerName::IpAddress(ip)) => Ok(Self(SanType::IpAddress(ip.into()))),
+            Ok(_) if Name::of_dns(text).is_some() => {
+                Err("must not contain `.host.` or `.person.`: agents would read it as a second identity")
+            }
+            Ok(_) => text.try_into().map(|name| Self(SanType::DnsName(name))).map_err(|_| INVALID),
+            Err(_) => Err(INVALID),
+        }
+    }
 }
 
 /// What was made.
@@ -83,7 +107,7 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(&key)?.pem();
-        Ok(Self { fleet, certificate, key })
+        Ok(Self { fleet, certificate, key, addresses: Vec::new() })
     }
 
     /// Writes it into a folder that has none.
@@ -109,7 +133,20 @@ impl Authority {
         let fleet = own.valid_uri_names().find(|name| name.starts_with("spiffe://")).map(str::to_owned);
         let fleet = fleet.ok_or_else(|| malformed("ca.crt names no fleet".into()))?;
         let key = KeyPair::from_pem(&read(&folder.join("ca.key"))?);
-        Ok(Self { fleet, certificate, key: key.map_err(|error| malformed(format!("ca.key: {error}")))? })
+        let key = key.map_err(|error| malformed(format!("ca.key: {error}")))?;
+        Ok(Self { fleet, certificate, key, addresses: Vec::new() })
+    }
+
+    /// The same CA, which adds these addresses to the certificates of hosts.
+    #[must_use]
+    pub fn with_addresses(self, addresses: Vec<Address>) -> Self {
+        Self { addresses, ..self }
+    }
+
+    /// When it expires. Its certificates are useless from then on.
+    #[must_use]
+    pub fn expiry(&self) -> Option<Expiry> {
+        Expiry::of(&CertificateDer::from_pem_slice(self.certificate.as_bytes()).ok()?)
     }
 
     /// Makes a certificate, and puts it with its key and the CA into a folder: all that its owner needs. A key that is there stays.
@@ -133,6 +170,8 @@ impl Authority {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         if kind == Kind::Host {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+            let addresses = own.as_str().parse().into_iter().chain(self.addresses.iter().cloned());
+            params.subject_alt_names.extend(addresses.map(|Address(name)| name));
         }
         let mut issuer = CertificateParams::default();
         issuer.distinguished_name = named(&self.fleet);

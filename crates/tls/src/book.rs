@@ -3,7 +3,7 @@
 //! A key is here because the fleet's keyring has it, or because this end verified it itself when no leader could.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     io::{self, Write as _},
     net::IpAddr,
@@ -14,7 +14,7 @@ use std::{
 
 use model::{
     ClusterId, Revision,
-    fleet::{Refusal, Ticket, Tickets},
+    fleet::{Ban, Refusal, Ticket, Tickets},
     key::{KeyId, Owner, Verified},
     time::WallTime,
 };
@@ -36,6 +36,9 @@ pub struct Excerpt {
     pub keys: BTreeMap<KeyId, Verified>,
     /// Whether plaintext was ended.
     pub tls_only: bool,
+    /// All bans.
+    #[serde(default)]
+    pub bans: BTreeSet<Ban>,
 }
 
 /// What this end knows of a key.
@@ -66,6 +69,11 @@ struct Pages {
     entries: BTreeMap<KeyId, Entry>,
     tokens: Tickets,
     tls_only: bool,
+    #[serde(default)]
+    bans: BTreeSet<Ban>,
+    /// Bans of the cluster before this one, which this one has not taken over. It may be an empty one that a recovery will replace.
+    #[serde(default)]
+    former_bans: BTreeSet<Ban>,
 }
 
 impl Book {
@@ -98,6 +106,25 @@ impl Book {
     #[must_use]
     pub fn is_tls_only(&self) -> bool {
         self.lock().tls_only
+    }
+
+    /// The fleet's bans.
+    #[must_use]
+    pub fn bans(&self) -> BTreeSet<Ban> {
+        self.lock().bans.clone()
+    }
+
+    /// The bans that a recovery from a backup keeps.
+    #[must_use]
+    pub fn remembered_bans(&self) -> BTreeSet<Ban> {
+        let pages = self.lock();
+        &pages.bans | &pages.former_bans
+    }
+
+    /// Whether the fleet has this ban.
+    #[must_use]
+    pub fn has_ban(&self, ban: &Ban) -> bool {
+        self.lock().bans.contains(ban)
     }
 
     /// This end has verified a key itself. That takes nothing away that the fleet has confirmed.
@@ -168,6 +195,7 @@ impl Pages {
         if self.cluster.as_ref() != Some(&excerpt.cluster) {
             // Revisions of two clusters do not compare.
             (self.cluster, self.revision) = (Some(excerpt.cluster.clone()), Revision(0));
+            self.former_bans = self.bans.clone();
             self.entries
                 .values_mut()
                 .filter_map(|entry| entry.confirmed.as_mut())
@@ -181,10 +209,13 @@ impl Pages {
             None => !excerpt.keys.is_empty() && GRACE_MS < now.0.abs_diff(entry.verified.at.0),
         };
         self.entries.retain(|key, entry| excerpt.keys.contains_key(key) || !asked(key) || !has_ended(entry));
+        let mut has_changed = false;
         if self.revision <= excerpt.revision {
             (self.revision, self.tls_only) = (excerpt.revision, excerpt.tls_only);
+            has_changed = std::mem::replace(&mut self.bans, excerpt.bans.clone()) != excerpt.bans;
+            self.former_bans.retain(|ban| !excerpt.bans.contains(ban));
         }
-        let mut has_changed = before != (self.entries.len(), self.tls_only);
+        has_changed |= before != (self.entries.len(), self.tls_only);
         for (key, verified) in excerpt.keys.iter().filter(|(_, verified)| verified.counts(now)) {
             let is_news = |entry: &Entry| {
                 entry.confirmed.is_none_or(|at| at < excerpt.revision && entry.verified != *verified)
@@ -229,7 +260,13 @@ mod tests {
 
     fn excerpt(cluster: &str, revision: u64, keys: &[KeyId]) -> Excerpt {
         let keys = keys.iter().map(|key| (*key, Verified { owner: host(), at: WallTime(1) })).collect();
-        Excerpt { cluster: cluster.parse().unwrap(), revision: Revision(revision), keys, tls_only: false }
+        Excerpt {
+            cluster: cluster.parse().unwrap(),
+            revision: Revision(revision),
+            keys,
+            tls_only: false,
+            bans: BTreeSet::new(),
+        }
     }
 
     #[test]
@@ -249,6 +286,26 @@ mod tests {
         book.lock().entries.values_mut().for_each(|entry| entry.verified.at.0 -= PERSON_MS);
         assert!(book.get(ONE, HERE).is_some() && book.get(TWO, HERE).is_none());
         assert!(Book::open(&file, "staging").get(ONE, HERE).is_none());
+    }
+
+    #[test]
+    fn a_ban_outlasts_a_restart_and_an_older_excerpt() {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, ban) = (dir.path().join("keys.json"), Ban::Key(ONE));
+        Book::open(&file, "prod")
+            .merge(&Excerpt { bans: [ban.clone()].into(), ..excerpt("c1", 9, &[]) }, |_| true);
+        let book = Book::open(&file, "prod");
+        book.merge(&excerpt("c1", 8, &[]), |_| true);
+        assert!(book.has_ban(&ban));
+        book.merge(&excerpt("c1", 10, &[]), |_| true);
+        assert!(!book.has_ban(&ban));
+        book.merge(&Excerpt { bans: [ban.clone()].into(), ..excerpt("c1", 11, &[]) }, |_| true);
+        book.merge(&excerpt("c2", 1, &[]), |_| true);
+        assert_eq!(
+            Book::open(&file, "prod").remembered_bans(),
+            [ban].into(),
+            "an empty cluster does not erase it"
+        );
     }
 
     #[test]

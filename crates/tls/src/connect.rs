@@ -31,7 +31,7 @@ use crate::{
     key::{Key, key_of},
     name::{Kind, Name},
     trust::{self, Distrust, Signed},
-    wire::Wire,
+    wire::{Peer, Wire},
 };
 
 /// Why an agent was not reached.
@@ -97,9 +97,21 @@ impl Connector {
             Err(ConnectError::Plaintext) if self.or_plaintext && !self.credentials.is_tls_only() => {
                 Wire::Plain(self.in_time(self.reach(&uri)).await?)
             }
-            met => Wire::Tls(Box::new(met?)),
+            met => self.unless_banned(met?)?,
         };
         Ok(TokioIo::new(wire))
+    }
+
+    fn unless_banned(&self, stream: Stream) -> Result<Wire, ConnectError> {
+        let (key, at) =
+            (chain(&stream).first().and_then(key_of), stream.get_ref().0.peer_addr()?.ip().to_canonical());
+        let proven =
+            || self.credentials.sources.notary.as_ref()?.book().get(key?, at)?.verified.owner.host().cloned();
+        let host =
+            proven().or_else(|| trust::name(&[], chain(&stream), None, "", UnixTime::now()).ok()?.host());
+        let peer = Peer { credentials: self.credentials.clone(), key, host };
+        peer.check().map_err(ConnectError::Distrust)?;
+        Ok(Wire::Dialed(Box::new(stream), Box::new(peer)))
     }
 
     /// By certificates where both ends have one, else by keys.

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use model::key::KeyId;
+use model::{HostId, fleet::Ban, key::KeyId};
 use serde::{Deserialize, Serialize};
 use tokio_rustls::rustls::{
     ServerConfig,
@@ -15,12 +15,13 @@ use tokio_rustls::rustls::{
 };
 
 use crate::{
+    expiry::{Expiries, Expiry},
     files::{self, FilesError},
     handshake,
     introduction::Notary,
     key::{self, Key, Purpose},
     name::{Kind, Name, bare},
-    trust::{self, Distrust, Signed},
+    trust::{Distrust, Signed},
 };
 
 /// The last renewal is kept beside the key, in a file with this ending.
@@ -95,6 +96,7 @@ pub(crate) struct Loaded {
     /// Of [`OwnKey::ca`].
     pub(crate) others: Option<Signed>,
     pub(crate) server: Arc<ServerConfig>,
+    expiries: Expiries,
     texts: Vec<Vec<u8>>,
 }
 
@@ -151,13 +153,25 @@ impl Credentials {
         fleets
     }
 
-    /// When one's own certificate ends, in words, if that is within this time.
+    /// The expiries within the warning period.
     #[must_use]
-    pub fn ends_within(&self, time: Duration) -> Option<String> {
+    pub fn expiries(&self) -> Expiries {
+        let Expiries { certificate, ca } = self.now().expiries;
+        Expiries { certificate: certificate.filter(|it| it.is_near()), ca: ca.filter(|it| it.is_near()) }
+    }
+
+    /// The keys that this end may show.
+    #[must_use]
+    pub fn keys(&self) -> Vec<KeyId> {
         let now = self.now();
-        let then = UnixTime::since_unix_epoch(Duration::from_secs(UnixTime::now().as_secs()) + time);
-        let (key, signed) = now.certified.as_ref()?;
-        trust::end(&signed.anchors, &key.certified.cert, then).map(|end| end.to_string())
+        now.certified.iter().map(|(key, _)| key).chain(&now.own).map(|key| key.id).collect()
+    }
+
+    /// Refuses a banned key or host.
+    pub(crate) fn check_bans(&self, key: Option<KeyId>, host: Option<HostId>) -> Result<(), Distrust> {
+        let Some(notary) = &self.sources.notary else { return Ok(()) };
+        let mut subjects = key.map(Ban::Key).into_iter().chain(host.map(Ban::Host));
+        subjects.find(|ban| notary.book().has_ban(ban)).map_or(Ok(()), |ban| Err(Distrust::Banned(ban)))
     }
 
     /// Signs a call with the key that agents are shown.
@@ -268,7 +282,20 @@ impl Sources {
             .own
             .as_ref()
             .and_then(|own| serde_json::from_slice(&fs::read(own.file.with_extension(RENEWAL)).ok()?).ok());
-        Ok(Loaded { name, certified, own, renewal, others, server, texts })
+        let cas = self
+            .folder
+            .iter()
+            .map(|folder| folder.join("ca.crt"))
+            .chain(self.own.iter().filter_map(|own| own.ca.clone()));
+        let expiries = Expiries {
+            certificate: certified
+                .iter()
+                .flat_map(|(key, _)| &key.certified.cert)
+                .filter_map(Expiry::of)
+                .min(),
+            ca: cas.filter_map(|file| Expiry::of_cas(&files::certificates(&file).ok()?)).min(),
+        };
+        Ok(Loaded { name, certified, own, renewal, others, server, expiries, texts })
     }
 }
 

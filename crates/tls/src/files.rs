@@ -44,6 +44,12 @@ pub enum FilesError {
 }
 
 impl FilesError {
+    /// Whether all CAs in a file have expired.
+    #[must_use]
+    pub fn is_expired_ca(&self) -> bool {
+        matches!(self, Self::Malformed { problem, .. } if problem == trust::CA_ENDED)
+    }
+
     pub(crate) fn malformed(path: &Path, problem: impl Into<String>) -> Self {
         Self::Malformed { path: path.to_owned(), problem: problem.into() }
     }
@@ -58,7 +64,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, FilesError> {
     fs::read(path).map_err(|source| FilesError::Read { path: path.to_owned(), source })
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, FilesError> {
+pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, FilesError> {
     match CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>() {
         Ok(found) if !found.is_empty() => Ok(found),
         Ok(_) => Err(FilesError::malformed(path, "holds no certificate in PEM")),
@@ -78,9 +84,7 @@ pub(crate) fn ca(path: &Path, fleet: &str) -> Result<Signed, FilesError> {
 /// The same for a CA that a host can do without: once that has ended, nothing is signed.
 pub(crate) fn spare_ca(path: &Path, fleet: &str) -> Result<Signed, FilesError> {
     match ca(path, fleet) {
-        Err(FilesError::Malformed { problem, .. }) if problem == trust::CA_ENDED => {
-            Ok(Signed { anchors: Vec::new(), fleet: fleet.into() })
-        }
+        Err(error) if error.is_expired_ca() => Ok(Signed { anchors: Vec::new(), fleet: fleet.into() }),
         read => read,
     }
 }
@@ -91,12 +95,12 @@ pub(crate) fn spare_ca(path: &Path, fleet: &str) -> Result<Signed, FilesError> {
 /// It holds no CA.
 pub fn ca_warning(path: &Path, fleet: &str, after: Duration) -> Result<Option<String>, FilesError> {
     if spare_ca(path, fleet)?.anchors.is_empty() {
-        return Ok(Some("has ended".into()));
+        return Ok(Some("has expired".into()));
     }
     let all = certificates(path)?;
     let then = UnixTime::since_unix_epoch(Duration::from_secs(UnixTime::now().as_secs()) + after);
     if trust::anchors(&all, then).is_err() {
-        return Ok(Some(format!("ends within {} days", after.as_secs() / (24 * 60 * 60))));
+        return Ok(Some(format!("expires within {} days", after.as_secs() / (24 * 60 * 60))));
     }
     // CAs of others need not name a fleet.
     let another = |der| {
@@ -127,7 +131,17 @@ pub(crate) fn folder(folder: &Path) -> Result<(Name, Key, Signed), FilesError> {
         Ok(_) | Err(Distrust::Ended(_) | Distrust::NotYet { .. }) => (),
         Err(distrust) => return Err(unfit(distrust)),
     }
-    let private = PrivateKeyDer::from_pem_slice(&read(&key)?)
+    let text = read(&key)?;
+    if String::from_utf8_lossy(&text)
+        .lines()
+        .any(|line| line.contains("ENCRYPTED") && line.contains([' ', ',']))
+    {
+        return Err(FilesError::malformed(
+            &key,
+            "is encrypted with a passphrase: decrypt it with `openssl pkey -in FILE`",
+        ));
+    }
+    let private = PrivateKeyDer::from_pem_slice(&text)
         .map_err(|error| FilesError::malformed(&key, format!("holds no private key in PEM: {error}")))?;
     let key = Key::new(chain, private)
         .map_err(|error| FilesError::malformed(&key, format!("does not fit tls.crt: {error}")))?;

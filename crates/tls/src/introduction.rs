@@ -7,7 +7,7 @@
 
 use std::{future::Future, io, net::IpAddr, pin::Pin, time::Duration};
 
-use model::key::KeyId;
+use model::{fleet::Ban, key::KeyId};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
@@ -159,7 +159,9 @@ impl Meeting<'_> {
 
     /// An end that has missed a host's renewal needs no STS for it. An agent takes that only from a key that the fleet has confirmed.
     fn take_over(&self, renewal: &Renewal, key: KeyId) -> Option<()> {
-        let [old, _] = renewal.keys().filter(|[_, new]| *new == key)?;
+        let [old, _] = renewal
+            .keys()
+            .filter(|[old, new]| *new == key && !self.notary.book().has_ban(&Ban::Key(*old)))?;
         let known = self.notary.book().get(old, self.at)?;
         known
             .verified

@@ -64,7 +64,7 @@ async fn both_ends_learn_who_the_other_one_is() {
         let connector = Connector::new(caller).to_host(Some(host("h1")));
         let (text, wire) = hear(connector, address).await.unwrap();
         assert_eq!(text, "hello");
-        assert!(matches!(wire, Wire::Tls(_)));
+        assert!(matches!(wire, Wire::Dialed(..)));
         assert_eq!(served.await.unwrap().unwrap().unwrap(), Identity::Certified(told.parse().unwrap()));
     }
 }
@@ -145,7 +145,7 @@ fn a_certificate_is_told_what_is_wrong_with_it() {
     assert_eq!(trust.caller(&ann, now).unwrap().host(), None);
     for (said, why) in [
         (trust.caller(&[], now), "shows no certificate"),
-        (trust.caller(&h1, at(31)), "ended at 20"),
+        (trust.caller(&h1, at(31)), "expired at 20"),
         (trust.caller(&h1, at(-3)), "not valid before"),
         (trust.agent(&ann, now), "not for servers"),
         (trust.caller(&root, now), "of no use"),
@@ -167,14 +167,15 @@ fn files_are_read_again_and_a_broken_one_changes_nothing() {
     let ca = Authority::new(&host("prod")).unwrap();
     let folder = dir.path().join("h1");
     let h1 = issue(&ca, Kind::Host, "h1", dir.path());
-    assert_eq!(h1.ends_within(Duration::from_secs(20 * DAY)), None);
-    assert!(h1.ends_within(Duration::from_secs(40 * DAY)).is_some());
+    assert!(
+        matches!(h1.expiries(), crate::Expiries { certificate: Some(expiry), ca: None } if !expiry.has_passed())
+    );
     assert!(!h1.refresh().unwrap());
 
     let issued = ca.issue(Kind::Host, &host("h1"), 60, &folder).unwrap();
     assert!(issued.renewed, "the key stays");
     assert!(h1.refresh().unwrap());
-    assert_eq!(h1.ends_within(Duration::from_secs(40 * DAY)), None);
+    assert_eq!(h1.expiries(), crate::Expiries::default());
 
     let other = dir.path().join("h2");
     ca.issue(Kind::Host, &host("h2"), 60, &other).unwrap();

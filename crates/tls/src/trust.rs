@@ -5,7 +5,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use model::key::KeyId;
+use model::{fleet::Ban, key::KeyId};
 use tokio_rustls::rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use webpki::{
     ALL_VERIFICATION_ALGS, EndEntityCert, Error, ExtendedKeyUsageValidator, KeyUsage,
@@ -15,7 +15,7 @@ use webpki::{
 use crate::name::{Kind, Name, bare};
 
 /// What is wrong with a file whose CAs are all over.
-pub(crate) const CA_ENDED: &str = "holds a CA that has ended";
+pub(crate) const CA_ENDED: &str = "holds a CA that has expired";
 
 /// Why a certificate does not do.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -24,7 +24,7 @@ pub enum Distrust {
     #[error("it shows no certificate")]
     Missing,
     /// It is over.
-    #[error("its certificate ended at {0}")]
+    #[error("its certificate expired at {0}")]
     Ended(Moment),
     /// It begins later: more often a wrong clock than a wrong certificate.
     #[error("its certificate is not valid before {begins}, and it is {now} here")]
@@ -70,6 +70,9 @@ pub enum Distrust {
         "it has no certificate of a CA, only its key: if `deployinator whoami` on that host or its log shows the same, add `--agent-key {0}`"
     )]
     OnlyKey(KeyId),
+    /// An admin has banned it.
+    #[error("{0} is banned")]
+    Banned(Ban),
     /// It cannot be read, or is wrong in some other way.
     #[error("its certificate is of no use: {0}")]
     Malformed(String),
@@ -81,7 +84,7 @@ fn listed(names: &[String]) -> String {
 
 /// A moment, as people read it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Moment(UnixTime);
+pub struct Moment(pub(crate) UnixTime);
 
 impl fmt::Display for Moment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -152,25 +155,13 @@ pub(crate) fn name(
     if let Some(usage) = usage {
         verify(anchors, chain, usage, purpose, now)?;
     }
-    let own = EndEntityCert::try_from(own).map_err(|error| Distrust::Malformed(error.to_string()))?;
+    let own = EndEntityCert::try_from(own).map_err(|error| malformed(&error))?;
     let uris = own.valid_uri_names().map(|text| (text, Name::of_uri(text)));
     let names: Vec<_> = uris.chain(own.valid_dns_names().map(|text| (text, Name::of_dns(text)))).collect();
     let mut known = names.iter().filter_map(|(_, name)| name.clone());
     match (known.next(), known.next()) {
         (Some(name), None) => Ok(name),
         _ => Err(Distrust::Nameless(names.iter().map(|(text, _)| (*text).to_owned()).collect())),
-    }
-}
-
-/// When a certificate of one's own ends, if that is before `now`.
-pub(crate) fn end(
-    anchors: &[TrustAnchor<'_>],
-    chain: &[CertificateDer<'_>],
-    now: UnixTime,
-) -> Option<Moment> {
-    match verify(anchors, chain, KeyUsage::client_auth(), "", now) {
-        Err(Distrust::Ended(end)) => Some(end),
-        _ => None,
     }
 }
 
@@ -182,7 +173,7 @@ fn verify(
     now: UnixTime,
 ) -> Result<(), Distrust> {
     let Some((own, between)) = chain.split_first() else { return Err(Distrust::Missing) };
-    let own = EndEntityCert::try_from(own).map_err(|error| Distrust::Malformed(error.to_string()))?;
+    let own = EndEntityCert::try_from(own).map_err(|error| malformed(&error))?;
     match own.verify_for_usage(ALL_VERIFICATION_ALGS, anchors, between, now, usage, None, None) {
         Ok(_) => Ok(()),
         Err(Error::CertExpired { not_after, .. }) => Err(Distrust::Ended(Moment(not_after))),
@@ -191,8 +182,22 @@ fn verify(
         }
         Err(Error::UnknownIssuer | Error::InvalidSignatureForPublicKey) => Err(Distrust::AnotherCa),
         Err(Error::RequiredEkuNotFoundContext(_)) => Err(Distrust::Purpose(purpose)),
-        Err(error) => Err(Distrust::Malformed(error.to_string())),
+        Err(error) => Err(malformed(&error)),
     }
+}
+
+fn malformed(error: &Error) -> Distrust {
+    Distrust::Malformed(match error {
+        Error::UnsupportedCertVersion => {
+            "it is of X.509 version 1, which has no names; issue it with a subjectAltName".into()
+        }
+        Error::NameConstraintViolation => {
+            "its CA's name constraints exclude it. Constraints on URIs are not supported: \
+            constrain DNS names, and use names such as h1.host.prod.example.com"
+                .into()
+        }
+        other => other.to_string(),
+    })
 }
 
 /// What these are to be trusted by. The key of a certificate that is no CA's could then sign names of its own choice, so such a one is refused. A

@@ -6,11 +6,14 @@ use std::{
     task::{Context, Poll},
 };
 
+use model::{HostId, key::KeyId};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
 };
 use tokio_rustls::TlsStream;
+
+use crate::{Credentials, Distrust};
 
 /// A connection, with or without TLS.
 #[derive(Debug)]
@@ -19,6 +22,22 @@ pub enum Wire {
     Plain(TcpStream),
     /// With TLS.
     Tls(Box<TlsStream<TcpStream>>),
+    /// TLS to an agent that this end has called. It breaks when that agent is banned.
+    Dialed(Box<TlsStream<TcpStream>>, Box<Peer>),
+}
+
+/// An agent that this end has called.
+#[derive(Debug)]
+pub struct Peer {
+    pub(crate) credentials: Credentials,
+    pub(crate) key: Option<KeyId>,
+    pub(crate) host: Option<HostId>,
+}
+
+impl Peer {
+    pub(crate) fn check(&self) -> Result<(), Distrust> {
+        self.credentials.check_bans(self.key, self.host.clone())
+    }
 }
 
 /// Hands a call on to whichever stream it is.
@@ -27,6 +46,10 @@ macro_rules! each {
         match $wire.get_mut() {
             Wire::Plain($stream) => $call,
             Wire::Tls($stream) => $call,
+            Wire::Dialed($stream, peer) => match peer.check() {
+                Ok(()) => $call,
+                Err(banned) => Poll::Ready(Err(io::Error::new(io::ErrorKind::PermissionDenied, banned))),
+            },
         }
     };
 }
@@ -65,7 +88,7 @@ impl AsyncWrite for Wire {
     fn is_write_vectored(&self) -> bool {
         match self {
             Self::Plain(stream) => stream.is_write_vectored(),
-            Self::Tls(stream) => stream.is_write_vectored(),
+            Self::Tls(stream) | Self::Dialed(stream, _) => stream.is_write_vectored(),
         }
     }
 }

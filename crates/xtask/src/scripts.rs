@@ -1,4 +1,4 @@
-//! Runs ShellCheck on the shell scripts.
+//! Runs ShellCheck on the shell scripts, and Flake8 and mypy on those in Python.
 
 use std::{fs, path::Path, process::Command};
 
@@ -22,10 +22,25 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
         let text = || fs::read_to_string(shell.root().join(path)).unwrap_or_default();
         is_script(path, text) && !EXEMPT.iter().any(|exempt| path == exempt)
     });
-    let mut command = Command::new("shellcheck");
-    command.args(["--external-sources", "--source-path=SCRIPTDIR", "--color=never"]).args(scripts);
-    command.current_dir(shell.root());
-    Ok(shell.run(command)?.into())
+    let python: Vec<_> = tree.paths().filter(|path| path.extension().is_some_and(|it| it == "py")).collect();
+    let checks: [(&str, &[&str], Vec<_>); 3] = [
+        (
+            "shellcheck",
+            &["--external-sources", "--source-path=SCRIPTDIR", "--color=never"],
+            scripts.collect(),
+        ),
+        ("flake8", &[], python.clone()),
+        ("mypy", &["--strict", "--ignore-missing-imports", "--cache-dir=/dev/null"], python),
+    ];
+    for (program, options, files) in checks {
+        let mut command = Command::new(program);
+        command.args(options).args(files).current_dir(shell.root());
+        let ran = shell.run(command)?;
+        if !ran.succeeded {
+            return Ok(ran.into());
+        }
+    }
+    Ok(StepResult::Passed { notes: Vec::new() })
 }
 
 /// Whether a file ends in `.sh`, or has no extension and names a shell in its first line.

@@ -42,9 +42,9 @@ struct Part {
 const PARTS: [Part; 7] = [
     Part {
         name: "scripts",
-        about: "ShellCheck, for the shell scripts",
-        packages: &["shellcheck"],
-        programs: &["shellcheck"],
+        about: "ShellCheck, Flake8 and mypy, for the scripts",
+        packages: &["shellcheck", "flake8", "mypy", "python3-cryptography"],
+        programs: &["shellcheck", "flake8", "mypy"],
         works: &[],
     },
     Part {
@@ -56,10 +56,22 @@ const PARTS: [Part; 7] = [
     },
     Part {
         name: "test",
-        about: "OpenSSH's client, curl, Python and zstd, for the tests of signatures, userdata, examples and benchmarks",
-        packages: &["openssh-client", "curl", "python3", "zstd"],
-        programs: &["ssh-keygen", "curl", "python3", "zstd"],
-        works: &[],
+        about: "OpenSSH's client, curl, nftables, zstd, and Python with gRPC, for the tests of signatures, access, userdata, examples and benchmarks",
+        packages: &[
+            "openssh-client",
+            "curl",
+            "iproute2",
+            "nftables",
+            "openssl",
+            "protobuf-compiler",
+            "python3",
+            "python3-cryptography",
+            "python3-grpcio",
+            "python3-protobuf",
+            "zstd",
+        ],
+        programs: &["ssh-keygen", "curl", "ip", "nft", "openssl", "protoc", "python3", "zstd"],
+        works: &["/usr/bin/python3", "-c", "import cryptography, google.protobuf, grpc"],
     },
     Part {
         name: "nix",

@@ -87,7 +87,8 @@ module "web" {
   listener                         = { load_balancer_arn = aws_lb.this.arn }
   load_balancer_security_group_ids = [aws_security_group.balancer.id]
   channel                          = "s3://${aws_s3_bucket.releases.id}/${aws_s3_object.channel.key}"
-  settings                         = "user = \"nobody\""
+  user                             = "web"
+  metadata                         = false
 }
 
 module "fleet" {
@@ -97,6 +98,7 @@ module "fleet" {
   vpc_id           = module.network.vpc_id
   subnet_ids       = module.network.subnet_ids
   people           = { admin = { role = "admin", aws = var.admin } }
+  unlisted         = "none"
   services         = { web = module.web.fleet }
   readable_objects = ["${aws_s3_bucket.releases.id}/web/*"]
 

@@ -156,3 +156,22 @@ run "a_key_stays_out_of_userdata" {
 
   expect_failures = [var.admin_ca]
 }
+
+run "open_by_default" {
+  assert {
+    condition     = !strcontains(output.userdata, "[access]") && !strcontains(output.userdata, "useradd")
+    error_message = "Without the new variables the userdata has nothing of them, so that no host is replaced."
+  }
+}
+
+run "closed" {
+  variables {
+    unlisted = "none"
+    services = { web = { config = "[service.web]", port = 8080, user = "web", metadata = false } }
+  }
+
+  assert {
+    condition     = alltrue([for text in ["[access]\nunlisted = \"none\"\n", "for user in web;", "persist install_nft"] : strcontains(output.userdata, text)])
+    error_message = "Unlisted callers get nothing, and hosts get the service's account and nft."
+  }
+}

@@ -119,3 +119,16 @@ run "wrong_values" {
 
   expect_failures = [var.name, var.port, var.health_path, var.drain_seconds, var.channel, var.environment, var.secrets]
 }
+
+run "without_the_metadata_service" {
+  variables {
+    listener = { load_balancer_arn = "arn:aws:elasticloadbalancing:eu-west-1:123456789012:loadbalancer/app/all/0123456789abcdef" }
+    user     = "web"
+    metadata = false
+  }
+
+  assert {
+    condition     = strcontains(output.config, "\nuser = \"web\"\nmetadata = false\n") && output.fleet.user == "web"
+    error_message = "Agents and the fleet's userdata learn of the account and the rule."
+  }
+}

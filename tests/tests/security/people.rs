@@ -82,5 +82,5 @@ async fn a_job_pushes_with_its_token_which_is_of_no_use_to_anyone_afterwards() -
     ] {
         println!("{}", ends_with(&stage, &who, at, arguments, end).await?);
     }
-    done(&stage, &[0], "events").await?.find("oidc ci").context("the job is on record").map(drop)
+    done(&stage, &[0], "events").await?.find("by ci (as ann)").context("the job is on record").map(drop)
 }

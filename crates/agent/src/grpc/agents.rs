@@ -3,7 +3,7 @@
 use std::{
     pin::Pin,
     sync::{Arc, OnceLock},
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use api::{
@@ -18,10 +18,12 @@ use api::{
 };
 use model::{
     HostId,
-    fleet::{Act, Command, Evidence, Reply},
+    fleet::{Act, Command, Reply},
     forming::Ask,
+    key::KeyId,
 };
 use ports::Inventory as _;
+use tls::{Expiries, Expiry};
 use tokio::sync::oneshot;
 use tokio_stream::Stream;
 use tokio_util::sync::CancellationToken;
@@ -32,8 +34,9 @@ use super::{
     followers::Followers,
     redirects::{no_leader, no_member, not_here},
     relay::{Relay, SIGHTING_BYTES},
+    speakers::{check_speaker, is_members_own},
     warrants,
-    who::{Who, each_as_a_call},
+    who::{End, Who, each_as_a_call},
 };
 use crate::{
     clock,
@@ -46,6 +49,8 @@ use crate::{
 
 /// Longest wait for a command to be committed here.
 const COMMIT: Duration = Duration::from_secs(3);
+/// Bounds what the leader keeps of a sighting.
+const SERVICES_KEPT: usize = 256;
 
 /// What other agents ask of this one.
 #[derive(Clone)]
@@ -89,7 +94,7 @@ impl Agents {
     }
 
     /// Takes note of a sighting. Returns whether this agent leads, so that it matters.
-    fn hear(&self, sighting: &SightRequest) -> Result<bool, Status> {
+    fn hear(&self, sighting: &SightRequest, key: Option<KeyId>) -> Result<bool, Status> {
         let host: HostId = sighting
             .host
             .parse()
@@ -98,7 +103,17 @@ impl Agents {
             .map_err(|error| malformed("the sightings", &error))?;
         let clock_ms = sighting.clock_ms;
         let ahead_ms = clock_ms.checked_signed_diff(clock::wall().0).filter(|_| clock_ms != 0);
-        let setup = Setup::new(sighting.roles.clone(), &sighting.notices, ahead_ms);
+        let expiry =
+            |ms| Some(Expiry(UNIX_EPOCH + Duration::from_millis(ms))).filter(|it| ms != 0 && it.is_near());
+        let setup = Setup {
+            keys: key.into_iter().collect(),
+            expiries: Expiries {
+                certificate: expiry(sighting.certificate_expires_ms),
+                ca: expiry(sighting.ca_expires_ms),
+            },
+            signed_services: sighting.signed_services.iter().take(SERVICES_KEPT).cloned().collect(),
+            ..Setup::new(sighting.roles.clone(), &sighting.notices, ahead_ms)
+        };
         Ok(self.backend.cell.parts().leadership.hear(&host, seen, setup))
     }
 
@@ -127,40 +142,6 @@ fn check_version(version: u32) -> Result<(), Status> {
     Err(Status::failed_precondition(format!(
         "envelope version {version} is not known here, only {VERSION} is"
     )))
-}
-
-/// A host speaks for itself. What the leader proposes comes from a member only, as it may have lost the lead just now.
-fn check_speaker(who: &Who, command: &Command, core: &Core) -> Result<(), Status> {
-    if matches!((who, &command.act), (Who::Plaintext, Act::Key(_) | Act::RequireTls { required: true, .. })) {
-        return Err(Status::permission_denied("this is not taken in plaintext"));
-    }
-    let Who::Host(host) = who else { return Ok(()) };
-    who.check_is(command.proposer.split_once('/').map_or("nobody", |(proposer, _)| proposer))?;
-    match &command.act {
-        Act::Enrol(enrolment) => who.check_is(enrolment.host.as_str()),
-        Act::Report { host, .. } => who.check_is(host.as_str()),
-        Act::Ask { .. }
-        | Act::DrainHost { .. }
-        | Act::GiveWay { .. }
-        | Act::RequireTls { .. }
-        | Act::Depart { evidence: Evidence::Removed(_), .. } => Ok(()),
-        Act::Plan { .. }
-        | Act::ParkHost { .. }
-        | Act::Key(_)
-        | Act::Silent { .. }
-        | Act::Depart { .. }
-        | Act::RaiseLevel { .. } => {
-            if core.link.member_hosts().contains(host) {
-                return Ok(());
-            }
-            Err(Status::permission_denied(format!("{host} is no member of the group, and leads nobody")))
-        }
-    }
-}
-
-/// A recovery is not signed, and a member's word is believed about one anyway.
-fn is_members_own(act: &Act, host: &HostId, core: &Core) -> bool {
-    matches!(act, Act::GiveWay { .. }) && core.link.member_hosts().contains(host)
 }
 
 fn malformed(what: &str, error: &serde_json::Error) -> Status {
@@ -195,7 +176,9 @@ impl Agent for Agents {
         {
             // Roles are the leader's to check, and a new one has the whole keyring once a quorum has confirmed it.
             self.check_leads(&core)?;
-            allowed = warrants::apply(parts, &fleet, door, &mut command.act, request.warrant.as_ref());
+            let is_voter = core.link.voter_hosts().contains(door);
+            allowed =
+                warrants::apply(parts, &fleet, door, is_voter, &mut command.act, request.warrant.as_ref());
         }
         let (revision, reply) = match allowed {
             Ok(()) => {
@@ -241,17 +224,22 @@ impl Agent for Agents {
 
     async fn sight(&self, request: Request<SightRequest>) -> Result<Response<SightResponse>, Status> {
         Who::of(&request).check_is(&request.get_ref().host)?;
+        let key = request.extensions().get::<End>().and_then(|end| end.showed.key());
         let sighting = request.into_inner();
         let core = self.core(sighting.version, &sighting.cluster)?;
-        let texts =
-            sighting.notices.iter().chain([&sighting.roles, &sighting.host]).map(|text| text.len() + 2);
+        let texts = sighting
+            .notices
+            .iter()
+            .chain(&sighting.signed_services)
+            .chain([&sighting.roles, &sighting.host])
+            .map(|text| text.len() + 2);
         let fits = sighting.sightings.len() + texts.sum::<usize>() <= SIGHTING_BYTES;
         if let Some(relay) = self.relaying(&core, sighting.may_relay && fits) {
             relay.sighting(sighting);
             let leader = core.link.leader().map(|leader| leader.to_string()).unwrap_or_default();
             return Ok(Response::new(SightResponse { leader: Some(leader) }));
         }
-        if self.hear(&sighting)? {
+        if self.hear(&sighting, key)? {
             Ok(Response::new(SightResponse::default()))
         } else {
             Err(no_leader(&core))
@@ -286,7 +274,7 @@ impl Agent for Agents {
         }
         self.check_leads(&core)?;
         for sighting in &sightings {
-            if let Err(unread) = self.hear(sighting) {
+            if let Err(unread) = self.hear(sighting, None) {
                 tracing::debug!(host = sighting.host, why = unread.message(), "a sighting is left out");
             }
         }
@@ -344,7 +332,7 @@ impl Agent for Agents {
             let ours = core.link.host();
             return Err(Status::failed_precondition(format!("this is the agent of {ours}, not of {host}")));
         }
-        Ok(Response::new(super::logs::this_host(&self.backend, core.link.host(), request)?))
+        Ok(Response::new(super::logs::this_host(&self.backend, request)?))
     }
 
     async fn form(&self, request: Request<FormRequest>) -> Result<Response<FormResponse>, Status> {

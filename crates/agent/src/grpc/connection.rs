@@ -9,6 +9,7 @@ use std::{
 };
 
 use crate::configuration::Configuration;
+use model::fleet::Caller;
 use tls::{Credentials, Wire};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -21,10 +22,11 @@ use tonic::transport::server::{Connected, TcpConnectInfo};
 use tracing::{debug, info};
 
 use super::{
+    audit::Subject,
     strangers::{Place, Strangers},
     who::{End, Showed, Who},
 };
-use crate::members::Members;
+use crate::{leader::Leadership, look, members::Members};
 
 /// How long somebody is listened to who has not shown who it is: long enough to be told so.
 const STRANGER: Duration = Duration::from_secs(5);
@@ -40,26 +42,52 @@ pub struct Reception {
     pub members: Members,
     /// Room for everybody else.
     pub strangers: Strangers,
+    /// Is told of expired certificates.
+    pub leadership: Leadership,
 }
 
 impl Reception {
     /// Takes a connection up to where it can be answered; none that breaks before, or that there is no room for.
     pub(super) async fn receive(&self, stream: TcpStream, room: OwnedSemaphorePermit) -> Option<Connection> {
         let tcp = stream.connect_info();
-        let Some(credentials) = &self.credentials else {
-            let end = End { tcp, showed: Showed::Nothing };
+        if self.credentials.is_none()
+            && self.configuration.settings().access.all_local_accounts != Some(false)
+        {
+            let end = End { tcp, showed: Showed::AnyAccount(self.configuration.clone()) };
             return Some(Connection::of(Either::Left(Wire::Plain(stream)), end, room));
-        };
+        }
         let address = stream.peer_addr().ok()?.ip().to_canonical();
         let is_known = self.members.has(address);
         let place = self.strangers.enter(address, is_known)?;
-        let (wire, shown) = match tls::accept(stream, credentials).await {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                debug!(%address, %error, "a handshake failed");
-                return None;
-            }
+        let (wire, showed) = match &self.credentials {
+            Some(credentials) => self.shake_hands(stream, credentials, is_known).await?,
+            None => by_account(stream).await?,
         };
+        let why = if let Who::Stranger(why) = showed.who() { Some(why) } else { None };
+        if let Some(why) = why.as_ref().filter(|_| self.strangers.is_worth_a_line()) {
+            info!(%address, %why, "refuse a caller");
+            let subject = Subject { caller: Caller::at(address), identity: String::new(), key: showed.key() };
+            subject.note("Connect", None, None, &format!("refused: {why}"));
+        }
+        let ends = why.is_some().then(|| Box::pin(sleep(STRANGER)));
+        let place = Some(place).filter(|_| why.is_some());
+        let connection = Connection::of(Either::Left(wire), End { tcp, showed }, room);
+        Some(Connection { ends, _place: place, ..connection })
+    }
+
+    async fn shake_hands(
+        &self,
+        stream: TcpStream,
+        credentials: &Credentials,
+        is_known: bool,
+    ) -> Option<(Wire, Showed)> {
+        let address = stream.peer_addr().ok()?;
+        let accepted = tls::accept(stream, credentials).await;
+        let (wire, shown) =
+            accepted.inspect_err(|error| debug!(%address, %error, "a handshake failed")).ok()?;
+        if let Some((host, expiry)) = shown.as_ref().and_then(tls::Shown::expired_host) {
+            self.leadership.note_expired(host, expiry);
+        }
         let showed = match shown {
             Some(shown) => Showed::Certificate(Arc::new(shown), self.configuration.clone()),
             None if self.configuration.settings().transport.insecure && is_known => {
@@ -67,14 +95,7 @@ impl Reception {
             }
             None => Showed::TooLittle,
         };
-        let why = if let Who::Stranger(why) = showed.who() { Some(why) } else { None };
-        if let Some(why) = why.as_ref().filter(|_| self.strangers.is_worth_a_line()) {
-            info!(%address, %why, "refuse a caller");
-        }
-        let ends = why.is_some().then(|| Box::pin(sleep(STRANGER)));
-        let place = Some(place).filter(|_| why.is_some());
-        let connection = Connection::of(Either::Left(wire), End { tcp, showed }, room);
-        Some(Connection { ends, _place: place, ..connection })
+        Some((wire, showed))
     }
 
     /// Takes a connection of somebody on this host who can open the agent's socket.
@@ -83,6 +104,14 @@ impl Reception {
         let tcp = TcpConnectInfo { local_addr: None, remote_addr: None };
         Connection::of(Either::Right(stream), End { tcp, showed }, room)
     }
+}
+
+/// Judges a connection on loopback by the account that owns its other end.
+async fn by_account(stream: TcpStream) -> Option<(Wire, Showed)> {
+    let (theirs, ours) = (stream.peer_addr().ok()?, stream.local_addr().ok()?);
+    let uid = tokio::task::spawn_blocking(move || look::owner_of(theirs, ours)).await.ok()?;
+    let is_admin = uid.is_some_and(|uid| uid == 0 || uid == rustix::process::geteuid().as_raw());
+    Some((Wire::Plain(stream), if is_admin { Showed::Nothing } else { Showed::OtherAccount }))
 }
 
 /// A connection, with its place among those that may be open.

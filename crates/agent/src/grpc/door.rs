@@ -7,20 +7,27 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api::{Call, calls::Repeat, refusal, v1::Warrant, warrant};
+use api::{
+    Call, Texts, refusal,
+    v1::Warrant,
+    warrant::{self, Signed},
+};
 use model::{
     Revision, Role,
     fleet::{Act, Caller, Operator, Refusal, Reply, Request as Wanted},
+    key::KeyId,
 };
-use tonic::{Request, Status};
+use tonic::{Request, Response, Status};
 
 use super::{
-    audit,
+    audit::{Audit, Subject},
     backend::Backend,
     caller,
     forwarded::Forwarded,
     refusals,
+    releases::RecentFetches,
     stale::stale,
+    warrants,
     who::{End, Showed, Who},
 };
 use crate::{
@@ -35,6 +42,7 @@ const PROPOSAL: Duration = Duration::from_millis(3500);
 #[derive(Clone)]
 pub struct Door {
     backend: Backend,
+    pub(super) fetches: RecentFetches,
 }
 
 /// A call that was let in.
@@ -43,37 +51,52 @@ pub(super) struct Asked<M> {
     pub(super) call: Call,
     pub(super) caller: Caller,
     pub(super) who: Who,
-    /// What the leader is shown, where the caller has signed the call.
+    pub(super) key: Option<KeyId>,
+    /// What another agent is shown, where the caller has signed the call.
     pub(super) warrant: Option<Warrant>,
+    /// What the caller has signed, if it is known by that and not by its connection.
+    pub(super) signed: Option<Signed>,
     pub(super) passed: Forwarded,
+    pub(super) audit: Audit,
     pub(super) message: M,
 }
 
 impl<M> Asked<M> {
     /// Reads the message. What is read keeps who made the call.
     pub(super) fn read<T, E>(self, read: impl FnOnce(M) -> Result<T, E>) -> Result<Asked<T>, E> {
-        let Self { call, caller, who, warrant, passed, message } = self;
-        Ok(Asked { call, caller, who, warrant, passed, message: read(message)? })
+        let Self { call, caller, who, key, warrant, signed, passed, audit, message } = self;
+        Ok(Asked { call, caller, who, key, warrant, signed, passed, audit, message: read(message)? })
     }
 
     /// The same call with what became of its message.
     pub(super) fn with<T>(self, message: T) -> Asked<T> {
-        let Self { call, caller, who, warrant, passed, .. } = self;
-        Asked { call, caller, who, warrant, passed, message }
+        let Ok(asked) = self.read(|_| Ok::<_, std::convert::Infallible>(message));
+        asked
     }
 
-    /// Writes down a refusal that comes before anything is proposed.
-    pub(super) fn audited<T>(&self, checked: Result<T, Status>) -> Result<T, Status> {
-        if checked.is_err() {
-            audit::note(
-                self.call.rules().name,
-                &self.caller,
-                &self.who.identity(),
-                None,
-                &result(&checked, ""),
-            );
+    /// Refuses a request that the forwarding agent has altered.
+    pub(super) fn check_unaltered(&self, is_signed: impl FnOnce(&Signed) -> bool) -> Result<(), Status> {
+        if self.signed.as_ref().is_none_or(is_signed) {
+            return Ok(());
         }
-        checked
+        Err(refusal::refused(&Refusal::NotAllowed("the caller has signed another request".into())))
+    }
+
+    /// Hides tokens in an answer, unless it goes to another agent, which may need the whole address.
+    pub(super) fn redactor<R: Texts>(&self) -> impl Fn(R) -> R + use<M, R> {
+        let is_for_agent =
+            self.passed != Forwarded::Not && matches!(self.who, Who::Host(_) | Who::Plaintext | Who::Anyone);
+        move |mut answer| {
+            if !is_for_agent {
+                answer.redact();
+            }
+            answer
+        }
+    }
+
+    /// Whether the caller's role is for some services only.
+    pub(super) fn is_limited(&self) -> bool {
+        matches!(&self.who, Who::Person(person) if !person.services.is_empty())
     }
 
     /// Who asks, for the record, and why.
@@ -94,7 +117,7 @@ impl Door {
     /// Of this agent.
     #[must_use]
     pub fn new(backend: Backend) -> Self {
-        Self { backend }
+        Self { backend, fetches: RecentFetches::default() }
     }
 
     pub(super) fn backend(&self) -> &Backend {
@@ -110,80 +133,121 @@ impl Door {
         self.backend.cell.get().ok_or_else(|| refusals::not_formed(&self.backend.forming.borrow()))
     }
 
-    /// Lets a call in that is about no one service, if its caller may make it.
-    pub(super) fn open<M>(&self, call: Call, request: Request<M>) -> Result<Asked<M>, Status> {
-        self.open_for(call, request, |_| None)
+    /// Answers a call that is about no one service, if its caller may make it.
+    pub(super) async fn handle<M, R, F: Future<Output = Result<R, Status>>>(
+        &self,
+        call: Call,
+        request: Request<M>,
+        answer: impl FnOnce(Asked<M>) -> F,
+    ) -> Result<Response<R>, Status> {
+        self.handle_for(call, request, |_| None, answer).await
     }
 
-    /// Lets a call in, if its caller may make it about the service that it names.
-    pub(super) fn open_for<M>(
+    /// Answers a call, if its caller may make it about the service that it names, and writes its audit line.
+    pub(super) async fn handle_for<M, R, F: Future<Output = Result<R, Status>>>(
         &self,
         call: Call,
         request: Request<M>,
         service: fn(&M) -> Option<&str>,
-    ) -> Result<Asked<M>, Status> {
-        let (who, passed, rules) = (Who::of(&request), Forwarded::of(&request), call.rules());
-        let caller = caller::of(call, &request, &self.parts().settings.agent.host);
-        let allowed = match &who {
-            // Questions, and a recovery: that is refused while a majority answers.
-            Who::Host(_) | Who::Plaintext if caller::is_passed_on(call, passed) => Ok(()),
-            // Which host it names is looked at in `carry_out`.
-            Who::Root if matches!(call, Call::DrainHost | Call::AdmitHost) => Ok(()),
-            _ => who.check_role(rules.role, service(request.get_ref())),
+        answer: impl FnOnce(Asked<M>) -> F,
+    ) -> Result<Response<R>, Status> {
+        let (asked, proven) = self.identify(call, request);
+        let audit = asked.audit.clone();
+        let answered = match proven.and_then(|()| check_role(&asked, service(&asked.message))) {
+            Ok(()) => answer(asked).await,
+            Err(refusal) => Err(refusal),
         };
-        // What becomes an entry of the log is written down with its result.
-        if rules.repeat != Repeat::Question && (allowed.is_err() || !call.is_signed()) {
-            audit::note(rules.name, &caller, &who.identity(), None, &result(&allowed, "allowed"));
+        audit.end(None, &answered);
+        answered.map(Response::new)
+    }
+
+    /// Finds out whose call it is. A forwarded call that needs more than a viewer fails unless its caller has signed it.
+    fn identify<M>(&self, call: Call, request: Request<M>) -> (Asked<M>, Result<(), Status>) {
+        let (mut who, passed, rules) = (Who::of(&request), Forwarded::of(&request), call.rules());
+        let mut subject = caller::of(request.extensions(), Some(&self.parts().settings.agent.host));
+        let (mut warrant, mut signed, mut proven) = (warrant::of(request.metadata()), None, Ok(()));
+        let is_forwarded =
+            passed != Forwarded::Not && call.is_forwarded() && matches!(who, Who::Host(_) | Who::Plaintext);
+        if is_forwarded && call.is_signed() {
+            let fleet = self.backend.cell.get().map(|core| core.link.node().state().borrow().clone());
+            proven =
+                warrants::forwarded(self.parts(), &fleet.unwrap_or_default(), call, &who, warrant.as_ref())
+                    .map(|(call, person)| {
+                        subject = Subject {
+                            caller: Caller::new(person.known_by, &person.name),
+                            identity: person.identity.clone(),
+                            key: Some(call.key),
+                        };
+                        (who, signed) = (Who::Person(person), Some(call));
+                    });
+        } else {
+            warrant = match request.extensions().get() {
+                Some(End { showed: Showed::Certificate(shown, _), .. }) => {
+                    warrant.map(|signed| Warrant { certificates: shown.chain(), ..signed })
+                }
+                _ => None,
+            };
         }
-        allowed?;
-        let warrant = match request.extensions().get() {
-            Some(End { showed: Showed::Certificate(shown, _), .. }) => warrant::of(request.metadata())
-                .map(|signed| Warrant { certificates: shown.chain(), ..signed }),
-            _ => None,
-        };
-        Ok(Asked { call, caller, who, warrant, passed, message: request.into_inner() })
+        let (caller, key) = (subject.caller.clone(), subject.key);
+        let audit = Audit::new(rules.name, subject, Role::Viewer < rules.role);
+        (
+            Asked { call, caller, who, key, warrant, signed, passed, audit, message: request.into_inner() },
+            proven,
+        )
     }
 
     /// Has the fleet do what a caller asks for, and writes down what came of it.
     pub(super) async fn carry_out(&self, asked: Asked<Act>) -> Result<(Revision, Reply), Status> {
         asked.check_reason(asked.message.by().map_or("", |by| &by.reason))?;
-        let Asked { call, caller, who, warrant, message, .. } = asked;
-        let (door, act) = (self.clone(), message.asked_by(|| caller.clone()));
+        let Asked { caller, who, warrant, audit, message, .. } = asked;
+        let (door, act) = (self.clone(), message.asked_by(|| caller));
         // A caller who hangs up does not get out of the audit trail by that.
         let done = tokio::spawn(async move {
-            let done = match door.check_own(&who, &act) {
+            let done = match door.check_root(&who, &act) {
                 Ok(()) => door.propose(act.clone(), warrant.as_ref()).await,
                 Err(refusal) => Err(refusal),
             };
-            audit::note(call.rules().name, &caller, &who.identity(), Some(&act), &result(&done, "done"));
+            audit.end(Some(&act), &done);
             done
         });
         done.await.map_err(|ended| Status::internal(ended.to_string()))?
     }
 
-    /// Root on one host is nobody on the others.
-    fn check_own(&self, who: &Who, act: &Act) -> Result<(), Status> {
+    /// Root's socket may drain and admit its own host, and on a voter lift a ban.
+    fn check_root(&self, who: &Who, act: &Act) -> Result<(), Status> {
         let own = &self.parts().settings.agent.host;
         match act {
-            Act::Ask { request: Wanted::Drain { host } | Wanted::Admit { host }, .. }
-            | Act::DrainHost { host, .. }
-                if *who == Who::Root && host != own =>
-            {
-                who.check_role(Role::Operator, None)
+            _ if *who != Who::Root => Ok(()),
+            Act::Ask { request: Wanted::Drain { host } | Wanted::Admit { host }, .. } if host == own => {
+                Ok(())
             }
-            _ => Ok(()),
+            Act::LiftBan { .. } if self.core()?.link.voter_hosts().contains(own) => Ok(()),
+            Act::LiftBan { .. } => {
+                let text = format!("root may lift a ban only on a voter, and {own} is none");
+                Err(refusal::rejected(text, Some("`deployinator cluster show` names the voters")))
+            }
+            _ => who.check_role(Role::Operator, None),
         }
     }
 
     /// What this agent wants to know itself.
     pub(super) fn own<M>(&self, call: Call, message: M) -> Asked<M> {
-        let caller = Caller::agent(&self.parts().settings.agent.host);
+        let host = &self.parts().settings.agent.host;
+        let (caller, who) = (Caller::agent(host), Who::Host(host.clone()));
+        let audit = Audit::new(
+            call.rules().name,
+            Subject { caller: caller.clone(), identity: String::new(), key: None },
+            false,
+        );
         Asked {
             call,
             caller,
-            who: Who::Host(self.parts().settings.agent.host.clone()),
+            who,
+            key: None,
             warrant: None,
+            signed: None,
             passed: Forwarded::Not,
+            audit,
             message,
         }
     }
@@ -197,6 +261,14 @@ impl Door {
         let core = self.core()?;
         let service = if let Act::Ask { service, .. } = &act { Some(service.clone()) } else { None };
         match core.link.submit_for(&core.link.command(act), warrant, PROPOSAL).await {
+            Ok((_, Reply::Refused(refused @ Refusal::NotAllowed(_)))) if warrant.is_none() => {
+                let refused = refusal::refused(&refused);
+                Err(core
+                    .link
+                    .leader()
+                    .into_iter()
+                    .fold(refused, |refused, leader| refusal::asking(leader, refused)))
+            }
             Ok((_, Reply::Refused(refused))) => Err(match service {
                 Some(service) => refusal::refused_of(&service, &refused),
                 None => refusal::refused(&refused),
@@ -208,10 +280,13 @@ impl Door {
     }
 }
 
-fn result<T>(ended: &Result<T, Status>, good: &str) -> String {
-    match ended {
-        Ok(_) => good.into(),
-        Err(status) if refusal::is_unsure(status) => format!("unknown: {}", status.message()),
-        Err(status) => format!("refused: {}", status.message()),
+fn check_role<M>(asked: &Asked<M>, service: Option<&str>) -> Result<(), Status> {
+    let Asked { call, who, passed, .. } = asked;
+    match who {
+        // While a fleet goes over to TLS, its older agents forward what any host may see.
+        Who::Plaintext if *passed != Forwarded::Not && call.is_forwarded() && !call.is_signed() => Ok(()),
+        // `check_root` looks at the request.
+        Who::Root if matches!(call, Call::DrainHost | Call::AdmitHost | Call::LiftBan) => Ok(()),
+        _ => who.check_role(call.rules().role, service),
     }
 }

@@ -1,5 +1,6 @@
-//! How an agent marks a call that it passes on to another one.
+//! How an agent marks a call that it passes on to another one. The mark only routes the call: it gives no role.
 
+use api::{v1::Warrant, warrant};
 use tonic::{Request, metadata::MetadataValue};
 
 /// Metadata key of a call that was passed on. Its value says to whom.
@@ -26,9 +27,12 @@ impl Forwarded {
         }
     }
 
-    /// A call that is passed on like this.
-    pub(super) fn mark<T>(self, message: T) -> Request<T> {
+    /// A call that is passed on like this, with its caller's signature.
+    pub(super) fn mark<T>(self, message: T, signed: Option<&Warrant>) -> Request<T> {
         let mut request = Request::new(message);
+        if let Some(signed) = signed {
+            warrant::attach(signed, request.metadata_mut());
+        }
         let value = match self {
             Self::Not => return request,
             Self::ToMember => "member",

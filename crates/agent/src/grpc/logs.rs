@@ -28,16 +28,12 @@ const HOSTS: Duration = Duration::from_secs(1);
 type Answers = Streamed<v1::LogsResponse>;
 
 /// What programs wrote on this host.
-pub(super) fn this_host(
-    backend: &Backend,
-    host: &HostId,
-    request: Option<v1::LogsRequest>,
-) -> Result<Answers, Status> {
+pub(super) fn this_host(backend: &Backend, request: Option<v1::LogsRequest>) -> Result<Answers, Status> {
     let request = request.unwrap_or_default();
     let service = request.check()?;
     let parts = backend.cell.parts();
     let place = parts.stream_limits.reader()?;
-    let own = Own { host: host.clone(), service: parts.state.place_of(&service) };
+    let own = Own::of(parts, &service);
     let (to, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
         own.send(request, to).await;
@@ -186,8 +182,7 @@ impl Caller {
     fn channel(&self, host: &HostId, address: SocketAddr) -> Channel {
         let parts = self.door.parts();
         if host == self.core.link.host() {
-            let service = parts.state.place_of(&self.service);
-            return Channel::Own(Own { host: host.clone(), service });
+            return Channel::Own(Own::of(parts, &self.service));
         }
         let (channels, cluster) = (parts.channels.clone(), self.core.link.cluster().clone());
         Channel::Other { channels, address, cluster }

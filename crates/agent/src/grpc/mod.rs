@@ -4,6 +4,7 @@ pub mod agents;
 mod answers;
 mod audit;
 mod backend;
+mod bans;
 mod caller;
 mod connection;
 pub mod door;
@@ -25,6 +26,7 @@ mod roll_call;
 mod route;
 mod shared;
 mod signatures;
+mod speakers;
 mod stale;
 mod strangers;
 mod streams;
@@ -33,10 +35,11 @@ mod who;
 
 use std::net::SocketAddr;
 
+use api::limits::Limited;
 use api::v1::{agent_server::AgentServer, deployinator_server::DeployinatorServer, peer_server::PeerServer};
 use tokio::net::{TcpListener, UnixListener};
 use tokio_util::sync::CancellationToken;
-use tonic::{service::interceptor::InterceptedService, transport::Server};
+use tonic::{Status, codegen::http::Extensions, service::interceptor::InterceptedService, transport::Server};
 
 pub use self::{
     backend::Backend,
@@ -45,6 +48,9 @@ pub use self::{
     pictures::Pictures,
     strangers::Strangers,
 };
+
+/// Longest request to the services that need no identity.
+const OPEN_LIMIT_BYTES: usize = 16 << 10;
 
 /// Why the agent does not listen.
 #[derive(Debug, thiserror::Error)]
@@ -65,6 +71,15 @@ pub enum ListenError {
 /// It is taken, or is not this machine's.
 pub fn bind(address: SocketAddr) -> Result<TcpListener, ListenError> {
     incoming::bind(address).map_err(|source| ListenError::Bind { address, source })
+}
+
+fn note_oversized(call: api::Call, extensions: &Extensions, refusal: &Status) {
+    caller::of(extensions, None).note(
+        call.rules().name,
+        None,
+        None,
+        &format!("refused: {}", refusal.message()),
+    );
 }
 
 /// What is told of the services: health is one of them.
@@ -102,12 +117,12 @@ pub async fn serve(
     Server::builder()
         .http2_keepalive_interval(Some(std::time::Duration::from_secs(5)))
         .http2_keepalive_timeout(Some(std::time::Duration::from_secs(5)))
-        .add_service(health_service)
-        .add_service(reflection)
-        .add_service(older_reflection)
+        .add_service(health_service.max_decoding_message_size(OPEN_LIMIT_BYTES))
+        .add_service(reflection.max_decoding_message_size(OPEN_LIMIT_BYTES))
+        .add_service(older_reflection.max_decoding_message_size(OPEN_LIMIT_BYTES))
         .add_service(InterceptedService::new(peer, who::hosts))
         .add_service(InterceptedService::new(agents, who::hosts))
-        .add_service(InterceptedService::new(public, who::known))
+        .add_service(InterceptedService::new(Limited::new(public, note_oversized), who::known))
         .serve_with_incoming_shutdown(incoming::accept(listener, local, reception), stop.cancelled_owned())
         .await
 }

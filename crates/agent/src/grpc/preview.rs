@@ -15,7 +15,6 @@ use tonic::Status;
 use super::{
     door::{Asked, Door},
     forwarded::Forwarded,
-    releases,
     route::{Client, Source},
 };
 use crate::{core::Core, leader::View, preflight};
@@ -24,15 +23,15 @@ pub(super) async fn push(
     door: &Door,
     asked: Asked<v1::PreviewPushRequest>,
 ) -> Result<v1::PreviewPushResponse, Status> {
-    let core = door.core()?;
+    asked.check_unaltered(|signed| {
+        signed.is_for(&v1::PreviewPushRequest { release: None, ..asked.message.clone() })
+    })?;
+
     let push = Push::try_from(asked.message.clone())?;
     let is_first = asked.passed == Forwarded::Not;
     let release = match asked.message.release.clone().filter(|_| !is_first) {
         Some(resolved) => Release::try_from(resolved)?,
-        None => {
-            releases::check_declared(&core, &push)?;
-            door.named(&push.service, &push.source).await?
-        }
+        None => door.named(&asked, &push).await?,
     };
     let own = if is_first { own_obstacle(door, &push, &release).await } else { None };
     let message = v1::PreviewPushRequest { release: Some(release.clone().into()), ..asked.message };

@@ -1,44 +1,43 @@
 //! The public API, call by call. Any agent takes any call; [the door](super::door) finds out who answers it.
 
-use std::time::Duration;
-
-use api::{Call, Operation, Push, refusal, serve_operations, v1};
+use api::{Call, Operation, Push, Texts, refusal, serve_operations, v1};
 use model::{
     HostId, Release, Revision, RolloutId,
     fleet::{Act, Reply, Request as Wanted},
 };
-use ports::ReleaseStore as _;
 use tokio::sync::oneshot;
+use tokio_stream::StreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
 use v1::deployinator_server::Deployinator;
 
 use super::{
     door::{Asked, Door},
-    logs, preview, recover, refusals,
-    releases::{check_declared, check_joined},
+    logs, preview, recover,
+    releases::check_joined,
     route::Streamed,
     streams,
     who::Who,
 };
 use crate::forming::request::FormingRequest;
 
-/// Longest wait for an archive before its caller is told how far it is.
-const FETCH: Duration = Duration::from_secs(1);
-
 type Answer<T> = Result<Response<T>, Status>;
 
 impl Door {
     /// Has the fleet do what is answered with "done".
     async fn serve(&self, request: Request<Operation>) -> Answer<v1::OperateResponse> {
-        let asked =
-            self.open_for(request.get_ref().call(), request, Operation::service)?.read(Act::try_from)?;
-        if let Act::RequireTls { required, .. } = asked.message {
-            asked.audited(self.check_all_have_tls(required).await)?;
-        }
-        asked.audited(self.check_readable(&asked.message).await)?;
-        asked.audited(self.check_signature(&asked.message).await)?;
-        let (revision, _) = self.carry_out(asked).await?;
-        Ok(Response::new(v1::OperateResponse { revision: revision.0 }))
+        self.handle_for(request.get_ref().call(), request, Operation::service, |asked| async {
+            let asked = asked.read(Act::try_from)?;
+            match &asked.message {
+                Act::RequireTls { required, .. } => self.check_all_have_tls(*required).await?,
+                Act::Ban { ban, .. } => self.check_enforceable(ban).await?,
+                _ => (),
+            }
+            self.check_readable(&asked.message).await?;
+            self.check_signature(&asked.message).await?;
+            let (revision, _) = self.carry_out(asked).await?;
+            Ok(v1::OperateResponse { revision: revision.0 })
+        })
+        .await
     }
 
     /// Refuses what older agents could not read. The leader checks what other agents propose, but not its own proposals.
@@ -83,8 +82,8 @@ impl Door {
     }
 
     /// Has the fleet begin a rollout.
-    async fn begin(&self, asked: Asked<Act>, release: Option<Release>) -> Answer<v1::PushResponse> {
-        asked.audited(self.check_readable(&asked.message).await)?;
+    async fn begin(&self, asked: Asked<Act>, release: Option<Release>) -> Result<v1::PushResponse, Status> {
+        self.check_readable(&asked.message).await?;
         let (_, reply) = self.carry_out(asked).await?;
         let (rollout, joined) = match reply {
             Reply::Accepted(rollout) => (rollout, false),
@@ -94,96 +93,27 @@ impl Door {
         // A rollout is named by the log entry that made it: everything of it comes after the entry before.
         let after = Some(v1::Cursor::end_of(Revision(rollout.0.saturating_sub(1))));
         let release = release.map(Into::into);
-        Ok(Response::new(v1::PushResponse { rollout: rollout.0, joined, release, after }))
+        Ok(v1::PushResponse { rollout: rollout.0, joined, release, after })
     }
-}
 
-#[tonic::async_trait]
-impl Deployinator for Door {
-    async fn push(&self, request: Request<v1::PushRequest>) -> Answer<v1::PushResponse> {
-        let asked = self.open_for(Call::Push, request, |it| Some(&it.service))?.read(Push::try_from)?;
-        let core = self.core()?;
-        asked.audited(check_declared(&core, &asked.message))?;
-        let Push { service, source, policy, by, provenance } = asked.message.clone();
-        let release = asked.audited(self.named(&service, &source).await)?;
+    async fn begin_push(&self, asked: Asked<v1::PushRequest>) -> Result<v1::PushResponse, Status> {
+        let asked = asked.read(Push::try_from)?;
+        let release = self.named(&asked, &asked.message).await?;
+        let Push { service, policy, by, provenance, .. } = asked.message.clone();
         let request = Wanted::Push { release: release.clone(), policy, provenance };
         let act = Act::Ask { service: service.clone(), by, request };
         let begun = self.begin(asked.with(act), Some(release.clone())).await?;
-        if begun.get_ref().joined {
-            check_joined(&core, &service, RolloutId(begun.get_ref().rollout), &release)?;
+        if begun.joined {
+            check_joined(&*self.core()?, &service, RolloutId(begun.rollout), &release)?;
         }
         Ok(begun)
     }
 
-    async fn fetch(&self, request: Request<v1::FetchRequest>) -> Answer<v1::FetchResponse> {
-        let v1::FetchRequest { service, source } =
-            self.open_for(Call::Fetch, request, |it| Some(&it.service))?.message;
-        let push = Push::try_from(v1::PushRequest { service, source, ..Default::default() })?;
-        check_declared(&*self.core()?, &push)?;
-        let so_far = self.parts().store.prepare(&push.source, FETCH).await;
-        let so_far = so_far.map_err(|error| refusals::not_a_release(&error))?;
-        let fetched = so_far.map(|so_far| v1::Fetched { bytes_done: so_far.bytes_done, bytes: so_far.bytes });
-        Ok(Response::new(v1::FetchResponse { fetched }))
-    }
-
-    async fn preview_push(
+    async fn bootstrap(
         &self,
-        request: Request<v1::PreviewPushRequest>,
-    ) -> Answer<v1::PreviewPushResponse> {
-        let asked = self.open_for(Call::PreviewPush, request, |it| Some(&it.service))?;
-        preview::push(self, asked).await.map(Response::new)
-    }
-
-    async fn statement(&self, request: Request<v1::StatementRequest>) -> Answer<v1::StatementResponse> {
-        self.what_to_sign(self.open(Call::Statement, request)?.message).await.map(Response::new)
-    }
-
-    async fn rollback(&self, request: Request<v1::RollbackRequest>) -> Answer<v1::PushResponse> {
-        self.begin(self.open_for(Call::Rollback, request, |it| Some(&it.service))?.read(Act::try_from)?, None)
-            .await
-    }
-
-    async fn restart(&self, request: Request<v1::RestartRequest>) -> Answer<v1::PushResponse> {
-        self.begin(self.open_for(Call::Restart, request, |it| Some(&it.service))?.read(Act::try_from)?, None)
-            .await
-    }
-
-    type WatchStream = Streamed<v1::WatchResponse>;
-
-    async fn watch(&self, request: Request<v1::WatchRequest>) -> Answer<Self::WatchStream> {
-        let asked = self.open(Call::Watch, request)?;
-        streams::watch(self, asked).await.map(Response::new)
-    }
-
-    async fn status(&self, request: Request<v1::StatusRequest>) -> Answer<v1::StatusResponse> {
-        self.ask_status(self.open(Call::Status, request)?).await.map(Response::new)
-    }
-
-    async fn history(&self, request: Request<v1::HistoryRequest>) -> Answer<v1::HistoryResponse> {
-        self.ask_history(self.open(Call::History, request)?).await.map(Response::new)
-    }
-
-    type EventsStream = Streamed<v1::EventsResponse>;
-
-    async fn events(&self, request: Request<v1::EventsRequest>) -> Answer<Self::EventsStream> {
-        let asked = self.open(Call::Events, request)?;
-        streams::events(self, asked).await.map(Response::new)
-    }
-
-    type LogsStream = Streamed<v1::LogsResponse>;
-
-    async fn logs(&self, request: Request<v1::LogsRequest>) -> Answer<Self::LogsStream> {
-        let asked = self.open(Call::Logs, request)?;
-        logs::all_hosts(self, asked.message).await.map(Response::new)
-    }
-
-    api::operations!(serve_operations);
-
-    async fn cluster_bootstrap(
-        &self,
-        request: Request<v1::ClusterBootstrapRequest>,
-    ) -> Answer<v1::ClusterBootstrapResponse> {
-        let asked = self.open(Call::ClusterBootstrap, request)?;
+        asked: Asked<v1::ClusterBootstrapRequest>,
+    ) -> Result<v1::ClusterBootstrapResponse, Status> {
+        asked.audit.announce();
         let v1::ClusterBootstrapRequest { without, by } = asked.message.clone();
         let by = api::asker(by)?;
         // Without anybody it only has this agent ask the others again.
@@ -198,7 +128,116 @@ impl Deployinator for Door {
         self.backend().requests.send(request).await.map_err(|_| stopping())?;
         let answer = answer.await.map_err(|_| stopping())?;
         answer.map_err(|why| refusal::rejected(why, None))?;
-        Ok(Response::new(v1::ClusterBootstrapResponse {}))
+        Ok(v1::ClusterBootstrapResponse {})
+    }
+
+    fn identity_of<M>(&self, asked: Asked<M>) -> v1::WhoAmIResponse {
+        let Asked { who, caller, key, .. } = asked;
+        let services = if let Who::Person(person) = &who { Some(&person.services) } else { None };
+        let agent_key = self.parts().trust.as_ref().and_then(|trust| trust.credentials.own_key());
+        v1::WhoAmIResponse {
+            name: caller.name,
+            known_by: caller.known_by,
+            role: who.role().to_string(),
+            answered_by: self.parts().settings.agent.host.to_string(),
+            services: services.into_iter().flatten().map(ToString::to_string).collect(),
+            identity: who.identity(),
+            agent_key: agent_key.map(String::from).unwrap_or_default(),
+            key: key.map(String::from).unwrap_or_default(),
+        }
+    }
+}
+
+/// Answers without the tokens in addresses.
+async fn redacted<M, R: Texts, F: Future<Output = Result<R, Status>>>(
+    asked: Asked<M>,
+    answer: impl FnOnce(Asked<M>) -> F,
+) -> Result<R, Status> {
+    let redact = asked.redactor();
+    answer(asked).await.map(redact)
+}
+
+/// The same for each message of a stream.
+async fn each_redacted<M: 'static, R: Texts + 'static, F: Future<Output = Result<Streamed<R>, Status>>>(
+    asked: Asked<M>,
+    answer: impl FnOnce(Asked<M>) -> F,
+) -> Result<Streamed<R>, Status> {
+    let redact = asked.redactor();
+    Ok(Box::pin(answer(asked).await?.map(move |message| message.map(&redact))))
+}
+
+#[tonic::async_trait]
+impl Deployinator for Door {
+    async fn push(&self, request: Request<v1::PushRequest>) -> Answer<v1::PushResponse> {
+        let answer = |asked| redacted(asked, |asked| self.begin_push(asked));
+        self.handle_for(Call::Push, request, |it| Some(&it.service), answer).await
+    }
+
+    async fn fetch(&self, request: Request<v1::FetchRequest>) -> Answer<v1::FetchResponse> {
+        self.handle_for(Call::Fetch, request, |it| Some(&it.service), |asked| self.prefetch(asked)).await
+    }
+
+    async fn preview_push(
+        &self,
+        request: Request<v1::PreviewPushRequest>,
+    ) -> Answer<v1::PreviewPushResponse> {
+        let answer = |asked| redacted(asked, |asked| preview::push(self, asked));
+        self.handle_for(Call::PreviewPush, request, |it| Some(&it.service), answer).await
+    }
+
+    async fn statement(&self, request: Request<v1::StatementRequest>) -> Answer<v1::StatementResponse> {
+        self.handle(Call::Statement, request, |asked| self.what_to_sign(asked.message)).await
+    }
+
+    async fn rollback(&self, request: Request<v1::RollbackRequest>) -> Answer<v1::PushResponse> {
+        let answer = |asked: Asked<_>| async { self.begin(asked.read(Act::try_from)?, None).await };
+        self.handle_for(Call::Rollback, request, |it| Some(&it.service), answer).await
+    }
+
+    async fn restart(&self, request: Request<v1::RestartRequest>) -> Answer<v1::PushResponse> {
+        let answer = |asked: Asked<_>| async { self.begin(asked.read(Act::try_from)?, None).await };
+        self.handle_for(Call::Restart, request, |it| Some(&it.service), answer).await
+    }
+
+    type WatchStream = Streamed<v1::WatchResponse>;
+
+    async fn watch(&self, request: Request<v1::WatchRequest>) -> Answer<Self::WatchStream> {
+        self.handle(Call::Watch, request, |asked| each_redacted(asked, |asked| streams::watch(self, asked)))
+            .await
+    }
+
+    async fn status(&self, request: Request<v1::StatusRequest>) -> Answer<v1::StatusResponse> {
+        self.handle(Call::Status, request, |asked| redacted(asked, |asked| self.ask_status(asked))).await
+    }
+
+    async fn history(&self, request: Request<v1::HistoryRequest>) -> Answer<v1::HistoryResponse> {
+        self.handle(Call::History, request, |asked| redacted(asked, |asked| self.ask_history(asked))).await
+    }
+
+    type EventsStream = Streamed<v1::EventsResponse>;
+
+    async fn events(&self, request: Request<v1::EventsRequest>) -> Answer<Self::EventsStream> {
+        self.handle(Call::Events, request, |asked| each_redacted(asked, |asked| streams::events(self, asked)))
+            .await
+    }
+
+    type LogsStream = Streamed<v1::LogsResponse>;
+
+    async fn logs(&self, request: Request<v1::LogsRequest>) -> Answer<Self::LogsStream> {
+        self.handle(Call::Logs, request, |asked| logs::all_hosts(self, asked.message)).await
+    }
+
+    api::operations!(serve_operations);
+
+    async fn list_bans(&self, request: Request<v1::ListBansRequest>) -> Answer<v1::ListBansResponse> {
+        self.handle(Call::ListBans, request, |asked| self.ask_bans(asked)).await
+    }
+
+    async fn cluster_bootstrap(
+        &self,
+        request: Request<v1::ClusterBootstrapRequest>,
+    ) -> Answer<v1::ClusterBootstrapResponse> {
+        self.handle(Call::ClusterBootstrap, request, |asked| self.bootstrap(asked)).await
     }
 
     type ClusterBackupStream = Streamed<v1::ClusterBackupResponse>;
@@ -207,35 +246,25 @@ impl Deployinator for Door {
         &self,
         request: Request<v1::ClusterBackupRequest>,
     ) -> Answer<Self::ClusterBackupStream> {
-        self.ask_backup(self.open(Call::ClusterBackup, request)?).await.map(Response::new)
+        self.handle(Call::ClusterBackup, request, |asked| self.ask_backup(asked)).await
     }
 
     async fn cluster_recover(
         &self,
         request: Request<Streaming<v1::ClusterRecoverRequest>>,
     ) -> Answer<v1::ClusterRecoverResponse> {
-        recover::recover(self, self.open(Call::ClusterRecover, request)?).await.map(Response::new)
+        self.handle(Call::ClusterRecover, request, |asked| recover::recover(self, asked)).await
     }
 
     async fn who_am_i(&self, request: Request<v1::WhoAmIRequest>) -> Answer<v1::WhoAmIResponse> {
-        let Asked { who, caller, .. } = self.open(Call::WhoAmI, request)?;
-        let services = if let Who::Person(person) = &who { Some(&person.services) } else { None };
-        let key = self.parts().trust.as_ref().and_then(|trust| trust.credentials.own_key());
-        Ok(Response::new(v1::WhoAmIResponse {
-            name: caller.name,
-            known_by: caller.known_by,
-            role: who.role().to_string(),
-            answered_by: self.parts().settings.agent.host.to_string(),
-            services: services.into_iter().flatten().map(ToString::to_string).collect(),
-            identity: who.identity(),
-            agent_key: key.map(String::from).unwrap_or_default(),
-        }))
+        self.handle(Call::WhoAmI, request, |asked| async { Ok(self.identity_of(asked)) }).await
     }
 
     async fn cluster_show(
         &self,
         request: Request<v1::ClusterShowRequest>,
     ) -> Answer<v1::ClusterShowResponse> {
-        self.ask_cluster(self.open(Call::ClusterShow, request)?).await.map(Response::new)
+        self.handle(Call::ClusterShow, request, |asked| redacted(asked, |asked| self.ask_cluster(asked)))
+            .await
     }
 }

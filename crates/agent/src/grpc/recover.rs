@@ -43,6 +43,8 @@ struct Asked {
     by: Operator,
     dry_run: bool,
     backup: Option<Vec<u8>>,
+    /// The first message as it was signed, and the signature.
+    first: (ClusterRecoverRequest, Option<v1::Warrant>),
 }
 
 pub(super) async fn recover(
@@ -50,6 +52,7 @@ pub(super) async fn recover(
     asked: door::Asked<Streaming<ClusterRecoverRequest>>,
 ) -> Result<ClusterRecoverResponse, Status> {
     let passed = asked.passed;
+    asked.audit.announce();
     let asked = read(asked).await?;
     let (answer, founding) = match &asked.backup {
         Some(file) => from_backup(door, &asked, file).await?,
@@ -91,11 +94,9 @@ fn not_founded(error: &FoundError) -> Status {
 async fn read(mut asked: door::Asked<Streaming<ClusterRecoverRequest>>) -> Result<Asked, Status> {
     let first =
         asked.message.message().await?.ok_or_else(|| Status::invalid_argument("nothing was asked"))?;
-    let ClusterRecoverRequest { lost, by, dry_run, from_backup, backup } = first;
-    // No agent passes a backup on, so a host that sends one has no admin behind it.
-    if from_backup {
-        asked.who.check_role(asked.call.rules().role, None)?;
-    }
+    // No agent passes a backup on, and a signature would not cover the file.
+    asked.check_unaltered(|signed| signed.is_for(&first) && !first.from_backup)?;
+    let ClusterRecoverRequest { lost, by, dry_run, from_backup, backup } = first.clone();
     let by = asked.by(api::asker(by)?)?;
     let named =
         |host: &String| host.parse::<HostId>().map_err(|error| refusal::rejected(error.to_string(), None));
@@ -109,7 +110,7 @@ async fn read(mut asked: door::Asked<Streaming<ClusterRecoverRequest>>) -> Resul
             return Err(unusable(&backup::Unusable::TooLarge { bytes, limit }));
         }
     }
-    Ok(Asked { lost, by, dry_run, backup: from_backup.then_some(file) })
+    Ok(Asked { lost, by, dry_run, backup: from_backup.then_some(file), first: (first, asked.warrant) })
 }
 
 fn unusable(error: &backup::Unusable) -> Status {

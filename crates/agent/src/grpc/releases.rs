@@ -1,22 +1,80 @@
 //! Which release a push is for, and whether anybody wants it.
 
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::{Duration, Instant},
+};
+
 use api::{Call, Push, refusal, v1};
 use directory::Archive;
 use model::{Release, RolloutId, ServiceName, fleet::Refusal};
 use ports::ReleaseStore as _;
 use tonic::Status;
 
-use super::{door::Door, refusals};
-use crate::core::Core;
+use super::{
+    door::{Asked, Door},
+    refusals,
+};
+use crate::{core::Core, sources};
+
+/// Longest wait for an archive before its caller is told how far it is.
+const FETCH: Duration = Duration::from_secs(1);
+/// A caller asks each second how far its fetch is. That gets one audit line in this time.
+const AUDIT_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The callers and sources that were audited lately.
+#[derive(Debug, Clone, Default)]
+pub(super) struct RecentFetches(Arc<Mutex<HashMap<(String, String), Instant>>>);
+
+impl RecentFetches {
+    fn is_new(&self, caller: String, source: String) -> bool {
+        let mut recent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        recent.retain(|_, at| at.elapsed() < AUDIT_INTERVAL);
+        let before = recent.len();
+        recent.entry((caller, source)).or_insert_with(Instant::now);
+        before < recent.len()
+    }
+}
 
 impl Door {
     /// The release that a push is for.
-    pub(super) async fn named(&self, service: &ServiceName, source: &str) -> Result<Release, Status> {
-        if let Some(release) = self.known(service, source).await? {
+    pub(super) async fn named<M>(&self, asked: &Asked<M>, push: &Push) -> Result<Release, Status> {
+        asked.audit.reads(&push.source);
+        check_declared(&*self.core()?, push)?;
+        if let Some(release) = self.known(&push.service, &push.source).await? {
             return Ok(release);
         }
-        let resolved = self.parts().store.resolve(source).await;
-        resolved.map_err(|error| refusals::not_a_release(&error))
+        self.check_source(asked, push)?;
+        self.parts().store.resolve(&push.source).await.map_err(|error| refusals::not_a_release(&error))
+    }
+
+    /// Fetches an archive, and says how far that is.
+    pub(super) async fn prefetch(&self, asked: Asked<v1::FetchRequest>) -> Result<v1::FetchResponse, Status> {
+        let v1::FetchRequest { service, source } = asked.message.clone();
+        let push = Push::try_from(v1::PushRequest { service, source, ..Default::default() })?;
+        asked.audit.reads(&push.source);
+        check_declared(&*self.core()?, &push)?;
+        self.check_source(&asked, &push)?;
+        let so_far = self.parts().store.prepare(&push.source, FETCH).await;
+        let so_far = so_far.map_err(|error| refusals::not_a_release(&error))?;
+        match so_far {
+            Some(_) if self.fetches.is_new(asked.caller.to_string(), push.source) => asked.audit.announce(),
+            Some(_) => asked.audit.repeats(),
+            None => (),
+        }
+        let fetched = so_far.map(|so_far| v1::Fetched { bytes_done: so_far.bytes_done, bytes: so_far.bytes });
+        Ok(v1::FetchResponse { fetched })
+    }
+
+    fn check_source<M>(&self, asked: &Asked<M>, push: &Push) -> Result<(), Status> {
+        sources::check(
+            &self.parts().configuration.settings(),
+            &push.service,
+            &push.source,
+            asked.is_limited(),
+        )
+        .map_err(|error| refusals::not_a_release(&error))
     }
 
     /// The release that a push names by its id, if the service has had a rollout to it: it may be wanted back when what it was made of is
@@ -55,7 +113,7 @@ pub(super) fn check_joined(
 }
 
 /// Says no early, before a large directory is hashed for a service that nobody has.
-pub(super) fn check_declared(core: &Core, push: &Push) -> Result<(), Status> {
+fn check_declared(core: &Core, push: &Push) -> Result<(), Status> {
     let fleet = core.link.node().state().borrow().clone();
     if !core.link.is_member() || fleet.services.is_empty() || fleet.declaring(&push.service).next().is_some()
     {

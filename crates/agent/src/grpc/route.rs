@@ -13,7 +13,6 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::{Request, Status, transport::Channel};
 
 use super::{
-    caller,
     door::{Asked, Door},
     forwarded::Forwarded,
     refusals,
@@ -93,7 +92,7 @@ macro_rules! aged {
     )+};
 }
 
-aged!(StatusResponse true, HistoryResponse false, ClusterShowResponse true);
+aged!(StatusResponse true, HistoryResponse false, ClusterShowResponse true, ListBansResponse false);
 impl Aged for v1::PreviewPushResponse {}
 impl<T> Aged for Streamed<T> {}
 
@@ -193,7 +192,7 @@ where
     fn ask(&self, address: SocketAddr, passed: Forwarded) -> P {
         let client = DeployinatorClient::new(self.core.link.channels().to(address))
             .max_decoding_message_size(api::MESSAGE_LIMIT_BYTES);
-        (self.pass)(client, caller::mark(&self.asked.caller, passed.mark(self.asked.message.clone())))
+        (self.pass)(client, passed.mark(self.asked.message.clone(), self.asked.warrant.as_ref()))
     }
 
     async fn heard(&self, address: SocketAddr, passed: Forwarded) -> Heard<R> {

@@ -4,14 +4,15 @@ use std::sync::Arc;
 
 use crate::configuration::Configuration;
 use api::kept::{Answers, answer_each};
-use model::{HostId, Role, key::Owner};
-use tls::{Credentials, Identity, Kind, Shown};
+use model::{HostId, Role, key::KeyId};
+use tls::{Credentials, Shown};
 use tokio_util::sync::CancellationToken;
 use tonic::{
-    Code, Request, Response, Status, Streaming, metadata::MetadataMap, transport::server::TcpConnectInfo,
+    Code, Request, Response, Status, Streaming, codegen::http::Extensions, metadata::MetadataMap,
+    transport::server::TcpConnectInfo,
 };
 
-use crate::people::Person;
+use crate::{clock, people::Person};
 
 const PLAINTEXT: &str = "it speaks plaintext, and this agent takes TLS only";
 
@@ -50,6 +51,10 @@ pub(super) enum Showed {
     Root,
     /// Nothing, where that is not enough.
     TooLittle,
+    /// Nothing, which is enough until a reload restricts `access.local_accounts`.
+    AnyAccount(Configuration),
+    /// An account of this machine that `access.local_accounts` excludes.
+    OtherAccount,
     /// A certificate, or none within TLS.
     Certificate(Arc<Shown>, Configuration),
 }
@@ -62,23 +67,43 @@ impl Showed {
             Self::Root => Who::Root,
             Self::Address(own) if !own.is_tls_only() => Who::Plaintext,
             Self::Address(_) | Self::TooLittle => Who::Stranger(PLAINTEXT.into()),
+            Self::AnyAccount(configuration)
+                if configuration.settings().access.all_local_accounts != Some(false) =>
+            {
+                Who::Anyone
+            }
+            Self::AnyAccount(_) | Self::OtherAccount => {
+                Who::Stranger("access.local_accounts admits only root and the agent's user: use sudo".into())
+            }
             Self::Certificate(shown, configuration) => match shown.identity() {
-                Ok(Identity::Proven(Owner::Host { host, .. })) => Who::Host(host),
-                Ok(Identity::Certified(name)) if name.kind == Kind::Host => {
-                    name.host().map_or_else(|| Who::Stranger(format!("{name} is no host")), Who::Host)
-                }
-                Ok(identity) => Person::recognise(&configuration.settings().people, &identity)
-                    .map_or_else(Who::Stranger, Who::Person),
+                Ok(identity) => identity.host().map(Who::Host).unwrap_or_else(|| {
+                    Person::admit(
+                        &configuration.settings(),
+                        &identity,
+                        |ban| shown.has_ban(ban),
+                        clock::wall(),
+                    )
+                    .map_or_else(Who::Stranger, Who::Person)
+                }),
                 Err(distrust) => Who::Stranger(distrust.to_string()),
             },
         }
+    }
+
+    /// Its public key.
+    pub(super) fn key(&self) -> Option<KeyId> {
+        if let Self::Certificate(shown, _) = self { shown.key() } else { None }
     }
 }
 
 impl Who {
     /// Who makes this call. One that came past [`hosts`] and [`known`] is nobody.
     pub(super) fn of<M>(request: &Request<M>) -> Self {
-        request.extensions().get().cloned().unwrap_or_else(|| Self::Stranger("nobody has looked".into()))
+        Self::among(request.extensions())
+    }
+
+    pub(super) fn among(extensions: &Extensions) -> Self {
+        extensions.get().cloned().unwrap_or_else(|| Self::Stranger("the connection was not checked".into()))
     }
 
     /// What it has shown or proven, for people.
@@ -104,7 +129,7 @@ impl Who {
             Self::Stranger(why) => Err(stranger(why)),
             Self::Plaintext => Err(stranger(PLAINTEXT)),
             Self::Person(person) => person.check(needs, service).map_err(|text| {
-                denied(text, &format!("on each host, give the role \"{needs}\" under `people` in the agent's configuration, and restart the agent"))
+                denied(text, &format!("on each host, give the role \"{needs}\" under `people` in the agent's configuration, and reload the agent"))
             }),
             _ if needs <= self.role() => Ok(()),
             _ => Err(denied(format!("{self} is known here as viewer, and this needs {needs}"), api::SHOW_WHO_YOU_ARE)),

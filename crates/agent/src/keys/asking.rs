@@ -55,6 +55,15 @@ impl Keys {
         )
     }
 
+    /// Reads the bans from another member. A ban that was lifted while this agent was down may keep it from hearing the leader.
+    pub(super) async fn refresh_bans(&self, link: &Link) {
+        if let Ok(Some(Ok(excerpt))) =
+            timeout(READ, self.ask_members(link, &Question::Whose(BTreeSet::new()))).await
+        {
+            self.book.merge(&excerpt, |_| false);
+        }
+    }
+
     async fn ask_members(&self, link: &Link, question: &Question) -> Option<Verdict> {
         let mut left = link.members().members();
         left.retain(|address| *address != link.me() && self.has_met(*address));

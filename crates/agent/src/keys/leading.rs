@@ -59,6 +59,7 @@ pub(super) fn excerpt(link: &Link, fleet: &Fleet, wanted: impl Fn(&KeyId, &Verif
         revision: fleet.revision,
         keys: keys.map(|(key, known)| (*key, known.clone())).collect(),
         tls_only: fleet.keyring.tls_only,
+        bans: fleet.keyring.bans.keys().cloned().collect(),
     }
 }
 

@@ -21,11 +21,16 @@ use model::{
     key::{KeyId, Owner, Verified},
 };
 use ports::fault::Chain;
-use tls::{Answer, Binding, Book, Credentials, Identity, Notary, Proof};
+use tls::{Answer, Binding, Book, Credentials, Entry, Identity, Notary, Proof};
 use tracing::{info, warn};
 
 pub(crate) use self::{asking::Question, upkeep::keep};
-use crate::{link::Link, outside::Witness, people::Person};
+use crate::{
+    clock,
+    link::Link,
+    outside::Witness,
+    people::{self, Person},
+};
 
 /// Claims that say in the audit trail which job it was.
 const AUDITED: [&str; 6] = ["sub", "run_id", "actor", "job_id", "user_login", "sha"];
@@ -125,7 +130,13 @@ impl Keys {
             Proof::Token(token) => self.examine_token(token, binding.key).await?,
         };
         if owner.host().is_none() {
-            Person::recognise(&self.configuration.settings().people, &Identity::Proven(owner.clone()))?;
+            let identity = Identity::Proven(just_now(owner.clone()));
+            Person::admit(
+                &self.configuration.settings(),
+                &identity,
+                |ban| self.book.has_ban(ban),
+                clock::wall(),
+            )?;
         }
         info!(%at, %owner, key = %binding.key, "a proof is valid");
         Ok((owner, ticket))
@@ -172,9 +183,14 @@ impl Notary for Keys {
     fn knows(&self, key: KeyId, at: IpAddr) -> Answer<'_, bool> {
         Box::pin(async move {
             // What a person asks for is checked by the leader, which has to know the key too. Hosts meet the leader themselves.
+            let valid = || {
+                let has_lapsed = |entry: &Entry| {
+                    people::has_lapsed(&self.configuration.settings(), &entry.verified, clock::wall())
+                };
+                self.book.get(key, at).filter(|entry| !has_lapsed(entry))
+            };
             let is_settled = || {
-                self.book
-                    .get(key, at)
+                valid()
                     .is_some_and(|entry| entry.confirmed.is_some() || entry.verified.owner.host().is_some())
             };
             if is_settled() {
@@ -182,7 +198,7 @@ impl Notary for Keys {
             }
             match self.ask(&Question::Whose([key].into())).await {
                 Some(_) => is_settled(),
-                None => self.book.get(key, at).is_some(),
+                None => valid().is_some(),
             }
         })
     }

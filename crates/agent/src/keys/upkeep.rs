@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use model::{
-    fleet::{Fleet, KeyChange},
+    fleet::{Ban, Fleet, KeyChange},
     key::{KeyId, Owner},
 };
 use ports::fault::Chain;
@@ -15,7 +15,7 @@ use crate::link::Link;
 
 /// Time between two looks at the replica.
 const LOOK: Duration = Duration::from_secs(1);
-/// Time between two questions of a host that has no replica: an ended key counts there for so much longer.
+/// Time between two questions of a host that has no replica: a revoked or banned key counts there for so much longer.
 const ASK: Duration = Duration::from_secs(10);
 /// The age at which a key is renewed.
 const LIFE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
@@ -45,15 +45,19 @@ async fn follow(trust: &Trust, link: &Link) {
             if is_due || before.is_none_or(|before| !Arc::ptr_eq(&before, &fleet.keyring)) {
                 keys.book.merge(&leading::excerpt(link, &fleet, |_, _| true), |_| true);
             }
-        } else if std::mem::replace(&mut members, link.members().members()) != members || is_due {
-            let known = keys.book.find(|_| true);
-            // A fleet with nothing but certificates has nothing to tell.
-            if !known.is_empty() || keys.configuration.settings().transport.insecure {
-                keys.ask(&Question::Whose(known.into_keys().collect())).await;
+            if is_due && !link.leads() && keys.book.bans().iter().any(|ban| !matches!(ban, Ban::Person(_))) {
+                keys.refresh_bans(link).await;
             }
+        } else if std::mem::replace(&mut members, link.members().members()) != members || is_due {
+            keys.ask(&Question::Whose(keys.book.find(|_| true).into_keys().collect())).await;
         }
+        let keyring = fleet.keyring.clone();
         drop(fleet);
-        crate::clock::tick(LOOK).await;
+        let mut state = link.node().state();
+        tokio::select! {
+            () = crate::clock::tick(LOOK) => (),
+            true = async { state.wait_for(|now| !Arc::ptr_eq(&keyring, &now.keyring)).await.is_ok() } => (),
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Nothing here is trusted to be the only leader: the fleet machine checks every step again, and a plan names the revision it was made at.
 
+mod bans;
 mod channels;
 mod setups;
 mod sweep;
@@ -21,6 +22,7 @@ use model::{
 };
 use ports::Inventory;
 use raft::{RaftStatus, Role};
+use tls::Expiry;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -56,12 +58,14 @@ struct Now {
     seen: BTreeMap<HostId, (Timestamp, Seen)>,
     troubles: BTreeMap<ServiceName, String>,
     setups: Setups,
+    /// Hosts that were refused because their certificates have expired.
+    expired: BTreeMap<HostId, Expiry>,
 }
 
 impl Now {
     fn with(sightings: Sightings) -> Self {
-        let (holds, seen, troubles, setups) = Default::default();
-        Self { sightings, holds, seen, troubles, setups }
+        let (holds, seen, troubles, setups, expired) = Default::default();
+        Self { sightings, holds, seen, troubles, setups, expired }
     }
 }
 
@@ -77,6 +81,8 @@ pub struct View {
     pub troubles: BTreeMap<ServiceName, String>,
     /// How each host is set up.
     pub setups: Setups,
+    /// Hosts that were refused because their certificates have expired.
+    pub expired: BTreeMap<HostId, Expiry>,
 }
 
 impl Leadership {
@@ -89,6 +95,7 @@ impl Leadership {
         leadership.sightings.hear(host, now);
         leadership.seen.insert(host.clone(), (now, seen));
         leadership.setups.0.insert(host.clone(), setup);
+        leadership.expired.remove(host);
         if was_silent {
             self.heard.notify_one();
         }
@@ -122,11 +129,18 @@ impl Leadership {
     pub fn view(&self) -> Option<View> {
         let now = clock::now();
         let mut inner = self.lock();
-        let Now { sightings, holds, seen, troubles, setups } = inner.as_mut()?;
+        let Now { sightings, holds, seen, troubles, setups, expired } = inner.as_mut()?;
         let holds = sightings.time(holds, now);
         let hosts = seen.iter().map(|(host, (at, seen))| (host.clone(), (now.since(*at), seen.clone())));
         let (silent, troubles, setups) = (sightings.silences(now), troubles.clone(), setups.clone());
-        Some(View { holds, hosts: hosts.collect(), silent, troubles, setups })
+        Some(View { holds, hosts: hosts.collect(), silent, troubles, setups, expired: expired.clone() })
+    }
+
+    /// Notes that a host has called with an expired certificate. A new leader would otherwise see only its silence.
+    pub(crate) fn note_expired(&self, host: HostId, expiry: Expiry) {
+        if let Some(now) = self.lock().as_mut() {
+            now.expired.insert(host, expiry);
+        }
     }
 
     /// A service's channel was read, or not, and why.

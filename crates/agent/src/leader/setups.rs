@@ -1,8 +1,14 @@
-//! Where hosts differ in what should be the same on all: TLS, roles, and the time of day.
+//! Where hosts differ in what should be the same on all: TLS, roles, signatures and the time of day; and whose certificates expire.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use model::{HostId, fleet::Fleet, time::WallTime};
+use model::{
+    HostId,
+    fleet::{Fleet, LEVEL_3},
+    key::KeyId,
+    time::WallTime,
+};
+use tls::{Expiries, Expiry};
 
 /// A clock is wrong from here on. New proofs fail at five minutes.
 const WRONG_MS: u64 = 120_000;
@@ -19,6 +25,12 @@ pub struct Setup {
     pub roles: String,
     /// By how much its clock is ahead of the leader's, unless its agent is too old to say.
     pub ahead_ms: Option<i64>,
+    /// The keys that it is known to use.
+    pub keys: Vec<KeyId>,
+    /// Its certificate and CA, if they expire soon.
+    pub expiries: Expiries,
+    /// The services for which it requires signatures.
+    pub signed_services: BTreeSet<String>,
 }
 
 impl Setup {
@@ -26,7 +38,12 @@ impl Setup {
     #[must_use]
     pub fn new(roles: String, notices: &[String], ahead_ms: Option<i64>) -> Self {
         let cut = |text: &String| text.chars().filter(|c| !c.is_control()).take(NOTICE_CHARS).collect();
-        Self { roles, notices: notices.iter().take(NOTICES_KEPT).map(cut).collect(), ahead_ms }
+        Self {
+            roles,
+            notices: notices.iter().take(NOTICES_KEPT).map(cut).collect(),
+            ahead_ms,
+            ..Self::default()
+        }
     }
 }
 
@@ -57,14 +74,32 @@ impl Setups {
         self.hosts(|setup| own.is_some_and(|own| !setup.roles.is_empty() && setup.roles != *own))
     }
 
-    /// Each notice, with the hosts that have it.
+    /// Each notice, with the hosts that have it. `expired`: hosts that were refused for their certificates.
     #[must_use]
-    pub fn notices(&self) -> Vec<api::v1::Notice> {
-        let mut all: BTreeMap<&String, Vec<String>> = BTreeMap::new();
-        for (host, setup) in &self.0 {
-            setup.notices.iter().for_each(|text| all.entry(text).or_default().push(host.to_string()));
+    pub fn notices(&self, fleet: &Fleet, expired: &BTreeMap<HostId, Expiry>) -> Vec<api::v1::Notice> {
+        let mut all: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        let signed: BTreeSet<&String> = self.0.values().flat_map(|setup| &setup.signed_services).collect();
+        for (host, record) in fleet.present() {
+            let setup = self.0.get(host);
+            let expiries = setup.map(|setup| setup.expiries).unwrap_or_default();
+            let certificate = expired.get(host).copied().or(expiries.certificate);
+            let certificate = certificate
+                .map(|it| expiring("certificate", it, "renew it with `deployinator ca host HOST`"));
+            let ca = expiries
+                .ca
+                .map(|it| expiring("CA", it, "replace it, as the guide's page on certificates describes"));
+            let unsigned = record.services.keys().map(ToString::to_string).filter(|service| {
+                signed.contains(service)
+                    && LEVEL_3 <= record.level
+                    && setup.is_some_and(|setup| !setup.signed_services.contains(service))
+            });
+            let unsigned = unsigned.map(|service| format!("runs unsigned releases of {service}, while other hosts require signatures: set service.{service}.signatures"));
+            let own = setup.into_iter().flat_map(|setup| setup.notices.iter().cloned());
+            for text in own.chain(certificate).chain(ca).chain(unsigned) {
+                all.entry(text).or_default().push(host.to_string());
+            }
         }
-        all.into_iter().map(|(text, hosts)| api::v1::Notice { text: text.clone(), hosts }).collect()
+        all.into_iter().map(|(text, hosts)| api::v1::Notice { text, hosts }).collect()
     }
 
     /// The hosts whose clocks are far from most others.
@@ -90,4 +125,10 @@ impl Setups {
     fn hosts(&self, wanted: impl Fn(&Setup) -> bool) -> Vec<String> {
         self.0.iter().filter(|(_, setup)| wanted(setup)).map(|(host, _)| host.to_string()).collect()
     }
+}
+
+/// Names only the day, so that hosts whose certificates were issued together share one notice.
+fn expiring(what: &str, expiry: Expiry, remedy: &str) -> String {
+    let expires = if expiry.has_passed() { "expired" } else { "expires" };
+    format!("its {what} {expires} on {}: {remedy}", expiry.date())
 }

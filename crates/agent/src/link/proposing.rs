@@ -1,6 +1,7 @@
 //! How a command is offered until the leader has answered.
 
 use std::{
+    collections::BTreeSet,
     net::SocketAddr,
     sync::{PoisonError, atomic::Ordering},
     time::Duration,
@@ -8,7 +9,7 @@ use std::{
 
 use api::v1::{ProposeRequest, Warrant};
 use model::{
-    Revision,
+    HostId, Revision,
     fleet::{Act, Caller, Command, Refusal, Reply},
     planner::Successors,
 };
@@ -165,6 +166,18 @@ impl Link {
         Err(last)
     }
 
+    /// The hosts that vote.
+    pub(crate) fn voter_hosts(&self) -> BTreeSet<HostId> {
+        self.inner
+            .node
+            .status()
+            .borrow()
+            .voters
+            .keys()
+            .filter_map(|node| crate::host_of(node.as_str()))
+            .collect()
+    }
+
     /// Says who gets the slots that are freed through this node from now on.
     pub fn name(&self, successors: Successors) {
         *self.inner.successors.lock().unwrap_or_else(PoisonError::into_inner) = successors;
@@ -179,6 +192,20 @@ impl Link {
         command: &Command,
         within: Duration,
     ) -> Result<(Revision, Reply), Redirect> {
+        let mut _turn = None;
+        if let Act::Ban { ban, .. } = &command.act {
+            _turn = Some(self.inner.banning.lock().await);
+            let fleet = self.inner.node.state().borrow().clone();
+            if !self.inner.deps.leadership.is_now() {
+                return Err(Redirect::new(
+                    self.leader().filter(|leader| *leader != self.me()),
+                    "this agent does not lead",
+                ));
+            }
+            if let Err(refusal) = self.inner.deps.leadership.check_ban(ban, &fleet, &self.voter_hosts()) {
+                return Ok((fleet.revision, Reply::Refused(refusal)));
+            }
+        }
         let mut command = command.clone();
         self.inner.successors.lock().unwrap_or_else(PoisonError::into_inner).add_to(&mut command.act);
         self.inner.node.propose(command, within).await.map_err(|error| {

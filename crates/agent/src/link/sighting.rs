@@ -61,6 +61,7 @@ impl Link {
     ) -> Result<(), Redirect> {
         let cluster = self.inner.cluster.to_string();
         let sightings = sightings.to_vec();
+        let millis = |expiry: Option<tls::Expiry>| expiry.map_or(0, |it| tls::wall_time(it.0).0);
         let request = SightRequest {
             version: VERSION,
             cluster,
@@ -70,6 +71,9 @@ impl Link {
             notices: setup.notices.clone(),
             clock_ms: crate::clock::wall().0,
             may_relay: true,
+            certificate_expires_ms: millis(setup.expiries.certificate),
+            ca_expires_ms: millis(setup.expiries.ca),
+            signed_services: setup.signed_services.iter().cloned().collect(),
         };
         let line = self.line(address);
         let answer = within(limit, line.sightings.call(request)).await;

@@ -11,12 +11,18 @@ use api::{
     LogSpot,
     v1::{LogGap, LogHost, LogLine, LogLines, LogPlace, LogStream, LogsRequest, logs_response::Item},
 };
-use model::HostId;
+use model::{HostId, ServiceName};
+use ports::supervisor::EnvironmentFile;
 use supervisor::logs::{Gap, Line, Place, Read, Reader, Wanted, Writer, last_lines};
 use tonic::Status;
 
 use super::{Gone, Sender, send};
-use crate::instances;
+use crate::{
+    core::Parts,
+    instances,
+    masks::{Mask, Masks},
+    secrets,
+};
 
 /// Time between two looks for something new.
 const LOOK: Duration = Duration::from_millis(200);
@@ -28,6 +34,10 @@ pub struct Own {
     pub host: HostId,
     /// The service's directory, with those of its instances below.
     pub service: PathBuf,
+    /// The secret values that are known.
+    pub masks: Masks,
+    /// The files with the service's present values.
+    pub environment_files: Vec<EnvironmentFile>,
 }
 
 /// The readers of all programs and instances.
@@ -46,6 +56,22 @@ struct Readers {
 type After = BTreeMap<(u32, LogStream), Place>;
 
 impl Own {
+    /// Of one service of this agent.
+    pub(crate) fn of(parts: &Parts, service: &ServiceName) -> Self {
+        let settings = parts.configuration.settings();
+        let files = settings
+            .services
+            .get(service)
+            .map(|mine| secrets::environment_files(&settings.agent.state_dir, service, mine));
+        Self {
+            host: settings.agent.host.clone(),
+            service: parts.state.place_of(service),
+            // A caller may name any service, and only those of this host are worth remembering.
+            masks: files.as_ref().map(|_| parts.masks.of(service)).unwrap_or_default(),
+            environment_files: files.unwrap_or_default(),
+        }
+    }
+
     /// Sends what is asked for, until all is sent, or until the reader has gone. Files are read on threads that may block.
     pub async fn send(self, request: LogsRequest, to: Sender) {
         let opened = blocking(move || Readers::open(self, &request)).await;
@@ -193,7 +219,7 @@ impl Readers {
                     fence: Some(of.fence.into()),
                     release: of.release.map(Into::into),
                     restored: of.restored,
-                    lines: lines.into_iter().map(write_line).collect(),
+                    lines: write_lines(lines, &self.own.masks.with(&self.own.environment_files)),
                 })),
             });
         }
@@ -231,9 +257,12 @@ fn write_gap(spot: &LogSpot, gap: Gap) -> LogGap {
     LogGap { from: place(gap.from), to: place(gap.to), lost_bytes: gap.lost_bytes }
 }
 
-fn write_line(line: Line) -> LogLine {
-    let Line { offset, next, text, cut, continued } = line;
-    LogLine { offset, next, text, cut, continued }
+fn write_lines(lines: Vec<Line>, mask: &Mask) -> Vec<LogLine> {
+    let write = |Line { offset, next, text, cut, continued }| {
+        let is_unfinished = next - offset <= text.len() as u64;
+        LogLine { offset, next, text: mask.apply(&text, cut || continued || is_unfinished), cut, continued }
+    };
+    lines.into_iter().map(write).collect()
 }
 
 #[cfg(test)]
@@ -259,7 +288,12 @@ mod tests {
     async fn an_instance_that_begins_while_it_is_followed_is_told_from_its_first_line() {
         let service = tempfile::tempdir().unwrap();
         writes(&service, 0, "one\n");
-        let own = Own { host: "h1".parse().unwrap(), service: service.path().to_owned() };
+        let own = Own {
+            host: "h1".parse().unwrap(),
+            service: service.path().to_owned(),
+            masks: Masks::default(),
+            environment_files: Vec::new(),
+        };
         let (to, mut items) = mpsc::channel(1);
         let sending = tokio::spawn(own.send(request(), to));
         let mut places = BTreeMap::new();

@@ -91,10 +91,31 @@ pub(super) fn listeners(table: impl io::BufRead) -> impl Iterator<Item = Listene
 /// One line of such a table, if that socket listens.
 fn parse(line: &str) -> Option<Listener> {
     let fields: Vec<&str> = line.split_ascii_whitespace().collect();
-    let (address, port) = fields.get(1)?.split_once(':')?;
     if *fields.get(3)? != "0A" {
         return None;
     }
+    let (socket, by_root) = (fields.get(9)?.parse().ok()?, *fields.get(7)? == "0");
+    Some(Listener { address: address(fields.get(1)?)?, socket, owner: None, by_root })
+}
+
+/// The user who owns the socket of this machine that is connected `from` one address `to` another.
+pub(crate) fn owner_of(from: SocketAddr, to: SocketAddr) -> Option<u32> {
+    let wanted = [from, to].map(|end| Some(SocketAddr::new(end.ip().to_canonical(), end.port())));
+    let tables =
+        ["tcp", "tcp6"].into_iter().filter_map(|name| fs::File::open(format!("/proc/self/net/{name}")).ok());
+    tables.flat_map(|table| io::BufRead::lines(io::BufReader::new(table)).map_while(Result::ok)).find_map(
+        |line| {
+            let fields: Vec<&str> = line.split_ascii_whitespace().collect();
+            // A socket that its process has closed has inode 0, and is listed as root's.
+            let is_it =
+                [address(fields.get(1)?), address(fields.get(2)?)] == wanted && *fields.get(9)? != "0";
+            fields.get(7).filter(|_| is_it)?.parse().ok()
+        },
+    )
+}
+
+fn address(field: &str) -> Option<SocketAddr> {
+    let (address, port) = field.split_once(':')?;
     let word = |at: usize| Some(u32::from_str_radix(address.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
     let ip = if address.len() == 8 {
         IpAddr::V4(Ipv4Addr::from(word(0)?))
@@ -104,10 +125,7 @@ fn parse(line: &str) -> Option<Listener> {
         bytes.copy_from_slice(&words.concat());
         IpAddr::V6(Ipv6Addr::from(bytes)).to_canonical()
     };
-    let port = u16::from_str_radix(port, 16).ok()?;
-    let socket = fields.get(9)?.parse().ok()?;
-    let by_root = *fields.get(7)? == "0";
-    Some(Listener { address: SocketAddr::new(ip, port), socket, owner: None, by_root })
+    Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
 }
 
 /// The same with its owner, as far as this process may see it.

@@ -26,7 +26,7 @@ use supervisor::{
 
 pub(crate) use self::{
     disk::full,
-    listeners::{Listener, of_ports, owned},
+    listeners::{Listener, of_ports, owned, owner_of},
     room::{for_room, outgoing_ports},
 };
 

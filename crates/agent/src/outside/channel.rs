@@ -2,7 +2,7 @@
 
 use ports::{
     Channel, Fault,
-    channel::{Address, Poll},
+    channel::{Address, Headers, Poll},
 };
 
 use super::{Aws, AwsChannel, OutsideError};
@@ -25,6 +25,14 @@ pub(crate) enum AnyChannel {
 }
 
 impl AnyChannel {
+    pub(crate) fn with_headers(self, headers: Headers) -> Self {
+        match self {
+            Self::File(_) => self,
+            Self::Http(channel) => Self::Http(channel.with_headers(headers)),
+            Self::Aws(channel) => Self::Aws(channel.with_headers(headers)),
+        }
+    }
+
     /// At this address, which another host may have declared: a way to AWS is found where this host needed none.
     pub(crate) async fn open(address: &Address, aws: Option<&Aws>) -> Result<Self, OutsideError> {
         match address {

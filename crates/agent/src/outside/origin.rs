@@ -1,23 +1,25 @@
 //! Where archives of releases lie.
 
+use config::HeaderFile;
 use ports::{
     Fault, FaultKind, Origin,
     channel::Address,
     origin::{Body, Bytes, Opened, Resume},
 };
 
-use super::{Arriving, Aws, AwsChannel, OutsideError};
+use super::{Arriving, Aws, AwsChannel, OutsideError, headers_for};
 
 /// Every place that an archive may be fetched from.
 #[derive(Debug, Clone)]
 pub(crate) struct Origins {
     /// The way to AWS, where this host's own configuration wants one.
     aws: Option<Aws>,
+    headers: Vec<HeaderFile>,
 }
 
 impl Origins {
-    pub(crate) fn new(aws: Option<Aws>) -> Self {
-        Self { aws }
+    pub(crate) fn new(aws: Option<Aws>, headers: Vec<HeaderFile>) -> Self {
+        Self { aws, headers }
     }
 
     /// S3, or a web server by the client that speaks TLS.
@@ -35,15 +37,17 @@ impl Origin for Origins {
 
     async fn open(&self, address: &Address, resume: Option<&Resume>) -> Result<Opened<AnyBody>, Fault> {
         let attempted = || format!("read {address}");
+        let headers = headers_for(&self.headers, &address.to_string())?;
         match address {
             Address::Http(web) => {
-                let Opened { head, body } = channel::Http::new(web).open(resume).await?;
+                let Opened { head, body } =
+                    channel::Http::new(web).with_headers(headers).open(resume).await?;
                 Ok(Opened { head, body: AnyBody::Http(body) })
             }
             Address::S3 { .. } | Address::Https(_) => {
                 let object = self.object(address).await;
                 let object = object.map_err(|error| Fault::new(FaultKind::Permanent, attempted(), error))?;
-                let Opened { head, body } = object.open(resume).await?;
+                let Opened { head, body } = object.with_headers(headers).open(resume).await?;
                 Ok(Opened { head, body: AnyBody::Aws(body) })
             }
             Address::File(_) => {

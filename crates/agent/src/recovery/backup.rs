@@ -158,7 +158,7 @@ pub fn write(about: &About, fleet: &Fleet) -> Result<Vec<u8>, Unwritable> {
 }
 
 fn write_within(limit: usize, about: &About, fleet: &Fleet) -> Result<Vec<u8>, Unwritable> {
-    let state = serde_json::to_vec(fleet)?;
+    let state = model::output::redact(&serde_json::to_string(fleet)?).into_owned().into_bytes();
     let state_checksum = Checksum::of(&state).to_string();
     let about = About { format: FORMAT, state_bytes: state.len(), state_checksum, ..about.clone() };
     let mut file = serde_json::to_vec(&about)?;

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use model::fleet::{Banned, Operator};
 use model::{
     ClusterId, Incarnation, Revision,
     fleet::{Fleet, Predecessor, Rebuilding},
@@ -9,6 +10,7 @@ use model::{
     host::Ledger,
 };
 use raft::NodeId;
+use tls::Notary as _;
 use uuid::Uuid;
 
 use super::{
@@ -32,6 +34,14 @@ pub fn found(parts: &Parts, record: &Record, founding: Founding) -> Result<Found
     let (mut fleet, last) = match backup {
         Some(Backup { about, mut fleet }) => {
             fleet.forget_keys();
+            let record = Banned {
+                by: Operator { reason: "kept from before the recovery".into(), ..by.clone() },
+                at: clock::wall(),
+            };
+            fleet.restore_bans(
+                parts.trust.iter().flat_map(|trust| trust.keys.book().remembered_bans()),
+                &record,
+            );
             (fleet, about.revision)
         }
         None => salvage(&state.raft(&from, !record.predecessors.is_empty()), &node, &from)?,

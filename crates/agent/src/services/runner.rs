@@ -135,6 +135,7 @@ impl ServiceSettings {
             aws: parts.aws.as_ref(),
             cgroups: &parts.cgroups,
             open_files: parts.open_files,
+            masks: &parts.masks,
         };
         let wiring = Wiring { link: Some(link), assignments: assignments.clone() };
         let (worlds, setup) =

@@ -12,10 +12,7 @@ use model::{
     fleet::Assignment,
     host::{Ledger, Setup, Side},
 };
-use ports::{
-    Target,
-    supervisor::{EnvironmentFile, Readiness},
-};
+use ports::{Target, supervisor::Readiness};
 use supervisor::{
     KeeperClient,
     cgroup::{Delegation, NoCgroups},
@@ -28,9 +25,11 @@ use crate::{
     environment, installed,
     instances::{self, Balancers, Count, OnSide, Probers, Supervisors},
     link::Link,
+    masks::ServiceMasks,
+    metadata::MetadataRule,
     outside::{AnyBalancer, Aws},
     preflight,
-    secrets::Secrets,
+    secrets::{self, Secrets},
     shell::{self, PreVerification, Site, Stages, World, Worlds},
     signatures::{Guard, Guarded},
     stores::Stores,
@@ -46,6 +45,7 @@ pub(crate) struct Ground<'a> {
     pub(crate) aws: Option<&'a Aws>,
     pub(crate) cgroups: &'a Result<Delegation, NoCgroups>,
     pub(crate) open_files: Option<u64>,
+    pub(crate) masks: &'a ServiceMasks,
 }
 
 /// A service's connection to the fleet.
@@ -72,7 +72,7 @@ pub(super) fn build(
         return Err(ServiceError::SharedPort { service: service.clone(), port });
     }
     let second = port.map(|port| Home::open(Side::B, at_port(mine, port), instances::beside_dir(dir)));
-    let worlds = worlds(ground, service, &first, second.transpose()?.as_ref(), guard, wiring);
+    let worlds = worlds(ground, service, &first, second.transpose()?.as_ref(), (guard, ledger), wiring);
     let setup = Setup {
         headful: worlds.first.balancer.is_some(),
         probe: worlds.first.is_probed(),
@@ -135,7 +135,7 @@ fn worlds(
     service: &ServiceName,
     first: &Home,
     second: Option<&Home>,
-    guard: Option<Guard>,
+    (guard, ledger): (Option<Guard>, &Ledger),
     wiring: &Wiring,
 ) -> TheseWorlds {
     let (host, mine) = (&ground.settings.agent.host, &first.mine);
@@ -143,10 +143,12 @@ fn worlds(
         let source = ground.aws.expect("it was opened for this").secrets();
         Arc::new(Secrets::new(mine.secrets.clone(), source, &ground.settings.agent.state_dir, service))
     });
-    let mut programs = mine.programs.clone();
-    let file = |secrets: &Arc<Secrets>| EnvironmentFile { path: secrets.file().to_owned(), optional: false };
-    programs.environment_files.extend(secrets.as_ref().map(file));
-    let store = ground.store.used_by(service, &mine.programs, wiring.assignments.clone());
+    let environment_files = secrets::environment_files(&ground.settings.agent.state_dir, service, mine);
+    let masks = ground.masks.of(service);
+    masks.with(&environment_files);
+    let programs = config::Programs { environment_files, ..mine.programs.clone() };
+    let metadata = MetadataRule::of(service, &programs, &first.dir).map(MetadataRule::kept_installed);
+    let store = ground.store.used_by(service, mine, ledger, wiring.assignments.clone());
     let store = Arc::new(Guarded { store, guard });
     let keepers = |Home { mine, dir, count, .. }: &Home| {
         let keeper = |instance| keeper(service, mine, instances::dir_of(dir, instance), ground.open_files);
@@ -175,6 +177,8 @@ fn worlds(
             environment,
             readiness: mine.readiness,
             secrets: secrets.clone(),
+            masks: masks.clone(),
+            metadata: metadata.clone(),
             programs: programs.clone(),
             stages: Stages::default(),
             ahead: PreVerification::default(),

@@ -35,6 +35,11 @@ impl<B: Balancer, R: ReleaseStore, S: Supervisor, P: Prober> World<B, R, S, P> {
         if let Some(secrets) = &self.secrets {
             secrets.renew(Duration::ZERO).await.map_err(|fault| Denied::Fault(seen::fault(&fault)))?;
         }
+        if let Some(rule) = &self.metadata {
+            rule.renew(Duration::ZERO).await.map_err(|fault| Denied::Fault(seen::fault(&fault)))?;
+        }
+        // The files may have changed by the time that the program's output is read.
+        self.mask();
         let program = root.join("bin").join(if migrate { "migrate" } else { "serve" });
         Ok(Launch {
             fence,

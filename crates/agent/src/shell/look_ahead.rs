@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use super::world::World;
 use crate::{
     look::{self, Listener},
-    secrets,
+    metadata, secrets,
 };
 
 /// Longest time for a look: a file system or a list of users that hangs is no obstacle, and holds nothing.
@@ -38,12 +38,19 @@ impl<B: Balancer, R: ReleaseStore, S: Supervisor, P: Prober> World<B, R, S, P> {
         {
             return Outlook { host: Some(Chain(&fault).to_string()), ..Outlook::default() };
         }
+        if let Some(rule) = &self.metadata
+            && let Err(fault) = rule.renew(metadata::RENEW_INTERVAL).await
+        {
+            return Outlook { host: Some(Chain(&fault).to_string()), ..Outlook::default() };
+        }
         let Ok(turn) = Arc::clone(&self.site.looking).try_lock_owned() else { return Outlook::default() };
         let (programs, variables) = (self.programs.clone(), self.environment.clone());
         let (places, listens) = (self.site.places.clone(), self.listens());
-        let keepers = self.site.keepers.clone();
+        let (keepers, masks) = (self.site.keepers.clone(), self.masks.clone());
         let look = move || {
             let _turn = turn;
+            // The keeper may restart the service with newer values.
+            masks.with(&programs.environment_files);
             let taken = if listens { strangers(&untried, first, keepers.as_deref()) } else { Vec::new() };
             let taken = taken.first().map(look::taken);
             let host = look::at_host(&programs, &places).and(look::at_places(&places));

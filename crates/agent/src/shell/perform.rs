@@ -91,6 +91,7 @@ impl<B: Balancer, R: ReleaseStore, S: Supervisor, P: Prober> World<B, R, S, P> {
                 let result = self
                     .keeper(Duration::ZERO, self.supervisor.tail(fence, migration, TAIL_LIMIT_BYTES))
                     .await;
+                let result = result.map(|tail| self.mask().excerpt(&tail));
                 Event::TailRead { ticket, result: result.map_err(|error| seen::supervisor_fault(&error)) }
             }
         })
@@ -145,11 +146,11 @@ impl<B: Balancer, R: ReleaseStore, S: Supervisor, P: Prober> World<B, R, S, P> {
         if self.readiness == Readiness::Notify {
             let seen = self.keeper(Duration::ZERO, self.supervisor.observe()).await;
             let seen = seen.map_err(|error| Miss::Unasked(Chain(&error).to_string()))?;
-            seen::readiness(&seen.of(self.site.side).process)?;
+            seen::readiness(&seen.of(self.site.side).process, |status| self.mask().excerpt(status))?;
         }
         let Some((prober, spec)) = &self.prober else { return Ok(()) };
         self.check_answerer()?;
-        prober.probe(spec, self.address).await.map_err(seen::miss)
+        prober.probe(spec, self.address).await.map_err(|failure| seen::miss(failure, &self.mask()))
     }
 
     async fn launch(&self, fence: Fence, release: &Release, migrate: bool) -> Result<Observation, Denied> {

@@ -8,14 +8,14 @@ pub(super) fn fault(fault: &Fault) -> FaultSeen {
 }
 
 /// Whether the process has said that it is ready, or that it has not. It may have said so to nobody: then it is not known.
-pub(super) fn readiness(process: &Process) -> Result<(), Miss> {
+pub(super) fn readiness(process: &Process, masked: impl Fn(&str) -> String) -> Result<(), Miss> {
     let Process::Running { ready, status, unheard, .. } = process else {
         return Err(Miss::Service("it does not run".to_owned()));
     };
     if *ready {
         return Ok(());
     }
-    let said = status.as_ref().map_or(String::new(), |status| format!(" (STATUS: {status})"));
+    let said = status.as_ref().map_or(String::new(), |status| format!(" (STATUS: {})", masked(status)));
     if *unheard {
         let text = "the service has not said READY=1 since its keeper was replaced, and what it said just before that nobody heard";
         return Err(Miss::Unasked(format!("{text}{said}")));
@@ -23,9 +23,9 @@ pub(super) fn readiness(process: &Process) -> Result<(), Miss> {
     Err(Miss::Service(format!("the service has not said READY=1 yet{said}")))
 }
 
-pub(super) fn miss(failure: ProbeFailure) -> Miss {
+pub(super) fn miss(failure: ProbeFailure, mask: &crate::masks::Mask) -> Miss {
     match failure {
-        ProbeFailure::Missed(words) => Miss::Service(words),
+        ProbeFailure::Missed(words) => Miss::Service(mask.excerpt(&words)),
         ProbeFailure::Unasked(words) => Miss::Unasked(words),
     }
 }

@@ -15,6 +15,8 @@ use supervisor::cgroup::{Delegation, NoCgroups};
 use super::{ahead::PreVerification, stages::Stages};
 use crate::{
     look::{Listener, Places},
+    masks::{Mask, Masks},
+    metadata::MetadataRule,
     secrets::Secrets,
 };
 
@@ -38,6 +40,10 @@ pub struct World<B, R, S, P> {
     pub programs: Programs,
     /// What AWS keeps of their environment; none where that is nothing.
     pub secrets: Option<Arc<Secrets>>,
+    /// The values that its output must not show.
+    pub masks: Masks,
+    /// Its rule about the metadata service.
+    pub metadata: Option<Arc<MetadataRule>>,
     /// How far the release that is being staged is.
     pub stages: Stages,
     /// What is verified while the host leaves the balancer.
@@ -49,6 +55,11 @@ pub struct World<B, R, S, P> {
 }
 
 impl<B, R, S, P> World<B, R, S, P> {
+    /// Reads the service's secret values, and returns all that are known.
+    pub(super) fn mask(&self) -> Arc<Mask> {
+        self.masks.with(&self.programs.environment_files)
+    }
+
     /// Whether there is more to being healthy than to run.
     #[must_use]
     pub fn is_probed(&self) -> bool {

@@ -20,7 +20,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
 use tracing::{info, warn};
 
-use super::keygen::{self, Signer};
+use super::{
+    keygen::{self, Signer},
+    signers,
+};
 use crate::durable::{self, FileError};
 
 /// The list of [`Admitted`] releases in a service's directory, oldest first.
@@ -131,19 +134,31 @@ impl Guard {
     async fn check(&self, release: &ReleaseId, content: &str) -> Result<Vec<String>, Fault> {
         let (cluster, service) = (self.cluster.clone(), self.service.clone());
         let statement = Statement { cluster, service, release: release.clone(), content: content.to_owned() };
-        let (mut people, mut reasons) = (Vec::<Signer>::new(), BTreeSet::new());
+        let (mut valid, mut reasons) = (Vec::<Signer>::new(), BTreeSet::new());
         for signature in self.signatures(release).iter().take(SIGNATURES_KEPT) {
             if signature.content != content {
                 reasons.insert(format!("it is for other content than {content}"));
                 continue;
             }
             match keygen::verify(&self.rule.signers, &self.dir, &statement, &signature.armored).await? {
-                Ok(signer) if people.iter().any(|other| other.is_same_person(&signer)) => (),
-                Ok(signer) => people.push(signer),
+                Ok(signer) => valid.push(signer),
                 Err(why) => drop(reasons.insert(why.to_owned())),
             }
         }
-        let people: Vec<String> = people.iter().map(|signer| signer.names.join("/")).collect();
+        let mut people = Vec::new();
+        for person in signers::merged(valid.iter().map(|signer| signer.aliases.clone())) {
+            let mut names = valid
+                .iter()
+                .filter(|signer| signer.aliases.is_subset(&person))
+                .map(|signer| signer.names.join("/"));
+            let Some(first) = names.next() else { continue };
+            reasons.extend(
+                names
+                    .filter(|name| *name != first)
+                    .map(|name| format!("{name} is the same person as {first}, by a shared name or key")),
+            );
+            people.push(first);
+        }
         if self.rule.people <= people.len() {
             return Ok(people);
         }

@@ -12,22 +12,18 @@ use model::signature::{NAMESPACE, Statement};
 use ports::{Fault, FaultKind};
 use tokio::{io::AsyncWriteExt as _, process::Command, time::timeout};
 
+use super::signers::{self, Aliases};
+
 pub(super) const PROGRAM: &str = "ssh-keygen";
 /// Longest time for one run of it.
 const LIMIT: Duration = Duration::from_secs(10);
 
 /// Who made a valid signature.
 pub(crate) struct Signer {
-    /// The principals of the key.
+    /// The principals on the key's first line, or in its certificate.
     pub(super) names: Vec<String>,
-    fingerprint: String,
-}
-
-impl Signer {
-    /// One person may have several keys, and one key several names.
-    pub(super) fn is_same_person(&self, other: &Self) -> bool {
-        self.fingerprint == other.fingerprint || self.names.iter().any(|name| other.names.contains(name))
-    }
+    /// The key's fingerprint, and all names and keys that the list connects with it.
+    pub(super) aliases: Aliases,
 }
 
 /// Reads the list of signers, unless it cannot be trusted.
@@ -51,7 +47,7 @@ pub(crate) async fn verify(
     armored: &str,
 ) -> Result<Result<Signer, &'static str>, Fault> {
     // `ssh-keygen` fails in the same way for a missing file as for an unknown key.
-    read_signers(signers)?;
+    let list = read_signers(signers)?;
     let file = Scratch(dir.join(format!("{}.sig", uuid::Uuid::new_v4().simple())));
     fs::write(&file.0, armored)
         .map_err(|error| Fault::new(FaultKind::Transient, "write a signature down to check it", error))?;
@@ -70,7 +66,11 @@ pub(crate) async fn verify(
         {
             // Good "NAMESPACE" signature for NAME with TYPE key FINGERPRINT
             let fingerprint = said.split_whitespace().next_back().unwrap_or_default().to_owned();
-            return Ok(Ok(Signer { names, fingerprint }));
+            let own: Aliases = names.iter().cloned().chain([fingerprint]).collect();
+            let listed =
+                signers::people(signers::lines(&list)).into_iter().filter(|person| !person.is_disjoint(&own));
+            let aliases = listed.flatten().chain(own.clone()).collect();
+            return Ok(Ok(Signer { names, aliases }));
         }
     }
     Ok(Err("it is for something else, or its key is limited to other namespaces"))

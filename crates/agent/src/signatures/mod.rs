@@ -8,6 +8,7 @@
 mod guard;
 pub(crate) mod keygen;
 mod preflight;
+mod signers;
 #[cfg(test)]
 mod tests;
 

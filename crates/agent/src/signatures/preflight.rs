@@ -1,7 +1,6 @@
 //! What `deployinatord check` says of a service that requires signatures.
 
 use std::{
-    collections::BTreeSet,
     io::{self, Write as _},
     process::{Command, Stdio},
 };
@@ -13,6 +12,7 @@ use ports::fault::Chain;
 use super::{
     guard::{Admitted, FILE},
     keygen::{PROGRAM, read_signers},
+    signers,
 };
 use crate::{durable, shell, state};
 
@@ -45,20 +45,17 @@ fn about_what_runs(settings: &Settings, service: &ServiceName) -> Option<String>
 /// Finds the usual mistakes. Which signature counts is for `ssh-keygen` alone to say.
 fn about_signers(rule: &Signatures, text: &str) -> io::Result<Vec<String>> {
     let file = rule.signers.display();
-    let (mut found, mut people, mut has_authority) = (Vec::new(), BTreeSet::new(), false);
-    for (number, line) in (1..).zip(text.lines().map(str::trim)) {
-        if line.is_empty() || line.starts_with('#') {
-            continue;
-        }
-        let (name, rest) = line.split_once([' ', '\t']).unwrap_or((line, ""));
-        let namespaces = rest.split_once("namespaces=\"").and_then(|(_, list)| list.split('"').next());
-        if !is_key(rest)? {
-            found.push(format!("{file}, line {number}: must be a name and a public key"));
+    let (mut found, mut able) = (Vec::new(), Vec::new());
+    for line in signers::lines(text) {
+        let namespaces = line.rest.split_once("namespaces=\"").and_then(|(_, list)| list.split('"').next());
+        if !is_key(line.rest)? {
+            found.push(format!("{file}, line {}: must be a name and a public key", line.number));
         } else if namespaces.is_none_or(|list| list.contains(NAMESPACE) || list.contains(['*', '?'])) {
-            people.insert(name);
-            has_authority |= rest.contains("cert-authority");
+            able.push(line);
         }
     }
+    let has_authority = able.iter().any(signers::Line::is_authority);
+    let people = signers::people(able.into_iter());
     if people.len() < rule.people && !has_authority {
         let (wanted, able) = (rule.people, people.len());
         found.push(format!(

@@ -26,7 +26,7 @@ enum Heard<R> {
 
 impl Client {
     /// The first good answer of any agent.
-    pub(super) async fn ask_around<R>(
+    pub(super) async fn ask_around<R: crate::Texts>(
         &self,
         attempted: String,
         call: impl AsyncFn(Wire<Signing>) -> Result<Response<R>, Status>,
@@ -37,9 +37,9 @@ impl Client {
             let left = ends.saturating_duration_since(Instant::now());
             let heard = match self.agents.connect(agent, left).await {
                 Err(attempt) => Heard::NotReached(attempt),
-                Ok(wire) => {
-                    call(wire).await.map_or_else(Heard::Failed, |answer| Heard::Answer(answer.into_inner()))
-                }
+                Ok(wire) => call(wire)
+                    .await
+                    .map_or_else(Heard::Failed, |answer| Heard::Answer(self.received(answer.into_inner()))),
             };
             (agent, heard)
         };

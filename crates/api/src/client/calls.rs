@@ -68,6 +68,15 @@ impl Client {
         self.call(Attempted::question(Call::WhoAmI, "say who asks".into()), call).await
     }
 
+    /// The banned people, hosts and keys.
+    ///
+    /// # Errors
+    /// No agent answers.
+    pub async fn bans(&self) -> Result<v1::ListBansResponse, ClientError> {
+        let call = async |mut wire: Wire<Signing>| wire.list_bans(v1::ListBansRequest {}).await;
+        self.call(Attempted::question(Call::ListBans, "list the bans".into()), call).await
+    }
+
     /// What is to be signed for a release.
     ///
     /// # Errors
@@ -171,7 +180,7 @@ impl Client {
     }
 
     /// Asks the agents in turn until one answers, for as long as the call may take at most.
-    pub(super) async fn call<R>(
+    pub(super) async fn call<R: crate::Texts>(
         &self,
         attempted: Attempted,
         call: impl AsyncFn(Wire<Signing>) -> Result<Response<R>, Status>,
@@ -206,7 +215,7 @@ impl Client {
             let status = match timeout(left, call(wire)).await {
                 Ok(Ok(answer)) => {
                     self.agents.prefer(agent);
-                    return Ok(answer.into_inner());
+                    return Ok(self.received(answer.into_inner()));
                 }
                 Ok(Err(status)) => status,
                 Err(_) => Status::deadline_exceeded(format!("no answer within {:.1} s", left.as_secs_f32())),

@@ -129,23 +129,21 @@ pub(super) enum Meaning {
 /// Reads a status: what an agent has said itself carries an exit code, what the transport says does not.
 pub(super) fn meaning(status: &tonic::Status) -> Meaning {
     let next = refusal::next_of(status);
+    let message = || model::output::neutral(status.message()).into_owned();
     let reason = || match status.source() {
         Some(source) => root(source),
         None if status.message().is_empty() => status.code().description().to_owned(),
-        None => status.message().to_owned(),
+        None => message(),
     };
     match (refusal::exit_of(status), status.code()) {
         // This agent does not know who asks. Another one may, while a fleet goes over to TLS.
         (Some(_), Code::Unauthenticated) => {
-            Meaning::TryNext { reason: status.message().to_owned(), no_quorum: false, unsure: false, next }
+            Meaning::TryNext { reason: message(), no_quorum: false, unsure: false, next }
         }
-        (Some(Exit::Unavailable), _) => Meaning::TryNext {
-            reason: status.message().to_owned(),
-            no_quorum: true,
-            unsure: refusal::is_unsure(status),
-            next,
-        },
-        (Some(exit), _) => Meaning::No { reason: status.message().to_owned(), exit, next },
+        (Some(Exit::Unavailable), _) => {
+            Meaning::TryNext { reason: message(), no_quorum: true, unsure: refusal::is_unsure(status), next }
+        }
+        (Some(exit), _) => Meaning::No { reason: message(), exit, next },
         (
             None,
             Code::Unavailable

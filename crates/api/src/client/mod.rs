@@ -24,6 +24,7 @@ pub use self::{
     logs::Logs,
     stream::{Events, Step, Waits, Watch},
 };
+use crate::Texts;
 
 /// How long a client waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,6 +55,7 @@ impl Default for Patience {
 #[derive(Clone)]
 pub struct Client {
     agents: Arc<Agents>,
+    neutralizes: bool,
 }
 
 impl Client {
@@ -66,12 +68,28 @@ impl Client {
     /// The same with another patience.
     #[must_use]
     pub fn with_patience(addresses: Vec<Address>, patience: Patience) -> Self {
-        Self { agents: Arc::new(Agents::new(addresses, patience, None)) }
+        Self { agents: Arc::new(Agents::new(addresses, patience, None)), neutralizes: false }
     }
 
     /// A client that shows these credentials, and speaks only to agents of their fleet.
     #[must_use]
     pub fn over_tls(addresses: Vec<Address>, credentials: Credentials) -> Self {
-        Self { agents: Arc::new(Agents::new(addresses, Patience::default(), Some(credentials))) }
+        Self {
+            agents: Arc::new(Agents::new(addresses, Patience::default(), Some(credentials))),
+            neutralizes: false,
+        }
+    }
+
+    /// The same client, whose answers are [safe to print](Texts::neutralize).
+    #[must_use]
+    pub fn for_printing(self) -> Self {
+        Self { neutralizes: true, ..self }
+    }
+
+    fn received<M: Texts>(&self, mut message: M) -> M {
+        if self.neutralizes {
+            message.neutralize();
+        }
+        message
     }
 }

@@ -47,7 +47,7 @@ impl Client {
         self.read("show the cluster".into(), call).await
     }
 
-    async fn read<R: Dated>(
+    async fn read<R: Dated + crate::Texts>(
         &self,
         attempted: String,
         call: impl AsyncFn(Wire<Signing>) -> Result<Response<R>, Status>,

@@ -13,7 +13,7 @@ use crate::{
 
 /// One kind of stream: what is asked for, and where in it the client is.
 pub(super) trait Source {
-    type Message: 'static;
+    type Message: crate::Texts + 'static;
     type Item;
 
     fn attempted(&self) -> String;

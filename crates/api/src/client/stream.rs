@@ -187,7 +187,8 @@ impl<S: Source> Resuming<S> {
             match message {
                 Err(_) => self.pass_on(agent),
                 Ok(Ok(Some(message))) => {
-                    if let Some(item) = S::item(message).and_then(|item| self.take(agent, item)) {
+                    let item = S::item(self.client.received(message));
+                    if let Some(item) = item.and_then(|item| self.take(agent, item)) {
                         return Ok(Some(Step::Item(item)));
                     }
                 }

@@ -13,7 +13,7 @@ use aws_smithy_http_client::Connector;
 use aws_smithy_runtime_api::client::orchestrator::{HttpRequest, HttpResponse};
 use ports::{
     Channel, Fault, FaultKind,
-    channel::{Address, LIMIT_BYTES, Poll, Said, Web},
+    channel::{Address, Headers, LIMIT_BYTES, Poll, Said, Web},
 };
 use tokio::time::timeout;
 
@@ -31,6 +31,7 @@ use crate::{
 #[derive(Debug, Clone)]
 pub struct Object {
     inner: Arc<Inner>,
+    headers: Headers,
 }
 
 #[derive(Debug)]
@@ -76,7 +77,24 @@ impl Object {
             Address::File(_) => return None,
         };
         let address = address.to_string();
-        Some(Self { inner: Arc::new(Inner { address, kind, connector: connector(), api }) })
+        Some(Self {
+            inner: Arc::new(Inner { address, kind, connector: connector(), api }),
+            headers: Headers::default(),
+        })
+    }
+
+    /// The same, with these headers in each request to a web server.
+    #[must_use]
+    pub fn with_headers(self, headers: Headers) -> Self {
+        Self { headers, ..self }
+    }
+
+    fn authorized(&self, mut request: HttpRequest) -> Result<HttpRequest, String> {
+        for (name, value) in self.headers.0.clone() {
+            // The error would quote the value.
+            request.headers_mut().try_insert(name, value).map_err(|_| "a header is invalid")?;
+        }
+        Ok(request)
     }
 
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, Trouble> {
@@ -128,7 +146,8 @@ impl Object {
 
     async fn read_page(&self, url: &str, known: Option<&str>) -> Result<Poll, Fault> {
         let fault = |kind, words: String| Fault::new(kind, format!("read {}", self.inner.address), words);
-        let request = request(url, known).map_err(|words| fault(FaultKind::Permanent, words))?;
+        let request = request(url, known).and_then(|request| self.authorized(request));
+        let request = request.map_err(|words| fault(FaultKind::Permanent, words))?;
         let answer = timeout(CALL_LIMIT, self.send(request)).await.unwrap_or(Err(Trouble::Late));
         let (response, bytes) =
             answer.map_err(|trouble| fault(FaultKind::Transient, trouble.words(Action::GetObject)))?;

@@ -1,5 +1,6 @@
 //! The command line's arguments: one file for what moves and shows rollouts, one for what operators do beside them.
 
+mod ban;
 mod ca;
 mod fleets;
 mod logs;
@@ -20,7 +21,7 @@ mod which;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 pub(crate) use self::{
-    ca::*, fleets::*, logs::*, meant::explain, operators::*, rollouts::*, sign::*, which::*,
+    ban::*, ca::*, fleets::*, logs::*, meant::explain, operators::*, rollouts::*, sign::*, which::*,
 };
 
 /// Moves services of a fleet to releases, and shows how that goes.
@@ -152,6 +153,9 @@ pub(crate) enum Command {
     /// Certificates for hosts and people, for those who have nobody else to make them.
     #[command(subcommand)]
     Ca(Ca),
+    /// Revoke the access of a person, a host or a key.
+    #[command(subcommand)]
+    Ban(Ban),
     /// Who you are to the agents, and what you may do.
     Whoami,
     /// What a reason to wait means, and what to do about it. `status` names them.

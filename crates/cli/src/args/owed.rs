@@ -6,7 +6,9 @@ use clap::CommandFactory as _;
 use super::Arguments;
 
 /// The commands that change something, and the call that each makes.
-const COMMANDS: [(&str, Call); 20] = [
+const COMMANDS: [(&str, Call); 22] = [
+    ("ban add", Call::AddBan),
+    ("ban lift", Call::LiftBan),
     ("push", Call::Push),
     ("rollback", Call::Rollback),
     ("restart", Call::Restart),

@@ -33,7 +33,7 @@ impl Override {
         let now = now.iter().map(|line| format!("  now: {line}"));
         let rest = [format!("  your word replaces {replaces}"), format!("  {risk}")];
         for line in [what.clone()].into_iter().chain(now).chain(rest) {
-            let _ = writeln!(err, "{}", render::for_errors(&line));
+            let _ = writeln!(err, "{}", render::for_errors(&model::output::neutral(&line)));
         }
         if asks { ask(what) } else { Ok(()) }
     }

@@ -9,7 +9,7 @@ use crate::{
     failure::Failure,
     fleets::{Fleets, Known},
     notary::Token,
-    render::{Done, Printer, suggest_with},
+    render::{Done, Printer, suggest_with, warn},
     shown::{Shown, credentials, unchecked_agents},
 };
 
@@ -84,9 +84,24 @@ pub(super) fn client(common: &Common) -> Result<Client, Failure> {
     let typed = common.tls.as_deref().map(Shown::read);
     let typed = typed.or_else(|| of_fleet.clone().filter(|_| common.fleet.is_some()));
     match typed.or_else(|| shown(common)).or(of_fleet) {
-        Some(shown) => Ok(Client::over_tls(agents, credentials(&shown, token(common)?, &common.agent_keys)?)),
+        Some(shown) => {
+            let credentials = credentials(&shown, token(common)?, &common.agent_keys)?;
+            warn_of(credentials.expiries());
+            Ok(Client::over_tls(agents, credentials))
+        }
         None if token(common)?.is_some() => Err(unchecked_agents()),
         None => Ok(Client::new(agents)),
+    }
+}
+
+fn warn_of(expiries: tls::Expiries) {
+    if let Some(expiry) = expiries.certificate {
+        warn(&format!("your certificate {expiry}: renew it with `deployinator ca person NAME`"));
+    }
+    if let Some(expiry) = expiries.ca {
+        warn(&format!(
+            "a CA that you trust {expiry}: replace it, as the guide's page on certificates describes"
+        ));
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod asking;
 mod back;
+mod ban;
 mod ca;
 mod cluster;
 mod confirm;
@@ -65,6 +66,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
             | Command::Man(_)
     );
     let client = if asks_nobody { Client::new(Vec::new()) } else { fleets::client(&common)? };
+    let client = if json { client } else { client.for_printing() };
     let mut context = Context { client, printer: Printer::new(common.output, common.color), json };
     let context = &mut context;
     match command {
@@ -91,6 +93,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
         Command::Cluster(args) => cluster::run(context, args).await,
         Command::Fleets(args) => fleets::run(&mut context.printer, args, &common),
         Command::Ca(args) => ca::run(&mut context.printer, args),
+        Command::Ban(args) => ban::run(context, args).await,
         Command::Whoami => asking::whoami(context).await,
         Command::Explain(args) => explain::explain(context, &args),
         Command::Completions(args) => Ok(shell::completions(&args)),

@@ -85,7 +85,7 @@ pub(super) fn known_releases<'a>(
     let known = || releases(now, history);
     let is_labelled = |rollout: &&Rollout| {
         rollout.provenance.as_ref().is_some_and(|from| is_same_revision(&from.git_rev, typed))
-            || rollout.target.as_ref().is_some_and(|target| target.source == typed)
+            || rollout.target.as_ref().is_some_and(|target| target.source == model::output::redact(typed))
     };
     let mut found: Vec<&Release> =
         history.rollouts.iter().filter(is_labelled).filter_map(|rollout| rollout.target.as_ref()).collect();

@@ -33,6 +33,11 @@ pub(super) async fn backup(context: &mut Context, args: Backup) -> Result<u8, Fa
         return Err(Failure::new(Exit::Usage, text, Some("add --to FILE, or send it to a file of your own")));
     }
     let (about, file) = context.client.backup().await?;
+    if String::from_utf8_lossy(&file).contains("?redacted") {
+        render::warn(
+            "the backup has addresses without their tokens: after a recovery, new hosts need store.headers to fetch those releases",
+        );
+    }
     let exit = stale(about.stale);
     match to {
         Some(path) => {

@@ -36,6 +36,11 @@ pub(super) async fn push(context: &mut Context, args: Push) -> Result<u8, Failur
     if !Archive::is_named(&source) && !source::is_store_path(Path::new(&source)) {
         scripts::warn(Path::new(&source));
     }
+    if model::output::has_token(&source) {
+        crate::render::warn(
+            "the address has a token in its query. It is not shown, but every voter stores it: use store.headers on the hosts",
+        );
+    }
     let policy = args.policy.as_deref().map(policy::read).transpose()?;
     let service = context.service(args.which.name()).await?;
     if Archive::is_named(&source) {

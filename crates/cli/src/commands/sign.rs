@@ -8,7 +8,7 @@ use std::{
 
 use api::{
     Exit, Operation,
-    v1::{Rollout, ServiceStatus, SignRequest, StatementRequest},
+    v1::{Operator, Rollout, ServiceStatus, SignRequest, StatementRequest},
 };
 use model::{
     RolloutId,
@@ -95,11 +95,13 @@ fn meant(typed: Option<&str>, now: &ServiceStatus, rollouts: &[Rollout]) -> Resu
 }
 
 fn show(statement: &Statement, now: &ServiceStatus, rollouts: &[Rollout]) {
+    let pusher;
     let mut told = vec![("runs now", now.completed.as_ref().map_or("nothing", |release| &release.id))];
     let mut pushes = rollouts.iter().filter_map(|rollout| Some((rollout, rollout.target.as_ref()?)));
     if let Some((rollout, target)) = pushes.find(|(_, target)| target.id == statement.release.as_str()) {
         told.push(("source", &target.source));
-        told.extend(rollout.by.iter().map(|by| ("pushed by", &*by.name)));
+        pusher = rollout.by.as_ref().map(Operator::attribution).unwrap_or_default();
+        told.push(("pushed by", &pusher));
         if let Some(from) = &rollout.provenance {
             told.extend([("revision", &*from.git_rev), ("author", &*from.author), ("CI run", &*from.ci_run)]);
         }
@@ -107,7 +109,7 @@ fn show(statement: &Statement, now: &ServiceStatus, rollouts: &[Rollout]) {
     eprintln!("the fleet says (not signed):");
     for (name, value) in told.into_iter().filter(|(_, value)| !value.is_empty()) {
         // The pusher wrote these: control characters could hide the statement.
-        eprintln!("  {name} {}", value.escape_debug());
+        eprintln!("  {name} {}", model::output::neutral(value));
     }
     eprintln!("you sign:");
     for line in statement.to_string().lines() {

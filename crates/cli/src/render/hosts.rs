@@ -159,7 +159,7 @@ fn is_parked(host: &HostStatus) -> bool {
 
 /// What a host does, or why it does nothing.
 fn doing(host: &HostStatus, target: Option<&str>, paint: Paint) -> Option<String> {
-    if let Some(by) = host.excluded.as_ref().filter(|by| Taker::named(&by.name).is_some()) {
+    if let Some(by) = host.excluded.as_ref().filter(|by| Taker::named(&by.attribution()).is_some()) {
         return Some(paint.busy(&said("taken out", by)));
     }
     if let Some(by) = &host.excluded {
@@ -190,8 +190,7 @@ fn doing(host: &HostStatus, target: Option<&str>, paint: Paint) -> Option<String
 }
 
 fn said(what: &str, by: &Operator) -> String {
-    let reason = if by.reason.is_empty() { String::new() } else { format!(": {}", by.reason) };
-    format!("{what} by {}{reason}", by.name)
+    format!("{what} by {}", super::text::by(by))
 }
 
 fn since(change: &Change) -> String {

@@ -109,12 +109,11 @@ fn stands(host: &HostStatus, paint: Paint) -> String {
         let _ = write!(text, ", {}", paint.busy(&word::<HostPhase>(change.phase)));
     }
     if let Some(by) = &host.excluded {
-        let _ = write!(text, ", {}", paint.busy(&format!("excluded by {}: {}", by.name, by.reason)));
+        let _ = write!(text, ", {}", paint.busy(&format!("excluded by {}", super::text::by(by))));
     }
     if let Some(by) = &host.parked {
-        let reason = if by.reason.is_empty() { String::new() } else { format!(": {}", by.reason) };
         let drained = if is_parked { "drained" } else { "to be drained" };
-        let _ = write!(text, ", {}", paint.busy(&format!("{drained} by {}{reason}", by.name)));
+        let _ = write!(text, ", {}", paint.busy(&format!("{drained} by {}", super::text::by(by))));
     }
     text
 }

@@ -1,13 +1,13 @@
 //! What programs wrote: a label before each line tells whose it is.
 
-use std::{borrow::Cow, collections::BTreeSet, fmt::Write as _};
+use std::{collections::BTreeSet, fmt::Write as _};
 
 use api::{
     Attempt, LogSpot, Waits,
     v1::{LogGap, LogHost, LogLine, LogLines, LogStream},
     word,
 };
-use model::ServiceName;
+use model::{ServiceName, output::neutral};
 use serde_json::json;
 
 use super::{
@@ -163,35 +163,6 @@ fn gap_text(gap: &LogGap) -> String {
         }
         None => format!("(gap: {stream} before #{} is no longer kept)", to.attempt),
     }
-}
-
-/// Without what a terminal would obey: escape sequences cannot paint, move or hide anything.
-fn neutral(text: &str) -> Cow<'_, str> {
-    let text = text.strip_suffix('\r').unwrap_or(text);
-    if !text.chars().any(is_obeyed) {
-        return Cow::Borrowed(text);
-    }
-    let mut shown = String::with_capacity(text.len() + 8);
-    for c in text.chars() {
-        match c {
-            '\x7f' => shown.push_str("^?"),
-            '\0'..'\x20' if c != '\t' => {
-                shown.push('^');
-                shown.push(char::from(c as u8 + b'@'));
-            }
-            c if is_obeyed(c) => {
-                let _ = write!(shown, "<U+{:04X}>", u32::from(c));
-            }
-            c => shown.push(c),
-        }
-    }
-    Cow::Owned(shown)
-}
-
-/// Control characters, and those that turn the direction of a text or end its line.
-fn is_obeyed(c: char) -> bool {
-    let turns = matches!(c, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    c != '\t' && (c.is_control() || turns)
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! What people and programs see.
 
+mod access;
 mod again;
 mod done;
 mod fleets;
@@ -27,9 +28,9 @@ use std::{
 
 use api::v1::{
     ClusterShowResponse, Ended, Event, Gap, HistoryResponse, PreviewPushResponse, PushResponse,
-    StatusResponse, WhoAmIResponse,
+    StatusResponse,
 };
-use model::{HostId, RolloutId, ServiceName};
+use model::{HostId, RolloutId, ServiceName, output};
 use serde_json::{Value, json};
 
 pub(crate) use self::{
@@ -51,7 +52,9 @@ use crate::{
 
 /// A line for people who see errors, broken where their terminal ends.
 pub(crate) fn for_errors(line: &str) -> String {
-    paint::wrap(&suggested(line), live::columns_of(std::io::stderr()), 4)
+    let line = output::neutral_lines(&output::redact(line));
+    output::without_commands(&paint::wrap(&suggested(&line), live::columns_of(std::io::stderr()), 4))
+        .into_owned()
 }
 
 /// Prints a warning to standard error.
@@ -116,6 +119,7 @@ impl Printer {
 
     /// A reader who has gone wants no more, which is no reason to end a wait with another exit code.
     fn write(&mut self, text: &str) {
+        let text = if self.json { output::neutral_json(text) } else { output::without_commands(text) };
         let written = writeln!(std::io::stdout(), "{text}");
         self.unread |= written.is_err();
     }
@@ -181,17 +185,6 @@ impl Printer {
 
     pub(crate) fn cluster(&mut self, cluster: &ClusterShowResponse) {
         self.answer(|| json::cluster(cluster), |paint| lists::cluster(cluster, paint));
-    }
-
-    pub(crate) fn whoami(&mut self, known: &WhoAmIResponse) {
-        let WhoAmIResponse { name, known_by, role, answered_by, services, identity, agent_key } = known;
-        let part = |before: &str, text: &str| {
-            if text.is_empty() { String::new() } else { format!("{before}{text}") }
-        };
-        let (of, key) = (part(" of ", &services.join(", ")), part(", whose key is ", agent_key));
-        let text =
-            || format!("{name}, {role}{of}, known by {known_by}: {identity}\nsays {answered_by}{key}\n");
-        self.answer(|| json::plain(known).into(), |_| text());
     }
 
     /// People get the name alone: scripts put it in the next command.

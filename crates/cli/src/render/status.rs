@@ -12,7 +12,7 @@ use model::RolloutId;
 use super::{
     holds, hosts, lists,
     paint::{Paint, wrap},
-    text::{date, short, some_of, with_short_ids},
+    text::{self, date, short, some_of, with_short_ids},
 };
 
 /// Releases in quarantine that are told, the newest first; they are kept for good.
@@ -140,18 +140,14 @@ fn details(service: &ServiceStatus, how: How, text: &mut String) {
         let _ = writeln!(text, "{}", wrap(&format!("  {}", with_short_ids(line, how.width)), how.width, 6));
     };
     if let Some(active) = &service.active {
-        let by = active.by.clone().unwrap_or_default();
-        let reason = if by.reason.is_empty() { String::new() } else { format!(": {}", by.reason) };
-        line(&paint.faint(&format!("since {} UTC, by {}{reason}", date(active.began_ms), by.name)));
+        let by = active.by.as_ref().map(text::by).unwrap_or_default();
+        line(&paint.faint(&format!("since {} UTC, by {by}", date(active.began_ms))));
         if let Some(from) = &active.provenance {
             line(&paint.faint(&format!("from {from}")));
         }
     }
     if let Some(by) = &service.stopped {
-        line(&format!(
-            "stopped by {}: {}; `deployinator start {}` ends that",
-            by.name, by.reason, service.service
-        ));
+        line(&format!("stopped by {}; `deployinator start {}` ends that", text::by(by), service.service));
     }
     let slots = service.slots.clone().unwrap_or_default();
     let held = match slots.holders.is_empty() {

@@ -4,7 +4,8 @@ use std::{fmt::Write as _, time::Duration};
 
 use api::{
     v1::{
-        Ended, Event, HistoryResponse, HostFailure, HostPhase, Outcome, PushResponse, Rollout, RolloutKind,
+        Ended, Event, HistoryResponse, HostFailure, HostPhase, Operator, Outcome, PushResponse, Rollout,
+        RolloutKind,
     },
     word,
 };
@@ -154,6 +155,11 @@ pub(crate) fn failed(failure: &HostFailure, paint: Paint) -> String {
     format!("  {host} failed while {}: {reason}{}", word::<HostPhase>(*phase), tail(lines, paint))
 }
 
+/// The caller, and the reason if there is one.
+pub(super) fn by(by: &Operator) -> String {
+    if by.reason.is_empty() { by.attribution() } else { format!("{}: {}", by.attribution(), by.reason) }
+}
+
 pub(crate) fn history(history: &HistoryResponse, paint: Paint) -> String {
     let mut text = lists::stale(history, paint);
     if history.rollouts.is_empty() {
@@ -170,8 +176,7 @@ pub(crate) fn history(history: &HistoryResponse, paint: Paint) -> String {
             Some(_) => paint.bad(&state),
             None => paint.busy(&state),
         };
-        let by = rollout.by.clone().unwrap_or_default();
-        let by = if by.reason.is_empty() { by.name } else { format!("{}: {}", by.name, by.reason) };
+        let by = rollout.by.as_ref().map(by).unwrap_or_default();
         let by = match &rollout.provenance {
             Some(from) => format!("{by}, from {from}"),
             None => by,

@@ -45,8 +45,8 @@ pub(super) fn fleet() -> Vec<Key> {
         "people.NAME.role",
         "`\"viewer\"`, `\"deployer\"`, `\"operator\"` or `\"admin\"`",
         REQUIRED,
-        "What somebody may do whose certificate has this name. Everybody else with a certificate of the fleet may look. \
-         See [roles](guide/tls.md#roles).",
+        "What somebody may do whose certificate has this name. Other callers get `access.unlisted`. \
+         See [roles](guide/access.md#roles).",
     ));
     keys.push(key(
         "people.NAME.aws",
@@ -59,6 +59,9 @@ pub(super) fn fleet() -> Vec<Key> {
         key("people.NAME.services", "list of names", "all", "The services that the role is for. For the others, and for the cluster itself, the role is `viewer`."),
         key("people.NAME.oidc.issuer", "URL", "none", "The issuer of the [CI tokens](guide/ci.md) that stand for this name."),
         key("people.NAME.oidc.claims.CLAIM", "text", "none", "What such a token must say. One claim must be an id, such as `repository_id`. If a token fits several names, the one with the most claims counts."),
+        key("people.NAME.lifetime", "1s to 12h", quoted("12h"), "With `aws` or `oidc`: how long a key counts after each proof. The command line then proves it again, if it still can."),
+        key("access.unlisted", "`\"viewer\"` or `\"none\"`", quoted("viewer"), "The role of a caller who is not in `people` but has a certificate of the fleet, or any identity of the hosts' AWS account. A viewer can read logs."),
+        key("access.local_accounts", "`\"all\"` or `\"root\"`", quoted("all"), "Without TLS, on loopback: the accounts of this machine that may call the agent, as admins. `root` includes the agent's own user."),
     ]);
     keys.extend(inventory());
     keys

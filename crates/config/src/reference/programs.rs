@@ -18,6 +18,18 @@ pub(super) fn keys() -> Vec<Key> {
             "As whom it runs. It is in no other groups.",
         ),
         key("service.NAME.group", "group, by name or number", "the user's", "The group that it runs in."),
+        key(
+            "service.NAME.metadata",
+            "true or false",
+            "`true`",
+            "Whether its `user` may reach EC2's metadata service, and so the instance's credentials. `false` [adds a firewall rule](guide/access.md#unsafe-defaults), and needs `nft`.",
+        ),
+        key(
+            "service.NAME.sources",
+            "list of directories and addresses",
+            "any",
+            "Its releases must [lie below one of these](guide/access.md#sources-of-releases).",
+        ),
         key("service.NAME.working_directory", "absolute path", "the release", "Where it runs."),
         key(
             "service.NAME.stop_signal",

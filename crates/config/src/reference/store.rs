@@ -18,6 +18,24 @@ pub(super) fn keys() -> Vec<Key> {
             "How many staged releases a host keeps, of all services together. Those in use are never removed.",
         ),
         key(
+            "store.headers",
+            "list of tables",
+            "none",
+            "[Credentials for web servers](guide/archives.md#private-web-servers) with archives or channels.",
+        ),
+        key(
+            "store.headers[].url",
+            "web address",
+            REQUIRED,
+            "The headers are sent to addresses below this one. The longest match counts.",
+        ),
+        key(
+            "store.headers[].file",
+            "absolute path",
+            REQUIRED,
+            "A file of `Name: value` lines. It is read for each request.",
+        ),
+        key(
             "store.substituters",
             "list of addresses",
             "Nix's own",

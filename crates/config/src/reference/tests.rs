@@ -26,8 +26,13 @@ const ALL_KEYS: &str = r#"
     aws = "arn:aws:iam::123456789012:role/Admin"
     services = ["web"]
     oidc = { issuer = "https://ci.example", claims = { CLAIM = "x", project_id = "1" } }
-    [store]
-    kind = "nix"
+lifetime = "1h"
+[access]
+unlisted = "none"
+local_accounts = "root"
+[store]
+headers = [{ url = "https://files.example/", file = "/h" }]
+kind = "nix"
     keep_releases = 2
     substituters = ["https://cache.example.com"]
     trusted_public_keys = ["cache-1:AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA="]
@@ -48,7 +53,9 @@ const ALL_KEYS: &str = r#"
     ready = "notify"
     user = "u"
     group = "g"
-    working_directory = "/w"
+metadata = false
+sources = ["/srv"]
+working_directory = "/w"
     environment_files = ["/e"]
     stop_signal = "SIGQUIT"
     kill_mode = "mixed"

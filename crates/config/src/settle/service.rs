@@ -136,7 +136,7 @@ fn service(
     let after = fragment.after.or(Vec::new());
     let after_limit = fragment.after_limit.or(DEFAULTS.after_limit);
     let log_limit_bytes = fragment.log_limit_bytes.or(DEFAULTS.log_limit_bytes);
-    let programs = programs(fragment.programs);
+    let programs = programs(fragment.programs, sink);
     let beside = fragment.beside.given().map(|(_, place)| place.clone());
     let ip = match ip? {
         Some(ip) => ip,
@@ -154,6 +154,7 @@ fn service(
         channel: channel?,
         signatures: signatures?,
         programs: programs?,
+        sources: fragment.sources.or(Vec::new())?,
         environment: fragment.environment,
         secrets: fragment.secrets,
         log_limit_bytes: log_limit_bytes?,
@@ -198,7 +199,12 @@ fn against_beside(service: &Service) -> Option<&'static str> {
     }
 }
 
-fn programs(fragment: ProgramsFragment) -> Option<Programs> {
+fn programs(fragment: ProgramsFragment, sink: &Sink) -> Option<Programs> {
+    if let Some((false, place)) = fragment.metadata.given()
+        && fragment.user.given().is_none_or(|(user, _)| ["root", "0"].contains(&user.as_str()))
+    {
+        sink.at(place, "needs a `user` other than root: the firewall rule matches that user");
+    }
     let (user, group) = (fragment.user.optional(), fragment.group.optional());
     let working_directory = fragment.working_directory.optional();
     let environment_files = fragment.environment_files.or(Vec::new());
@@ -213,6 +219,7 @@ fn programs(fragment: ProgramsFragment) -> Option<Programs> {
         stop_signal: stop_signal?,
         kill_mode: kill_mode?,
         holds_socket: fragment.holds_socket.or(false)?,
+        metadata: fragment.metadata.optional()?,
         limits: limits?,
     })
 }

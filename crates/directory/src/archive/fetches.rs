@@ -15,13 +15,18 @@ use std::{
 use model::{ReleaseId, StageProgress};
 use tokio::sync::watch;
 
-use super::Digest;
+use super::{Archive, Digest};
 use crate::{listing::Listing, trouble::Trouble, write};
 
 /// What was unpacked and is not staged by then has been pushed to other hosts only, or not at all.
 pub(super) const KEPT: Duration = Duration::from_secs(600);
 /// A failure that nobody has heard of by then is not the answer to a new question.
 const FAILURE_KEPT: Duration = Duration::from_secs(10);
+
+/// Most unpacked copies that pushes and dry runs may cause, finished or not.
+const COPIES: usize = 4;
+/// Most archives whose release is remembered.
+const KNOWN: usize = 256;
 
 /// A folder that is removed when nobody needs it; nothing is left there once it was given its place.
 #[derive(Debug)]
@@ -55,6 +60,10 @@ pub(super) enum State {
 }
 
 impl State {
+    fn ended_at(&self) -> Option<Instant> {
+        if let Self::Ended(at, _) = self { Some(*at) } else { None }
+    }
+
     fn is_old(&self) -> bool {
         match self {
             Self::Begun(_) => false,
@@ -73,11 +82,14 @@ pub(super) struct Known {
     pub(super) bytes: u64,
 }
 
+/// By digest and address. A digest is public, so alone it would open a release to a caller who cannot supply its content.
+type Releases = HashMap<(Digest, String), Known>;
+
 #[derive(Debug, Default)]
 pub(super) struct Fetches {
     under_way: Mutex<HashMap<String, watch::Receiver<State>>>,
-    /// What archives have turned out to be: their digest settles that.
-    releases: Mutex<HashMap<Digest, Known>>,
+    /// What archives have turned out to be.
+    releases: Mutex<Releases>,
     begun: AtomicU64,
 }
 
@@ -87,23 +99,46 @@ impl Fetches {
         self.begun.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// The fetch of what a push names; `begin` is called where there is none.
+    /// The fetch of what a push names; `begin` is called where there is none. None if `needs_room` and too many are running.
     pub(super) fn join(
         &self,
         source: &str,
+        needs_room: bool,
         begin: impl FnOnce() -> watch::Receiver<State>,
-    ) -> watch::Receiver<State> {
+    ) -> Option<watch::Receiver<State>> {
         self.sweep();
-        self.under_way().entry(source.to_owned()).or_insert_with(begin).clone()
+        let mut under_way = self.under_way();
+        while !under_way.contains_key(source) && COPIES <= under_way.len() {
+            let ended =
+                under_way.iter().filter_map(|(source, fetch)| Some((fetch.borrow().ended_at()?, source)));
+            match ended.min().map(|(_, oldest)| oldest.clone()) {
+                Some(oldest) => discard(under_way.remove(&oldest).into_iter().collect()),
+                None if needs_room => return None,
+                None => break,
+            }
+        }
+        Some(under_way.entry(source.to_owned()).or_insert_with(begin).clone())
     }
 
     /// Removes what nobody has come back for.
     pub(super) fn sweep(&self) {
-        let old: Vec<_> = self.under_way().extract_if(|_, fetch| fetch.borrow().is_old()).collect();
-        if !old.is_empty() {
-            // A large folder takes a while to remove.
-            tokio::task::spawn_blocking(move || drop(old));
-        }
+        self.discard_if(|_, state| state.is_old());
+    }
+
+    /// Removes finished copies of this archive, before one from another address takes their place.
+    pub(super) fn discard_copies(&self, digest: &Digest) {
+        self.discard_if(|source, state| {
+            state.ended_at().is_some() && Archive::read(source).is_ok_and(|other| other.sha256 == *digest)
+        });
+    }
+
+    fn discard_if(&self, picks: impl Fn(&str, &State) -> bool) {
+        discard(
+            self.under_way()
+                .extract_if(|source, fetch| picks(source, &fetch.borrow()))
+                .map(|(_, fetch)| fetch)
+                .collect(),
+        );
     }
 
     /// How far it is; nothing where it is not under way.
@@ -123,12 +158,16 @@ impl Fetches {
         }
     }
 
-    pub(super) fn learn(&self, archive: Digest, known: Known) {
-        self.releases().insert(archive, known);
+    pub(super) fn learn(&self, archive: &Archive, known: Known) {
+        let mut releases = self.releases();
+        if KNOWN <= releases.len() {
+            releases.clear();
+        }
+        releases.insert((archive.sha256, archive.address.to_string()), known);
     }
 
-    pub(super) fn known(&self, archive: &Digest) -> Option<Known> {
-        self.releases().get(archive).cloned()
+    pub(super) fn known(&self, archive: &Archive) -> Option<Known> {
+        self.releases().get(&(archive.sha256, archive.address.to_string())).cloned()
     }
 
     /// Whoever panicked with it held a whole list.
@@ -137,7 +176,14 @@ impl Fetches {
     }
 
     /// As [`Self::under_way`].
-    fn releases(&self) -> MutexGuard<'_, HashMap<Digest, Known>> {
+    fn releases(&self) -> MutexGuard<'_, Releases> {
         self.releases.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A large folder takes a while to remove.
+fn discard(fetches: Vec<watch::Receiver<State>>) {
+    if !fetches.is_empty() {
+        tokio::task::spawn_blocking(move || drop(fetches));
     }
 }

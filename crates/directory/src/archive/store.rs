@@ -30,6 +30,8 @@ use crate::{Store, shelf::Shelf, trouble::Trouble};
 
 /// Parts of an archive that may have arrived and not be unpacked yet.
 const QUEUE: usize = 32;
+/// Time between two checks whether another fetch may begin.
+const ROOM_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A store whose releases are directories of this host, or archives that `O` reads.
 #[derive(Debug, Clone)]
@@ -51,10 +53,17 @@ impl<O: Origin> Archives<O> {
         &self.directories
     }
 
-    /// Fetches an archive, or waits for whoever does.
-    async fn fetch(&self, source: &str, progress: &Progress) -> Ended {
+    /// Fetches an archive, or waits for a running fetch. Staging, which has a `progress`, does not wait for room.
+    async fn fetch(&self, source: &str, progress: Option<&Progress>) -> Ended {
         let archive = Archive::read(source).map_err(|why| Arc::new(Trouble::Unfit(why)))?;
-        let mut fetch = self.fetches.join(source, || self.begin(archive));
+        let mut fetch = loop {
+            match self.fetches.join(source, progress.is_none(), || self.begin(archive.clone())) {
+                Some(fetch) => break fetch,
+                None => sleep(ROOM_INTERVAL).await,
+            }
+        };
+        let unheard = Progress::unheard();
+        let progress = progress.unwrap_or(&unheard);
         let ended = loop {
             let state = fetch.borrow_and_update().clone();
             match state {
@@ -82,7 +91,8 @@ impl<O: Origin> Archives<O> {
             let ended = fetched(&*origin, shelf, &archive, folder, &state).await;
             if let Ok(Fetched { listing, migrates, bytes, .. }) = &ended {
                 let known = Known { release: listing.id(), migrates: *migrates, bytes: *bytes };
-                fetches.learn(archive.sha256, known);
+                fetches.learn(&archive, known);
+                fetches.discard_copies(&archive.sha256);
             }
             if let Err(trouble) = &ended {
                 tracing::warn!(archive = %archive.address, "fetch: {}", Chain(trouble));
@@ -99,7 +109,7 @@ impl<O: Origin> Archives<O> {
     /// The release that an archive is, if this host has it already.
     async fn known(&self, source: &str) -> Option<(Archive, Known)> {
         let archive = Archive::read(source).ok()?;
-        let known = self.fetches.known(&archive.sha256)?;
+        let known = self.fetches.known(&archive)?;
         self.directories.staged().await.ok()?.contains(&known.release).then_some((archive, known))
     }
 
@@ -179,7 +189,7 @@ impl<O: Origin> ReleaseStore for Archives<O> {
             there.map_err(|trouble| refusal(source, Arc::new(trouble)))?;
             return Ok(release(known.release, known.migrates));
         }
-        let fetched = self.fetch(source, &Progress::unheard()).await;
+        let fetched = self.fetch(source, None).await;
         let fetched = fetched.map_err(|trouble| refusal(source, trouble))?;
         Ok(release(fetched.listing.id(), fetched.migrates))
     }
@@ -188,7 +198,7 @@ impl<O: Origin> ReleaseStore for Archives<O> {
         if !Archive::is_named(source) || self.known(source).await.is_some() {
             return Ok(None);
         }
-        match timeout(patience, self.fetch(source, &Progress::unheard())).await {
+        match timeout(patience, self.fetch(source, None)).await {
             Ok(Ok(_)) => Ok(None),
             Ok(Err(trouble)) => Err(refusal(source, trouble)),
             Err(_) => Ok(Some(self.fetches.so_far(source).unwrap_or_default())),
@@ -204,7 +214,7 @@ impl<O: Origin> ReleaseStore for Archives<O> {
         if self.directories.change(attempted.clone(), move |shelf| shelf.stands(&id)).await? {
             return Ok(());
         }
-        let fetched = self.fetch(&release.source, progress).await;
+        let fetched = self.fetch(&release.source, Some(progress)).await;
         let fetched = fetched.map_err(|trouble| Fault::new(trouble.kind(), &attempted, trouble))?;
         let (id, unpacked) = (release.id.clone(), fetched.clone());
         let adopt = move |shelf: &Shelf| shelf.adopt(&id, &unpacked.listing, &unpacked.folder.0);

@@ -30,6 +30,7 @@ use super::*;
 use crate::{Limits, Store, limits::Disk};
 
 mod bad;
+mod limits;
 mod packing;
 
 const KEEP: usize = 3;

@@ -26,13 +26,15 @@ use crate::{
 const BUFFER_BYTES: usize = 128 * 1024;
 /// Longest path of an entry, as with the system's own.
 const PATH_BYTES: usize = 4096;
+/// Most components of a path.
+const DEPTH: usize = 256;
 /// After so many bytes the disk is given what was written, and its room is looked at.
 const STEP_BYTES: u64 = 32 << 20;
 
 /// How much may be unpacked.
 pub(super) trait Bounds {
-    /// What is wrong with a tree of this size.
-    fn problem(&self, entries: usize, bytes: u64) -> Option<String>;
+    /// What is wrong with a tree of this size. `name_bytes` counts paths and the targets of links.
+    fn problem(&self, entries: usize, bytes: u64, name_bytes: u64) -> Option<String>;
     /// Whether the disk has room for so many more bytes.
     fn check_room(&self, bytes: u64) -> Result<(), Trouble>;
 }
@@ -43,6 +45,7 @@ pub(super) struct Tree<'a> {
     bounds: &'a dyn Bounds,
     found: HashMap<PathBuf, (Entry, FileHash)>,
     bytes: u64,
+    name_bytes: u64,
     disk: Flushing,
     buffer: Vec<u8>,
 }
@@ -53,7 +56,7 @@ impl<'a> Tree<'a> {
         fs::create_dir(root).map_err(Trouble::io("make", root))?;
         let disk = Flushing::begin(root)?;
         let (found, buffer) = (HashMap::new(), vec![0; BUFFER_BYTES]);
-        Ok(Self { root, bounds, found, bytes: 0, disk, buffer })
+        Ok(Self { root, bounds, found, bytes: 0, name_bytes: 0, disk, buffer })
     }
 
     pub(super) fn folder(&mut self, path: &Path, mode: u32) -> Result<(), Trouble> {
@@ -63,11 +66,15 @@ impl<'a> Tree<'a> {
         let known = self.found.get(path).is_some_and(|(entry, _)| entry.kind == Kind::Directory);
         if !known {
             self.make_way(path)?;
-            let target = self.root.join(path);
-            fs::create_dir(&target).map_err(Trouble::io("make", target))?;
+            self.make_folder(path)?;
         }
         // The folder of something that came before it gets its mode now.
         self.note(path, Kind::Directory, mode, [0; 32])
+    }
+
+    fn make_folder(&self, path: &Path) -> Result<(), Trouble> {
+        let target = self.root.join(path);
+        fs::create_dir(&target).map_err(Trouble::io("make", target))
     }
 
     /// A file of `length` bytes.
@@ -144,6 +151,8 @@ impl<'a> Tree<'a> {
 
     fn note(&mut self, path: &Path, kind: Kind, mode: u32, hash: FileHash) -> Result<(), Trouble> {
         let others = read::others(&kind, mode);
+        let target = if let Kind::Link { target } = &kind { target.as_os_str().len() } else { 0 };
+        self.name_bytes += (path.as_os_str().len() + target) as u64;
         self.found.insert(path.to_owned(), (Entry { path: path.to_owned(), kind, others }, hash));
         self.check()
     }
@@ -161,7 +170,7 @@ impl<'a> Tree<'a> {
 
     fn check(&self) -> Result<(), Trouble> {
         self.bounds
-            .problem(self.found.len(), self.bytes)
+            .problem(self.found.len(), self.bytes, self.name_bytes)
             .map_or(Ok(()), |problem| Err(Trouble::Unfit(problem)))
     }
 
@@ -170,15 +179,24 @@ impl<'a> Tree<'a> {
         if self.found.contains_key(path) {
             return Err(Trouble::Unfit(format!("{} is in it twice", path.display())));
         }
-        let Some(around) = path.parent() else { return Ok(()) };
-        match self.found.get(around) {
-            Some((Entry { kind: Kind::Directory, .. }, _)) => Ok(()),
-            Some(_) => {
-                let (path, around) = (path.display(), around.display());
-                Err(Trouble::Unfit(format!("{path} leads through {around}, which is no directory")))
+        let mut missing = Vec::new();
+        for around in path.ancestors().skip(1).filter(|around| !around.as_os_str().is_empty()) {
+            match self.found.get(around) {
+                Some((Entry { kind: Kind::Directory, .. }, _)) => break,
+                Some(_) => {
+                    let (path, around) = (path.display(), around.display());
+                    return Err(Trouble::Unfit(format!(
+                        "{path} leads through {around}, which is no directory"
+                    )));
+                }
+                None => missing.push(around),
             }
-            None => self.folder(around, 0o755),
         }
+        for folder in missing.into_iter().rev() {
+            self.make_folder(folder)?;
+            self.note(folder, Kind::Directory, 0o755, [0; 32])?;
+        }
+        Ok(())
     }
 
     /// All is there: what it is, and whether it migrates. It is read-only and on the disk then.
@@ -202,6 +220,9 @@ impl<'a> Tree<'a> {
 pub(super) fn below(path: &Path) -> Result<PathBuf, Trouble> {
     if PATH_BYTES < path.as_os_str().len() {
         return Err(Trouble::Unfit(format!("it has a path of more than {PATH_BYTES} bytes")));
+    }
+    if DEPTH < path.components().count() {
+        return Err(Trouble::Unfit(format!("it has a path that is more than {DEPTH} levels deep")));
     }
     let mut below = PathBuf::new();
     for component in path.components() {

@@ -2,7 +2,7 @@
 
 use std::{
     cell::Cell,
-    io::{self, BufRead, Read},
+    io::{self, BufRead, ErrorKind, Read},
     path::Path,
     rc::Rc,
 };
@@ -20,6 +20,8 @@ const MOST_TIMES: u64 = 100;
 const HARMLESS_BYTES: u64 = 1 << 20;
 /// Most that may stand between two contents, names for the most part: they are kept in memory.
 const NAMES_BYTES: u64 = 1 << 20;
+/// Limit of all paths together, which are kept in memory too.
+const ALL_NAMES_BYTES: u64 = 24 << 20;
 
 /// Unpacks what arrives, of `length` bytes if that is known, to the new folder `to`. Says what it is, and whether it migrates.
 pub(super) fn unpack(
@@ -45,12 +47,24 @@ pub(super) fn unpack(
     for entry in archive.entries().map_err(|error| broken(&error))? {
         let mut entry = entry.map_err(|error| broken(&error))?;
         names_left.set(u64::MAX);
-        take(&mut tree, &mut entry)?;
+        take(&mut tree, &mut entry).map_err(blame_names)?;
         names_left.set(NAMES_BYTES);
     }
     // To its end, where the sum of its content is.
     io::copy(&mut archive.into_inner(), &mut io::sink()).map_err(|error| broken(&error))?;
     tree.end()
+}
+
+/// No host could create such a name, so another attempt is of no use.
+fn blame_names(trouble: Trouble) -> Trouble {
+    match trouble {
+        Trouble::Io { source, .. }
+            if matches!(source.kind(), ErrorKind::InvalidFilename | ErrorKind::InvalidInput) =>
+        {
+            Trouble::Unfit(format!("it has a name that the file system refuses ({source})"))
+        }
+        other => other,
+    }
 }
 
 fn take(tree: &mut Tree<'_>, entry: &mut tar::Entry<'_, impl Read>) -> Result<(), Trouble> {
@@ -61,6 +75,7 @@ fn take(tree: &mut Tree<'_>, entry: &mut tar::Entry<'_, impl Read>) -> Result<()
     let path = below(&entry.path().map_err(|error| broken(&error))?)?;
     let mode = entry.header().mode().map_err(|error| broken(&error))?;
     let target = entry.link_name().map_err(|error| broken(&error))?.map(|target| target.into_owned());
+    let target = target.filter(|target| !target.as_os_str().is_empty());
     let is_file = kind.is_file() || kind.is_contiguous() || kind.is_gnu_sparse();
     // The oldest programs call a folder a file whose name ends with a slash.
     if kind.is_dir() || is_file && entry.path_bytes().ends_with(b"/") {
@@ -104,9 +119,13 @@ struct Archived<'a> {
 }
 
 impl Bounds for Archived<'_> {
-    fn problem(&self, entries: usize, bytes: u64) -> Option<String> {
+    fn problem(&self, entries: usize, bytes: u64, name_bytes: u64) -> Option<String> {
         let packed = self.length.unwrap_or(self.arrived.get());
         let most = packed.saturating_mul(MOST_TIMES).max(HARMLESS_BYTES);
+        let most_names = most.min(ALL_NAMES_BYTES);
+        if most_names < name_bytes {
+            return Some(format!("its file names add up to more than {}", shown(most_names)));
+        }
         let swells = || {
             let packed = shown(packed);
             format!(

@@ -3,8 +3,9 @@
 //! The leader checks what other agents propose. Replicas do not: what is in the log was let in.
 
 use super::{
-    Fleet,
+    Fleet, LEVEL_3,
     command::{Act, Caller, Command, Evidence, Operator, Refusal},
+    context::ServiceContext,
 };
 
 /// The level from which on the fleet remembers who made a call, and no agent passes a call on without saying it.
@@ -46,7 +47,9 @@ impl Fleet {
             Act::Ask { by, .. }
             | Act::DrainHost { by, .. }
             | Act::GiveWay { by, .. }
-            | Act::RequireTls { by, .. } => of_caller(by),
+            | Act::RequireTls { by, .. }
+            | Act::Ban { by, .. }
+            | Act::LiftBan { by, .. } => of_caller(by),
             Act::Depart { evidence: Evidence::Removed(by), .. } => of_caller(by),
             Act::Depart { evidence: Evidence::Terminated, .. }
             | Act::Report { report: super::Report::HandedOff { .. }, .. }
@@ -59,5 +62,13 @@ impl Fleet {
             ))),
             Act::Report { host, .. } => of_host(host),
         }
+    }
+}
+
+impl ServiceContext<'_> {
+    /// The stored reason of a migration that an operator has declared failed.
+    pub(super) fn verdict_of(&self, by: &Operator) -> String {
+        let name = if LEVEL_3 <= self.level { by.attribution() } else { by.name.clone() };
+        format!("{name} said so")
     }
 }

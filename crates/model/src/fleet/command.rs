@@ -1,23 +1,20 @@
 //! What may be asked of the fleet machine. A command carries what it assumes.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
-};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    channel::ChannelWord, host::Declaration, keyring::KeyChange, migration::Verdict, provenance::Provenance,
-    rollout::Halt,
+    Ban, channel::ChannelWord, keyring::KeyChange, migration::Verdict, provenance::Provenance, rollout::Halt,
 };
 pub use super::{
+    enrolment::Enrolment,
     operator::{Caller, Operator},
     reply::{Refusal, Reply},
     report::{Cause, Failure, MigrationEnd, Report},
 };
 use crate::{
-    ClusterId, Fence, HostId, Incarnation, Policy, Release, ReleaseId, Revision, RolloutId, ServiceName,
+    ClusterId, Fence, HostId, Policy, Release, ReleaseId, Revision, RolloutId, ServiceName,
     signature::Signature, time::WallTime,
 };
 
@@ -114,6 +111,20 @@ pub enum Act {
         /// Who asks, and why.
         by: Operator,
     },
+    /// An admin bans a person, host or key.
+    Ban {
+        /// The subject.
+        ban: Ban,
+        /// The admin, and the reason.
+        by: Operator,
+    },
+    /// A ban is lifted.
+    LiftBan {
+        /// The subject.
+        ban: Ban,
+        /// The caller, and the reason.
+        by: Operator,
+    },
 }
 
 impl Act {
@@ -125,6 +136,8 @@ impl Act {
             | Self::DrainHost { by, .. }
             | Self::GiveWay { by, .. }
             | Self::RequireTls { by, .. }
+            | Self::Ban { by, .. }
+            | Self::LiftBan { by, .. }
             | Self::Depart { evidence: Evidence::Removed(by), .. } => Some(by),
             _ => None,
         }
@@ -137,38 +150,14 @@ impl Act {
         | Self::DrainHost { by, .. }
         | Self::GiveWay { by, .. }
         | Self::RequireTls { by, .. }
+        | Self::Ban { by, .. }
+        | Self::LiftBan { by, .. }
         | Self::Depart { evidence: Evidence::Removed(by), .. } = &mut self
         {
             by.caller.get_or_insert_with(|| Box::new(caller()));
         }
         self
     }
-}
-
-/// A host as it describes itself.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Enrolment {
-    /// The host.
-    pub host: HostId,
-    /// Identity of its state directory; another one under the same name is another host.
-    pub state: String,
-    /// Where its agent listens.
-    pub address: SocketAddr,
-    /// Its failure domain.
-    pub zone: Option<String>,
-    /// The services that its configuration declares.
-    pub declares: BTreeMap<ServiceName, Declaration>,
-    /// The `fleet_level` that its agent supports.
-    pub level: u32,
-    /// The newest incarnation that it has obeyed. A cluster that is older, as where two were rebuilt from one, becomes newer by it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub obeyed: Option<Incarnation>,
-    /// The last migration that it was granted of each service, as it has noted.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub migrated: BTreeMap<ServiceName, (Fence, Release)>,
-    /// Those that it was granted before that one, as far as it remembers, oldest first.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub migrated_before: BTreeMap<ServiceName, Vec<(Fence, Release)>>,
 }
 
 /// What proves that a host is no more.

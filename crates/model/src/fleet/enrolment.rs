@@ -1,16 +1,44 @@
 //! Hosts that join, come back, or fall silent.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
+
+use serde::{Deserialize, Serialize};
 
 use super::{
     Fleet,
-    command::{Enrolment, Evidence, Refusal, Reply},
+    command::{Evidence, Refusal, Reply},
     context::EventWriter,
     event::EventKind,
-    host::{Availability, Host, HostService, PhaseKind},
+    host::{Availability, Declaration, Host, HostService, PhaseKind},
     levels::LEVEL_3,
 };
-use crate::{HostId, ServiceName};
+use crate::{Fence, HostId, Incarnation, Release, ServiceName};
+
+/// A host as it describes itself.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Enrolment {
+    /// The host.
+    pub host: HostId,
+    /// Identity of its state directory; another one under the same name is another host.
+    pub state: String,
+    /// Where its agent listens.
+    pub address: SocketAddr,
+    /// Its failure domain.
+    pub zone: Option<String>,
+    /// The services that its configuration declares.
+    pub declares: BTreeMap<ServiceName, Declaration>,
+    /// The `fleet_level` that its agent supports.
+    pub level: u32,
+    /// The newest incarnation that it has obeyed. A cluster that is older, as where two were rebuilt from one, becomes newer by it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub obeyed: Option<Incarnation>,
+    /// The last migration that it was granted of each service, as it has noted.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub migrated: BTreeMap<ServiceName, (Fence, Release)>,
+    /// Those that it was granted before that one, as far as it remembers, oldest first.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub migrated_before: BTreeMap<ServiceName, Vec<(Fence, Release)>>,
+}
 
 impl Fleet {
     /// As `by`, a run of the host's agent, says.

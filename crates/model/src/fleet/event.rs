@@ -382,11 +382,9 @@ impl fmt::Display for EventKind {
 }
 
 fn write_by(f: &mut fmt::Formatter<'_>, by: &Operator) -> fmt::Result {
-    if !by.name.is_empty() {
-        write!(f, ", by {}", by.name)?;
-    }
-    if let Some(caller) = &by.caller {
-        write!(f, " ({caller})")?;
+    let name = by.attribution();
+    if !name.is_empty() {
+        write!(f, ", by {name}")?;
     }
     if !by.reason.is_empty() {
         write!(f, ": {}", by.reason)?;

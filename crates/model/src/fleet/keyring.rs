@@ -9,7 +9,9 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{EventKind, Evidence, Fleet, Operator, Refusal, Reply, Ticket, Tickets, context::EventWriter};
+use super::{
+    Ban, Banned, EventKind, Evidence, Fleet, Operator, Refusal, Reply, Ticket, Tickets, context::EventWriter,
+};
 use crate::{
     HostId,
     key::{KeyId, Owner, Verified},
@@ -31,6 +33,9 @@ pub struct Keyring {
     pub contested: BTreeSet<HostId>,
     /// An admin has ended plaintext, whatever `transport.insecure` says.
     pub tls_only: bool,
+    /// People, hosts and keys that every agent refuses.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub bans: BTreeMap<Ban, Banned>,
     tokens: Tickets,
 }
 

@@ -18,7 +18,7 @@ use crate::HostId;
 /// The `fleet_level` that this release supports. Raised by one with every release that brings new behaviour of `apply`.
 pub const SUPPORTED_LEVEL: u32 = 3;
 /// The level of release 0.3.0. Its rules: requests with a [basis](super::Basis), `stop` and `start`, drains of several services at once,
-/// first overlaps, and the changes that name this constant.
+/// first overlaps, bans, and the changes that name this constant.
 pub const LEVEL_3: u32 = 3;
 
 /// The fleet has moved on to rules that this build does not know.
@@ -44,6 +44,7 @@ impl Act {
                 ..
             } => (!policy.beside).then_some(("policies with beside = false", OVERLAPS)),
             Self::Ask { request: Request::Stop | Request::Start, .. } => Some(("stop and start", LEVEL_3)),
+            Self::Ban { .. } | Self::LiftBan { .. } => Some(("bans", LEVEL_3)),
             Self::DrainHost { .. } | Self::ParkHost { .. } => {
                 Some(("drains of several services at once", LEVEL_3))
             }

@@ -18,6 +18,7 @@ pub mod rollout;
 pub mod service;
 pub mod signatures;
 
+mod bans;
 mod basis;
 mod breaking;
 mod context;
@@ -53,6 +54,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::grants::HANDS_OFF;
 pub use self::{
     assignment::{Assignment, ChangeGrant, MigrationGrant, ServiceAssignment},
+    bans::{Ban, Banned},
     basis::Basis,
     channel::{ChannelWord, Found, Heard},
     command::{
@@ -177,6 +179,8 @@ impl Fleet {
             Act::GiveWay { to, by } => self.give_way(to, by),
             Act::Key(change) => self.change_key(change, writer),
             Act::RequireTls { required, by } => self.require_tls(*required, by, writer),
+            Act::Ban { ban, by } => self.check_readable(act).and_then(|()| self.ban(ban, by, writer)),
+            Act::LiftBan { ban, by } => self.check_readable(act).map(|()| self.lift_ban(ban, by, writer)),
             Act::RaiseLevel { level } => self.raise_level(*level, writer),
         }
     }

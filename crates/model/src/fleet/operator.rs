@@ -5,7 +5,7 @@ use std::{fmt, net::IpAddr};
 use serde::{Deserialize, Serialize};
 
 use super::{Basis, Ticket};
-use crate::HostId;
+use crate::{HostId, notice::Taker};
 
 /// Who asked for something, and why.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -27,6 +27,21 @@ impl Operator {
     #[must_use]
     pub fn new(name: impl Into<String>, reason: impl Into<String>) -> Self {
         Self { name: name.into(), reason: reason.into(), caller: None, basis: None }
+    }
+
+    /// The verified caller, followed by the typed name if that differs.
+    #[must_use]
+    pub fn attribution(&self) -> String {
+        let typed = &self.name;
+        let Some(Caller { known_by, name, .. }) = self.caller.as_deref() else { return typed.clone() };
+        let verified = match known_by.as_str() {
+            // An agent speaks for its cloud and for a channel. Any other name is only its claim.
+            "agent" if Taker::of(self).is_some() || typed.starts_with("channel ") => return typed.clone(),
+            "agent" => format!("the agent of {name}"),
+            "loopback" => format!("a user on {name}"),
+            _ => name.clone(),
+        };
+        if typed.is_empty() || *typed == verified { verified } else { format!("{verified} (as {typed})") }
     }
 }
 

@@ -258,6 +258,7 @@ impl ServiceContext<'_> {
         verdict: Verdict,
         by: &Operator,
     ) -> Result<Reply, Refusal> {
+        let verdict_text = self.verdict_of(by);
         let known = self.service.migrations.get_mut(release).map(Arc::make_mut);
         let known =
             known.ok_or_else(|| Refusal::NotNow(format!("no migration of {release} was ever started")))?;
@@ -268,9 +269,7 @@ impl ServiceContext<'_> {
         };
         let new = match verdict {
             Verdict::Succeeded => MigrationState::Succeeded,
-            Verdict::Failed => {
-                MigrationState::Failed { reason: format!("{} said so", by.name), tail: "".into() }
-            }
+            Verdict::Failed => MigrationState::Failed { reason: verdict_text.clone(), tail: "".into() },
             Verdict::Retry => MigrationState::Never,
         };
         let states = std::iter::once(&mut known.fleet).chain(known.hosts.values_mut());
@@ -291,7 +290,7 @@ impl ServiceContext<'_> {
         self.note(id, None, EventKind::Asked { what, by: by.clone() });
         if verdict == Verdict::Failed {
             for host in &hosts {
-                self.migration_failed(release, host, &format!("{} said so", by.name));
+                self.migration_failed(release, host, &verdict_text);
             }
         }
         self.goes_on_migrating(release);

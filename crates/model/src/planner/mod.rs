@@ -161,7 +161,7 @@ impl<'a> ServicePlanner<'a> {
 
     fn advance(&mut self, rollout: &Rollout) {
         if let Some(by) = &rollout.paused {
-            self.hold(Some(rollout), Why::Paused { by: by.name.clone() });
+            self.hold(Some(rollout), Why::Paused { by: by.attribution() });
             return;
         }
         match &rollout.phase {
@@ -184,7 +184,7 @@ impl<'a> ServicePlanner<'a> {
         let paused = self.service.active().and_then(|active| active.paused.as_ref());
         match paused {
             _ if !may => self.hold(Some(next), Why::Queued { behind }),
-            Some(by) => self.hold(Some(next), Why::Paused { by: by.name.clone() }),
+            Some(by) => self.hold(Some(next), Why::Paused { by: by.attribution() }),
             None => (),
         }
         match &next.phase {

@@ -80,6 +80,8 @@ words! {
     Act::GiveWay { .. } => "give way",
     Act::Key(_) => "key",
     Act::RequireTls { .. } => "require tls",
+    Act::Ban { .. } => "ban",
+    Act::LiftBan { .. } => "lift ban",
 }
 
 words! {

@@ -81,3 +81,19 @@ fn a_later_file_wins_and_only_an_optional_one_may_be_missing() {
     .unwrap();
     assert!(matches!(read(&[file("pipe", false)]), Err(EnvironmentError::Read { .. })));
 }
+
+#[test]
+fn fuzzed_files_give_valid_variables_or_an_error_without_their_values() {
+    let seed = b"# a\nA=secret1 \\\n more\r\nB='secret2\nb'\n; c\nC=\"secret3 \\\" \\$ \xc3\xbc\"\n";
+    ports::fuzz::Fuzzer::run(5000, |fuzzer| {
+        let Ok(text) = model::text::decode(&fuzzer.mutate(seed)) else { return };
+        match parse(&text) {
+            Ok(found) => {
+                assert!(found.iter().all(|(name, value)| check_name(name).is_ok() && !value.contains('\0')));
+            }
+            Err((line, problem)) => {
+                assert!(line <= text.split('\n').count() && !problem.contains("secret"), "{problem}");
+            }
+        }
+    });
+}

@@ -81,10 +81,10 @@ impl World {
 async fn keys_are_proven_once_and_no_stranger_is_shown_a_proof_or_a_token() {
     let world = World::new();
     for (caller, agent, proofs, says) in [
-        ("h2", "h1", &["h2", "h1"][..], "Ok(Proven(Host"),
-        ("h2", "h1", &[], "Ok(Proven(Host"),
+        ("h2", "h1", &["h2", "h1"][..], "owner: Host"),
+        ("h2", "h1", &[], "owner: Host"),
         ("liar", "h1", &["liar"], "it lies"),
-        ("job", "h1", &["h1", "job"], "Ok(Proven(Token"),
+        ("job", "h1", &["h1", "job"], "owner: Token"),
         ("job", "liar", &["liar"], "it lies"),
         ("h2", "job", &["h2", "job"], "not of a host"),
     ] {
@@ -146,8 +146,8 @@ async fn a_ca_beside_keys_that_is_of_no_use_is_warned_of_and_stops_no_host() {
     };
     assert_eq!(warning("prod", 14), None);
     assert_eq!(warning("web", 14).unwrap(), "is that of the fleet prod, not of web");
-    assert_eq!(warning("prod", 40_000).unwrap(), "ends within 40000 days");
-    for (year, says) in [(2001, Some("has ended")), (3001, None)] {
+    assert_eq!(warning("prod", 40_000).unwrap(), "expires within 40000 days");
+    for (year, says) in [(2001, Some("has expired")), (3001, None)] {
         let mut ca = rcgen::CertificateParams::default();
         ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         [ca.not_before, ca.not_after] = [year, year + 1].map(|year| rcgen::date_time_ymd(year, 1, 1));

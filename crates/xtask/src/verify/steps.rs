@@ -58,7 +58,7 @@ pub(super) const STEPS: [Step; 17] = [
     },
     Step {
         name: "scripts",
-        about: "shell scripts pass ShellCheck; installs it",
+        about: "scripts pass ShellCheck, Flake8 and mypy; installs them",
         when: When::Landing,
         run: |shell, _| scripts::check(shell),
     },

@@ -48,7 +48,7 @@ pub(in crate::grpc) fn status(
         plaintext: setups.plaintext(),
         other_roles: setups.other_roles(core.link.host()),
         wrong_clocks: setups.wrong_clocks(),
-        notices: setups.notices(),
+        notices: view.iter().flat_map(|view| setups.notices(&fleet, &view.expired)).collect(),
         fleet_level: fleet.level,
     })
 }

@@ -7,10 +7,7 @@ use std::{
 
 use api::{
     refusal,
-    v1::{
-        self, ClusterRecoverRequest, ClusterRecoverResponse, HoldsResponse,
-        deployinator_client::DeployinatorClient,
-    },
+    v1::{self, ClusterRecoverResponse, HoldsResponse, deployinator_client::DeployinatorClient},
 };
 use model::ClusterId;
 use tonic::Status;
@@ -21,7 +18,7 @@ use super::{
     under_way,
 };
 use crate::{
-    grpc::{caller, door::Door, forwarded::Forwarded},
+    grpc::{door::Door, forwarded::Forwarded},
     recovery::{founding::Founding, survey},
 };
 
@@ -114,19 +111,9 @@ pub(super) async fn pass_on(
     asked: &Asked,
     to: SocketAddr,
 ) -> Result<ClusterRecoverResponse, Status> {
-    let first = ClusterRecoverRequest {
-        lost: asked.lost.iter().map(ToString::to_string).collect(),
-        by: Some(asked.by.clone().into()),
-        dry_run: asked.dry_run,
-        from_backup: false,
-        backup: Vec::new(),
-    };
+    let (first, warrant) = &asked.first;
     let channel = door.parts().channels.to(to);
-    let request = Forwarded::ToMember.mark(tokio_stream::once(first));
-    let request = match &asked.by.caller {
-        Some(caller) => caller::mark(caller, request),
-        None => request,
-    };
+    let request = Forwarded::ToMember.mark(tokio_stream::once(first.clone()), warrant.as_ref());
     Ok(DeployinatorClient::new(channel).cluster_recover(request).await?.into_inner())
 }
 

@@ -6,6 +6,7 @@ use channel::Pointer;
 use model::{
     ServiceName,
     fleet::{Act, ChannelWord, Found, Heard, Operator, Refusal, Reply, Request},
+    output::redact,
 };
 use ports::{
     Channel as _, Fault, ReleaseStore as _,
@@ -17,7 +18,11 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 
 use super::{super::PROPOSAL, Leadership, PollerDeps};
-use crate::{link::Link, outside::AnyChannel};
+use crate::{
+    link::Link,
+    outside::{AnyChannel, headers_for},
+    sources,
+};
 
 /// Longest wait for one look.
 const LOOK: Duration = Duration::from_secs(10);
@@ -99,7 +104,9 @@ impl ChannelPoller {
     /// Reads it, and pushes what is new.
     async fn look(&mut self) -> Result<(), String> {
         let before = self.heard().map(|heard| heard.mark);
-        let channel = self.channel().await?;
+        let headers = headers_for(&self.deps.configuration.settings().headers, &self.url)
+            .map_err(|fault| words(&fault))?;
+        let channel = self.channel().await?.with_headers(headers);
         let looked = timeout(LOOK, channel.look(self.tag.as_deref())).await;
         match looked
             .map_err(|_| format!("no answer within {} s", LOOK.as_secs()))?
@@ -126,7 +133,9 @@ impl ChannelPoller {
             .is_some_and(|it| it.stopped.is_some());
         let Some(bytes) = self.open.clone().filter(|_| !is_stopped) else { return Ok(()) };
         let mark = channel::mark(&bytes);
-        let known = self.heard().filter(|heard| heard.mark == mark);
+        // A backup names the channel without its token. To push that pointer again could undo a roll back.
+        let known = self.heard().or_else(|| self.heard_at(&redact(&self.url)).filter(|heard| !heard.open));
+        let known = known.filter(|heard| heard.mark == mark);
         if known.as_ref().is_some_and(|heard| !heard.open) {
             self.open = None;
             return Ok(());
@@ -156,16 +165,25 @@ impl ChannelPoller {
 
     /// What the fleet remembers of it.
     fn heard(&self) -> Option<Heard> {
+        self.heard_at(&self.url)
+    }
+
+    fn heard_at(&self, url: &str) -> Option<Heard> {
         let state = self.link.node().state();
         let fleet = state.borrow();
-        fleet.services.get(&self.service)?.channels.get(&self.url).cloned()
+        fleet.services.get(&self.service)?.channels.get(url).cloned()
     }
 
     /// Finds out what release is named. What is none, or cannot be looked up, may be one later. Either way the fleet has to hear of it now, so
     /// that what is asked for in between counts as the newer word.
     async fn find(&mut self, pointer: Pointer) -> Found {
         let Pointer { source, provenance } = pointer;
-        let resolved = match self.deps.store.prepare(&source, FETCH).await {
+        let allowed = sources::check(&self.deps.configuration.settings(), &self.service, &source, true);
+        let prepared = async {
+            allowed?;
+            self.deps.store.prepare(&source, FETCH).await
+        };
+        let resolved = match prepared.await {
             Ok(None) => self.deps.store.resolve(&source).await,
             Ok(Some(_)) => {
                 self.again.0 = None;

@@ -39,6 +39,8 @@ async fn world(address: SocketAddr) -> FakeWorld {
         environment: BTreeMap::new(),
         readiness: Readiness::Up,
         secrets: None,
+        masks: crate::masks::Masks::default(),
+        metadata: None,
         programs: Programs::default(),
         stages: Stages::default(),
         ahead: PreVerification::default(),

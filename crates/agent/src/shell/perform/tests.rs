@@ -30,6 +30,8 @@ fn world(readiness: Readiness, prober: Option<(FakeProber, ProbeSpec)>) -> FakeW
         readiness,
         programs: Programs::default(),
         secrets: None,
+        masks: crate::masks::Masks::default(),
+        metadata: None,
         stages: Stages::default(),
         ahead: PreVerification::default(),
         site: Site::new("/".into(), "/".into(), Vec::new()),
@@ -93,9 +95,9 @@ fn what_nobody_heard_is_no_word_against_the_service() {
         status: None,
         unheard,
     };
-    assert!(matches!(seen::readiness(&process(false, false)), Err(Miss::Service(_))));
-    assert!(matches!(seen::readiness(&process(false, true)), Err(Miss::Unasked(_))));
-    assert_eq!(seen::readiness(&process(true, true)), Ok(()));
+    assert!(matches!(seen::readiness(&process(false, false), str::to_owned), Err(Miss::Service(_))));
+    assert!(matches!(seen::readiness(&process(false, true), str::to_owned), Err(Miss::Unasked(_))));
+    assert_eq!(seen::readiness(&process(true, true), str::to_owned), Ok(()));
 }
 
 #[tokio::test]
@@ -148,4 +150,22 @@ async fn a_release_is_verified_while_its_host_leaves_and_again_only_if_that_foun
     leave().await;
     assert!(matches!(start(3).await, Some(Event::Started { result: Err(Denied::Fault(_)), .. })));
     assert_eq!(verified(), 4, "what was wrong is looked at once more");
+}
+
+#[tokio::test]
+async fn a_status_and_the_output_of_a_probe_are_masked() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = ports::supervisor::EnvironmentFile { path: dir.path().join("env"), optional: false };
+    std::fs::write(&file.path, "TOKEN=made-up-token").unwrap();
+    let programs = Programs { environment_files: vec![file], ..Programs::default() };
+    let (prober, spec) = (FakeProber::new(), ProbeSpec::Tcp { timeout: Duration::from_secs(1) });
+    let world = World { programs, ..world(Readiness::Notify, Some((prober.clone(), spec))) };
+    start(&world).await;
+    world.supervisor.say(false, Some("with made-up-token"));
+    assert!(matches!(world.probe().await, Err(Miss::Service(words)) if words.ends_with("with [secret])")));
+    world.supervisor.say(true, None);
+    prober.fail(world.address, &format!("{} made-up-token made-up", "x".repeat(200)));
+    assert!(
+        matches!(world.probe().await, Err(Miss::Service(words)) if words.ends_with(" [secret] [secret]"))
+    );
 }

@@ -32,7 +32,7 @@ impl Object {
             Kind::S3 { url, region, purse } => self.open_object(url, region, purse, resume).await?,
             Kind::Web { url } => {
                 // Of something else the server is to send all, by which it shows.
-                let asked = asking(url, resume, "if-range");
+                let asked = asking(url, resume, "if-range").and_then(|request| self.authorized(request));
                 let asked = asked.map_err(|words| fault(FaultKind::Permanent, words))?;
                 let answer = timeout(CALL_LIMIT, self.call(asked)).await.unwrap_or(Err(Trouble::Late));
                 answer.map_err(|trouble| fault(trouble.kind(), trouble.words(Action::GetObject)))?

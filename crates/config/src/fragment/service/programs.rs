@@ -8,7 +8,7 @@ use toml::Value;
 use crate::{
     fragment::absolute_path,
     section::{Field, Section},
-    values::{number, one_of, text, texts},
+    values::{number, one_of, switch, text, texts},
 };
 
 pub(crate) struct ProgramsFragment {
@@ -19,6 +19,7 @@ pub(crate) struct ProgramsFragment {
     pub(crate) stop_signal: Field<StopSignal>,
     pub(crate) kill_mode: Field<KillMode>,
     pub(crate) holds_socket: Field<bool>,
+    pub(crate) metadata: Field<bool>,
     pub(crate) limits: LimitsFragment,
 }
 
@@ -46,6 +47,7 @@ pub(super) fn read(section: &mut Section<'_>) -> ProgramsFragment {
         stop_signal: section.read("stop_signal", one_of(StopSignal::ALL)),
         kill_mode: section.read("kill_mode", one_of(KillMode::ALL)),
         holds_socket: section.read("socket", one_of([("own", false), ("held", true)])),
+        metadata: section.read("metadata", switch),
         limits: limits(section.section("limits")),
     }
 }

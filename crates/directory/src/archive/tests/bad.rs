@@ -19,7 +19,7 @@ fn add(tar: &mut Tar, path: &str, kind: EntryType, target: &str, content: &[u8])
 }
 
 /// An archive of a release, and of what `more` adds.
-fn with(more: impl FnOnce(&mut Tar)) -> Vec<u8> {
+pub(super) fn with(more: impl FnOnce(&mut Tar)) -> Vec<u8> {
     let mut tar = Builder::new(Vec::new());
     add(&mut tar, "./bin/serve", EntryType::Regular, "", b"#!/bin/sh\n");
     more(&mut tar);

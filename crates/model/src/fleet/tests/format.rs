@@ -91,6 +91,7 @@ pub(super) fn every_act() -> Vec<Act> {
         Act::DrainHost { host: h(1), services: [web()].into(), by: by("because") },
         Act::ParkHost { host: h(1) },
     ]);
+    acts.extend(super::bans::every_act());
     acts
 }
 

@@ -1,6 +1,7 @@
 //! The fleet machine as tables of command and reply.
 
 mod admissions;
+mod bans;
 mod basis;
 mod callers;
 mod capacity;

@@ -32,7 +32,8 @@ fn why(here: &HostService, silent: bool) -> String {
 }
 
 fn said(by: &Operator) -> String {
-    let name = if by.name.is_empty() { String::new() } else { format!(" by {}", by.name) };
+    let name = by.attribution();
+    let name = if name.is_empty() { name } else { format!(" by {name}") };
     let reason = if by.reason.is_empty() { String::new() } else { format!(": {}", by.reason) };
     name + &reason
 }

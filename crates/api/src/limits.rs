@@ -1,0 +1,104 @@
+//! Refuses oversized requests before they are decoded. Two bytes on the wire can become fifty in memory.
+
+use std::{
+    convert::Infallible,
+    task::{Context, Poll},
+};
+
+use http::Extensions;
+use http_body_util::{BodyExt as _, Full, LengthLimitError};
+use prost::encoding::{DecodeContext, decode_key, skip_field};
+use tonic::{
+    Status,
+    body::Body,
+    codegen::{BoxFuture, Service},
+    server::NamedService,
+};
+
+use crate::{Call, Invalid, warrant::first_message};
+
+const REQUEST_BYTES: usize = 256 << 10;
+/// A request for logs lists a place for each program of each host.
+const LOGS_BYTES: usize = 4 << 20;
+/// Above the number of hosts and places that a request for logs may have.
+const FIELDS: usize = 40_000;
+
+/// Is told of each refusal, with the extensions of the request.
+pub type OnRefusal = fn(Call, &Extensions, &Status);
+
+/// The public service, behind the limits.
+#[derive(Debug, Clone)]
+pub struct Limited<S> {
+    service: S,
+    on_refusal: OnRefusal,
+}
+
+impl<S> Limited<S> {
+    /// Wraps the service.
+    pub fn new(service: S, on_refusal: OnRefusal) -> Self {
+        Self { service, on_refusal }
+    }
+}
+
+impl<S: NamedService> NamedService for Limited<S> {
+    const NAME: &'static str = S::NAME;
+}
+
+impl<S> Service<http::Request<Body>> for Limited<S>
+where
+    S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>
+        + Clone
+        + Send
+        + 'static,
+    S::Future: Send,
+{
+    type Response = S::Response;
+    type Error = Infallible;
+    type Future = BoxFuture<S::Response, Infallible>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.service.poll_ready(context)
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let Self { mut service, on_refusal } = std::mem::replace(self, self.clone());
+        // A recovery is a stream, which is read only after the caller's role was checked.
+        let call = Call::at(request.uri().path()).filter(|call| *call != Call::ClusterRecover);
+        Box::pin(async move {
+            let Some(call) = call else { return service.call(request).await };
+            let (head, body) = request.into_parts();
+            match checked(call, body).await {
+                Ok(body) => service.call(http::Request::from_parts(head, body)).await,
+                Err(refusal) => {
+                    on_refusal(call, &head.extensions, &refusal);
+                    Ok(refusal.into_http())
+                }
+            }
+        })
+    }
+}
+
+async fn checked(call: Call, body: Body) -> Result<Body, Status> {
+    let limit = if call == Call::Logs { LOGS_BYTES } else { REQUEST_BYTES };
+    let body = http_body_util::Limited::new(body, limit).collect().await.map_err(|error| {
+        if error.is::<LengthLimitError>() {
+            return Invalid::new("request", format!("must be at most {limit} bytes long")).into();
+        }
+        Status::from_error(error)
+    })?;
+    let body = body.to_bytes();
+    if FIELDS < fields(first_message(&body).unwrap_or_default()).take(FIELDS + 1).count() {
+        return Err(
+            Invalid::new("request", format!("must have at most {FIELDS} entries in its lists")).into()
+        );
+    }
+    Ok(Body::new(Full::new(body)))
+}
+
+/// One item for each top-level field, up to the first malformed one.
+fn fields(mut message: &[u8]) -> impl Iterator<Item = ()> {
+    std::iter::from_fn(move || {
+        let (tag, kind) = decode_key(&mut message).ok()?;
+        skip_field(kind, tag, &mut message, DecodeContext::default()).ok()
+    })
+}

@@ -1,0 +1,66 @@
+//! `ban`: revokes access.
+
+use api::{Exit, Operation, v1};
+use model::{Revision, fleet::Ban};
+
+use super::{Context, operator, stale};
+use crate::{
+    args::{self, BanChange},
+    failure::Failure,
+    render::Done,
+};
+
+pub(super) async fn run(context: &mut Context, args: args::Ban) -> Result<u8, Failure> {
+    let done = match args {
+        args::Ban::Add(change) => add(context, change).await?,
+        args::Ban::Lift(change) => lift(context, change).await?,
+        args::Ban::List => {
+            let list = context.client.bans().await?;
+            context.printer.bans(&list);
+            return Ok(stale(list.stale));
+        }
+    };
+    context.printer.done(&done);
+    Ok(Exit::Done.code())
+}
+
+async fn add(context: &Context, change: BanChange) -> Result<Done, Failure> {
+    let (ban, request) = read(change);
+    let revision = context.client.operate(Operation::AddBan(request)).await?;
+    let mut done = done("ban add", revision).says(format!("{ban} is banned, on all hosts within 15 s"));
+    // The note reveals a misspelt name. A caller who has banned itself cannot read it.
+    let list = context.client.bans().await.unwrap_or_default();
+    if let Some(entry) = find(&list, &ban).filter(|entry| !entry.note.is_empty()) {
+        done = done.says(format!("{}: {}", entry.name, entry.note));
+    }
+    Ok(match ban {
+        Ban::Host(host) => done
+            .says("its services run on, and it keeps its locks")
+            .next(format!("shut the machine down, then `deployinator hosts remove {host} --reason WHY`")),
+        Ban::Person(_) | Ban::Key(_) => done,
+    })
+}
+
+async fn lift(context: &Context, change: BanChange) -> Result<Done, Failure> {
+    let (ban, request) = read(change);
+    let list = context.client.bans().await?;
+    if !list.stale && find(&list, &ban).is_none() {
+        let text = format!("lift the ban of {ban}: there is none");
+        return Err(Failure::new(Exit::Rejected, text, Some("`deployinator ban list` shows the bans")));
+    }
+    let revision = context.client.operate(Operation::LiftBan(request)).await?;
+    Ok(done("ban lift", revision).says(format!("the ban of {ban} is lifted, on all hosts within 15 s")))
+}
+
+fn read(change: BanChange) -> (Ban, v1::BanRequest) {
+    let ban = Ban::from(change.subject);
+    (ban.clone(), v1::BanRequest { subject: Some(ban.into()), by: Some(operator(change.by).into()) })
+}
+
+fn find<'l>(list: &'l v1::ListBansResponse, ban: &Ban) -> Option<&'l v1::Ban> {
+    list.bans.iter().find(|entry| format!("{} {}", entry.kind, entry.name) == ban.to_string())
+}
+
+fn done(verb: &'static str, revision: Revision) -> Done {
+    Done::of_all(verb, Vec::new(), revision)
+}

@@ -1,0 +1,36 @@
+//! The output of `whoami` and `ban list`.
+
+use api::v1::{ListBansResponse, WhoAmIResponse};
+
+use super::{Printer, json, lists, paint::Paint, table::Table, text};
+
+impl Printer {
+    pub(crate) fn whoami(&mut self, known: &WhoAmIResponse) {
+        let WhoAmIResponse { name, known_by, role, answered_by, services, identity, agent_key, key } = known;
+        let part = |before: &str, text: &str| {
+            if text.is_empty() { String::new() } else { format!("{before}{text}") }
+        };
+        let (of, agent_key) = (part(" of ", &services.join(", ")), part(", whose key is ", agent_key));
+        let key = part("\nyour key is ", key);
+        let text = || {
+            format!(
+                "{name}, {role}{of}, known by {known_by}: {identity}{key}\nsays {answered_by}{agent_key}\n"
+            )
+        };
+        self.answer(|| json::plain(known).into(), |_| text());
+    }
+
+    pub(crate) fn bans(&mut self, list: &ListBansResponse) {
+        self.answer(|| json::plain(list).into(), |paint| lists::stale(list, paint) + &bans(list, paint));
+    }
+}
+
+fn bans(list: &ListBansResponse, paint: Paint) -> String {
+    let mut table = Table::new(["banned", "since (UTC)", "by"]);
+    for ban in &list.bans {
+        let note = if ban.note.is_empty() { String::new() } else { format!(" ({})", ban.note) };
+        let by = ban.by.as_ref().map(text::by).unwrap_or_default();
+        table.row([format!("{} {}{note}", ban.kind, ban.name), text::date(ban.at_ms), by]);
+    }
+    if table.is_empty() { "no ban".to_owned() } else { table.text(paint) }
+}

@@ -1,0 +1,78 @@
+//! The keys that restrict access: the section `access`, the sources of releases, and headers for web servers.
+
+use std::path::PathBuf;
+
+use ports::channel::Address;
+use toml::Value;
+
+use crate::{
+    fragment::absolute_path,
+    section::Section,
+    values::{one_of, text, texts},
+};
+
+/// The rights of callers that `people` does not name. An absent key has the permissive default, and `check` warns of it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Access {
+    /// Whether a verified caller who is not in `people` is a viewer.
+    pub unlisted_may_view: Option<bool>,
+    /// Without TLS: whether every local account is an admin, or only root and the agent's user.
+    pub all_local_accounts: Option<bool>,
+}
+
+/// A file with headers, such as a token, for the addresses below `url`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HeaderFile {
+    /// A web address without a query.
+    pub url: String,
+    /// It has one `Name: value` on each line.
+    pub file: PathBuf,
+}
+
+/// `is_open_network`: the agent takes plaintext from other machines.
+pub(crate) fn read(mut section: Section<'_>, is_open_network: bool) -> Option<Access> {
+    let unlisted = section.read("unlisted", one_of([("viewer", true), ("none", false)]));
+    let local = section.read("local_accounts", one_of([("all", true), ("root", false)]));
+    if let Some((false, place)) = local.given().filter(|_| is_open_network) {
+        section.sink().at(place, "cannot be enforced with transport.insecure = true: set transport.tls");
+    }
+    section.finish(|_| None);
+    Some(Access { unlisted_may_view: unlisted.optional()?, all_local_accounts: local.optional()? })
+}
+
+/// `refuses_plaintext`: `transport.insecure` is off.
+pub(crate) fn header_file(mut section: Section<'_>, refuses_plaintext: bool) -> Option<HeaderFile> {
+    let url = section.read("url", |value| {
+        let url = text(value)?;
+        let is_local = |host: &str| host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback());
+        match url.parse() {
+            Ok(Address::Http(web)) if refuses_plaintext && !is_local(web.host()) => {
+                Err("must be https: the headers could be read on their way; on a trusted network, set transport.insecure = true".into())
+            }
+            Ok(Address::Https(_) | Address::Http(_)) if !url.contains('?') => Ok(url),
+            _ => Err("must be a web address with a path and no query, such as \"https://files.example.com/web/\"".into()),
+        }
+    });
+    let (url, file) =
+        (url.required(section.sink()), section.read("file", absolute_path).required(section.sink()));
+    section.finish(|_| None);
+    Some(HeaderFile { url: url?, file: file? })
+}
+
+/// Prefixes of the sources of releases.
+pub(crate) fn sources(value: &Value) -> Result<Vec<String>, String> {
+    let sources = texts(value)?;
+    let is_prefix = |source: &&String| {
+        let is_address = ["s3://", "https://", "http://"]
+            .iter()
+            .any(|kind| source.strip_prefix(kind).is_some_and(|rest| !rest.is_empty()));
+        (source.starts_with('/') || is_address) && !source.contains(['?', '#']) && !source.contains("..")
+    };
+    match sources.iter().find(|source| !is_prefix(source)) {
+        Some(wrong) => Err(format!(
+            "{wrong:?} must be an absolute directory, or an s3://, https:// or http:// address, without `..` or a query"
+        )),
+        None if sources.is_empty() => Err("names no source: leave it out to allow all".into()),
+        None => Ok(sources),
+    }
+}

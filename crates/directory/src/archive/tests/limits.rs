@@ -1,0 +1,144 @@
+//! Archives that are made to exhaust the stack, the memory or the disk.
+
+use ports::fuzz::Fuzzer;
+use tar::{Builder, EntryType, Header};
+
+use super::{bad::with, *};
+
+fn empty_files(paths: impl IntoIterator<Item = String>) -> Vec<u8> {
+    with(|tar| {
+        for path in paths {
+            let mut header = Header::new_gnu();
+            header.set_mode(0o644);
+            header.set_size(0);
+            tar.append_data(&mut header, path, &b""[..]).unwrap();
+        }
+    })
+}
+
+#[tokio::test]
+async fn depth_and_names_are_limited() {
+    let around = Around::new();
+    around.resolve(&around.place.put(empty_files(["a/".repeat(255) + "f"]))).await;
+    let deep = around.refusal(&around.place.put(empty_files(["a/".repeat(1900) + "f"]))).await;
+    assert!(deep.contains("more than 256 levels deep"), "{deep}");
+    for name in ["a".repeat(300), format!("{}/", "a".repeat(254)).repeat(16)] {
+        let refusal = around.refusal(&around.place.put(empty_files([name]))).await;
+        assert!(refusal.contains("that the file system refuses"), "{refusal}");
+    }
+    let folder = format!("{}/", "a".repeat(250)).repeat(14);
+    let long =
+        around.refusal(&around.place.put(empty_files((0..2000).map(|n| format!("{folder}{n}"))))).await;
+    assert!(long.contains("file names add up to more than"), "{long}");
+}
+
+async fn copies_go_down_to(around: &Around, most: usize) {
+    let waited = async {
+        while most < around.unfinished().len() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), waited).await.expect("the other copies are removed");
+}
+
+#[tokio::test]
+async fn few_unpacked_copies_are_kept_and_one_of_each_archive() {
+    let around = Around::new();
+    let same = empty_files([]);
+    for number in 0..3 {
+        let address = format!("{}?build={number}", around.place.put(same.clone()));
+        around.place.lock().archives.insert(address.clone(), same.clone().into());
+        around.resolve(&address).await;
+    }
+    copies_go_down_to(&around, 1).await;
+    for number in 0..8 {
+        around.resolve(&around.place.put(empty_files([number.to_string()]))).await;
+    }
+    copies_go_down_to(&around, 4).await;
+
+    around.place.lock().holds = true;
+    let before = around.place.lock().asked.len();
+    for number in 10..16 {
+        let source = around.place.put(empty_files([number.to_string()]));
+        let begun = around.store.prepare(&source, Duration::from_millis(10)).await;
+        assert!(matches!(begun, Ok(Some(_))), "{begun:?}");
+    }
+    assert_eq!(around.place.lock().asked.len() - before, 4, "the others wait");
+    around.place.lock().holds = false;
+}
+
+#[tokio::test]
+async fn the_digest_of_a_staged_archive_does_not_stand_in_for_its_content() {
+    let around = Around::new();
+    let archive = empty_files([]);
+    let source = around.place.put(archive.clone());
+    around.store.stage(&around.resolve(&source).await, &Progress::unheard()).await.unwrap();
+    let forged = source.replace("/web-", "/api-");
+    around.place.lock().archives.insert(forged.clone(), vec![0; archive.len()].into());
+    assert!(around.refusal(&forged).await.contains("its SHA-256 is"));
+}
+
+fn fuzzed(fuzzer: &mut Fuzzer) -> Vec<u8> {
+    use EntryType::{Directory, GNULongLink, GNULongName, GNUSparse, Link, Regular, Symlink, XHeader};
+    let path = |fuzzer: &mut Fuzzer| {
+        let parts: Vec<_> = (0..=fuzzer.below(3))
+            .map(|_| fuzzer.pick(&["a", "a", "b", "bin", "serve", "migrate", ".", "..", ""]))
+            .collect();
+        let path = parts.join("/").into_bytes();
+        if fuzzer.below(5) == 0 { fuzzer.mutate(&path) } else { path }
+    };
+    let add = |tar: &mut Builder<Vec<u8>>, fuzzer: &mut Fuzzer| {
+        let kind = fuzzer.pick(&[
+            Regular,
+            Regular,
+            Directory,
+            Symlink,
+            Link,
+            GNULongName,
+            GNULongLink,
+            XHeader,
+            GNUSparse,
+        ]);
+        let content = if kind == XHeader { fuzzer.mutate(b"12 path=a/b\n10 size=1\n") } else { path(fuzzer) };
+        let mut header = Header::new_gnu();
+        header.set_entry_type(kind);
+        header.set_mode(fuzzer.pick(&[0, 0o644, 0o755, 0o7777]));
+        header.set_size(content.len() as u64);
+        let old = header.as_old_mut();
+        for field in [&mut old.name, &mut old.linkname] {
+            field.iter_mut().zip(path(fuzzer)).for_each(|(place, byte)| *place = byte);
+        }
+        for _ in 0..fuzzer.below(8).saturating_sub(5) {
+            header.as_mut_bytes()[fuzzer.below(512)] = fuzzer.byte();
+        }
+        header.set_cksum();
+        tar.append(&header, &content[..]).unwrap();
+    };
+    let archive = with(|tar| (0..=fuzzer.below(4)).for_each(|_| add(tar, fuzzer)));
+    if fuzzer.below(10) == 0 { fuzzer.mutate(&archive) } else { archive }
+}
+
+#[test]
+fn fuzzed_archives_are_staged_whole_or_refused_as_invalid() {
+    Fuzzer::run(100, |fuzzer| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let around = Around::new();
+        runtime.block_on(async {
+            match around.store.resolve(&around.place.put(fuzzed(fuzzer))).await {
+                Ok(release) => {
+                    around.store.stage(&release, &Progress::unheard()).await.unwrap();
+                    around.store.verify(&release.id).await.unwrap();
+                }
+                // A fault would be tried again and again, and blame the host.
+                Err(refusal) => {
+                    assert!(matches!(refusal, NotARelease::Invalid { .. }), "{}", Chain(&refusal));
+                }
+            }
+        });
+        assert_eq!(
+            fs::read_dir(around.folder.path()).unwrap().count(),
+            1,
+            "nothing is written beside the store"
+        );
+    });
+}

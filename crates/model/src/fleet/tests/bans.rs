@@ -1,0 +1,62 @@
+//! Bans, and how callers are named.
+
+use super::*;
+use crate::key::KeyId;
+
+fn subjects() -> [Ban; 3] {
+    [Ban::Person("ann".into()), Ban::Host(h(1)), Ban::Key(KeyId([7; 32]))]
+}
+
+/// For the golden files.
+pub(super) fn every_act() -> Vec<Act> {
+    let bans = subjects().map(|ban| Act::Ban { ban, by: by("lost") });
+    bans.into_iter().chain([Act::LiftBan { ban: Ban::Host(h(1)), by: by("") }]).collect()
+}
+
+fn apply(fleet: &mut Fleet, act: Act) -> Reply {
+    let revision = Revision(fleet.revision.0 + 1);
+    fleet.apply(revision, &Command { proposer: "h1/run".into(), sequence: revision.0, at: WallTime(5), act })
+}
+
+#[test]
+fn bans_need_their_level_and_outlast_a_snapshot_and_the_loss_of_all_keys() {
+    let mut fleet = Fleet { level: 2, ..Fleet::default() };
+    for act in every_act() {
+        assert!(matches!(apply(&mut fleet, act), Reply::Refused(Refusal::NotNow(_))));
+    }
+    fleet.level = LEVEL_3;
+    for act in every_act().into_iter().flat_map(|act| [act.clone(), act]) {
+        assert_eq!(apply(&mut fleet, act), Reply::Done);
+    }
+    assert_eq!(fleet.events.len(), 4, "a repeated request is no event");
+    let mut fleet: Fleet = serde_json::from_str(&serde_json::to_string(&fleet).unwrap()).unwrap();
+    fleet.forget_keys();
+    let [person, _, key] = subjects();
+    assert_eq!(fleet.keyring.bans.keys().collect::<Vec<_>>(), [&person, &key]);
+}
+
+#[test]
+fn the_list_of_bans_is_bounded() {
+    let mut fleet = Fleet { level: LEVEL_3, ..Fleet::default() };
+    let ban = |number: u32| Act::Ban { ban: Ban::Person(number.to_string()), by: by("") };
+    let added = (0..1100).filter(|number| apply(&mut fleet, ban(*number)) == Reply::Done).count();
+    assert_eq!(added, 1024);
+}
+
+#[test]
+fn the_verified_caller_comes_before_the_typed_name() {
+    for (caller, typed, shown) in [
+        (Some(Caller::new("certificate", "bob")), "ann", "bob (as ann)"),
+        (Some(Caller::new("oidc", "ci")), "ci", "ci"),
+        (Some(Caller::new("aws", "bob")), "a spot interruption", "bob (as a spot interruption)"),
+        (Some(Caller::on(&h(1))), "ann", "a user on h1 (as ann)"),
+        (Some(Caller::agent(&h(1))), "ann", "the agent of h1 (as ann)"),
+        (Some(Caller::agent(&h(1))), "a spot interruption", "a spot interruption"),
+        (None, "ann", "ann"),
+    ] {
+        assert_eq!(
+            Operator { caller: caller.map(Box::new), ..Operator::new(typed, "") }.attribution(),
+            shown
+        );
+    }
+}
