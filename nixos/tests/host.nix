@@ -36,6 +36,8 @@ let
     nix.settings = section;
     systemd.packages = list;
     systemd.services = option (types.attrsOf unit) { };
+    users.users = section;
+    users.groups = section;
     # Of a host in a virtual machine.
     networking.primaryIPAddress = text;
     specialisation = section;

@@ -299,6 +299,8 @@ pub(crate) const ALL: &[(Group, &[&str])] = &[
 /// What need not be met, and why: it cannot happen in here, or takes more seeds than are enough for all else.
 pub(crate) const UNMET: &[(Group, &str, &str)] = &[
     (Group::Command, "give way", "clusters that are rebuilt are not simulated"),
+    (Group::Command, "ban", NO_TLS),
+    (Group::Command, "lift ban", NO_TLS),
     (Group::Command, "key", NO_TLS),
     (Group::Command, "require tls", NO_TLS),
     (Group::Refusal, "not allowed", NO_TLS),

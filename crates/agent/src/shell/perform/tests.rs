@@ -164,7 +164,7 @@ async fn a_status_and_the_output_of_a_probe_are_masked() {
     world.supervisor.say(false, Some("with made-up-token"));
     assert!(matches!(world.probe().await, Err(Miss::Service(words)) if words.ends_with("with [secret])")));
     world.supervisor.say(true, None);
-    prober.fail(world.address, &format!("{} made-up-token made-up", "x".repeat(200)));
+    prober.fail(world.address, format!("{} made-up-token made-up", "x".repeat(200)));
     assert!(
         matches!(world.probe().await, Err(Miss::Service(words)) if words.ends_with(" [secret] [secret]"))
     );
