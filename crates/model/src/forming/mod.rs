@@ -6,7 +6,7 @@
 //!
 //! Promise: two groups never form from rosters that share a host, unless that host is terminated or an operator
 //! set it aside. This holds for any order, delay, loss and duplication of messages, crashes anywhere between two
-//! effects, and lists that differ from host to host. The rules that it rests on are in `crates/sim/mutants.toml`, by
+//! effects, and lists that differ from host to host. The rules that it rests on are in `crates/dev/sim/mutants.toml`, by
 //! how two groups form without each.
 //!
 //! Absent on purpose: I/O, clocks, randomness, the membership of a group that has formed, and a guard against

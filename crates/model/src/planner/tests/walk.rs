@@ -1,7 +1,7 @@
 //! Random walks under a leader out of its mind, which proposes anything: the laws hold after every entry, and when the faults end, every
 //! rollout does. Previews are looked at on the way.
 //!
-//! Absent on purpose: many seeds. What holds while leaders are sane is looked at by the simulator (`crates/sim/src/invariants`), in thousands of fleets.
+//! Absent on purpose: many seeds. What holds while leaders are sane is looked at by the simulator (`crates/dev/sim/src/invariants`), in thousands of fleets.
 
 use std::time::Duration;
 

@@ -21,7 +21,7 @@ use crate::{metadata::Metadata, python, shell::Shell};
 const ADMIN: &str = "arn:aws:iam::123456789012:role/Admin";
 
 /// What moto is, with all that it needs: the same as for the comparison with fakeaws, and in the same environment.
-const REQUIREMENTS: &str = "crates/fakeaws/conformance/requirements.txt";
+const REQUIREMENTS: &str = "crates/dev/fakeaws/conformance/requirements.txt";
 const ENVIRONMENT: &str = "conformance/moto";
 /// The image that the example looks for, which moto does not have.
 const IMAGES: &str = include_str!("images.json");

@@ -14,7 +14,7 @@ use crate::{
 
 /// The crate that asks for all features.
 pub(crate) const CRATE: &str = "features";
-pub(crate) const MANIFEST: &str = "crates/features/Cargo.toml";
+pub(crate) const MANIFEST: &str = "crates/dev/features/Cargo.toml";
 
 /// The smallest build, of [`CRATE`] alone, has the same features as the largest.
 pub(crate) fn check(shell: &Shell) -> Result<StepResult> {

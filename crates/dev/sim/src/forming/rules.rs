@@ -13,7 +13,7 @@ const SET_ASIDE: Scenario = Scenario {
     ..AGREED
 };
 
-/// The names are those of `crates/sim/mutants.toml`.
+/// The names are those of `crates/dev/sim/mutants.toml`.
 pub(super) const RULES: &[Scenario] = &[
     Scenario { name: "forming-expected", about: "any lists", ..BASE },
     Scenario {

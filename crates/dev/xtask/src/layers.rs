@@ -113,7 +113,7 @@ fn problems(metadata: &Metadata) -> Vec<Problem> {
         let Some((_, allowed)) = ARROWS.iter().find(|(name, _)| *name == package.name) else {
             let text = format!(
                 "crate {} is not in the layers; decide which crates it may use, and add it to ARROWS in \
-                 crates/xtask/src/layers.rs",
+                 crates/dev/xtask/src/layers.rs",
                 package.name
             );
             problems.push(Problem::of(manifest, text));
@@ -126,7 +126,7 @@ fn problems(metadata: &Metadata) -> Vec<Problem> {
     let is_gone = |name: &str| !metadata.members().any(|package| package.name == name);
     let gone = ARROWS.iter().filter(|(name, _)| is_gone(name));
     problems.extend(gone.map(|(name, _)| {
-        Problem::of("crates/xtask/src/layers.rs", format!("crate {name} is gone; take it out of ARROWS"))
+        Problem::of("crates/dev/xtask/src/layers.rs", format!("crate {name} is gone; take it out of ARROWS"))
     }));
     problems
 }
@@ -140,7 +140,7 @@ fn refusal(package: &Package, dependency: &Dependency, allowed: &[&str]) -> Opti
             format!(
                 "{from} -> {to} in {table} is not an arrow of the architecture: {from} may use {allowed}. Move the \
                  code to where the arrow exists; or, if the architecture has changed, change \
-                 ARROWS in crates/xtask/src/layers.rs"
+                 ARROWS in crates/dev/xtask/src/layers.rs"
             )
         });
     }
@@ -149,7 +149,7 @@ fn refusal(package: &Package, dependency: &Dependency, allowed: &[&str]) -> Opti
     {
         return Some(format!(
             "{from} -> {to} in {table}: {what} is only for {}. Go through one of those; or, if the architecture has \
-             changed, change CONFINED in crates/xtask/src/layers.rs",
+             changed, change CONFINED in crates/dev/xtask/src/layers.rs",
             users.join(", ")
         ));
     }

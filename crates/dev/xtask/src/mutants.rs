@@ -21,7 +21,7 @@ use serde::Deserialize;
 use crate::{build, metadata::Metadata, shell::Shell, sim, verify::StepResult};
 
 /// Which bugs there are.
-const CATALOGUE: &str = "crates/sim/mutants.toml";
+const CATALOGUE: &str = "crates/dev/sim/mutants.toml";
 /// Where the machines are.
 const MACHINES: &str = "crates/model/src";
 /// The lock file as it was copied last.
@@ -189,7 +189,7 @@ fn copy(root: &Path, to: &Path, planted: &BTreeMap<PathBuf, String>) -> Result<(
         files.insert("Cargo.lock".into(), lock.clone());
         files.insert(LOCK.into(), lock);
     }
-    for folder in ["crates/model", "crates/sim"] {
+    for folder in ["crates/model", "crates/dev/sim"] {
         gather(root, Path::new(folder), &mut files)?;
     }
     files.extend(planted.clone());
@@ -218,7 +218,7 @@ fn manifest(root: &Path) -> Result<String> {
     let mut manifest: toml::Table = toml::from_str(&text).context("understand Cargo.toml")?;
     manifest.remove("patch");
     let workspace = manifest.get_mut("workspace").and_then(toml::Value::as_table_mut);
-    let members = ["crates/model", "crates/sim"].map(toml::Value::from).to_vec();
+    let members = ["crates/model", "crates/dev/sim"].map(toml::Value::from).to_vec();
     workspace.context("Cargo.toml is of no workspace")?.insert("members".to_owned(), members.into());
     toml::to_string(&manifest).context("write a Cargo.toml")
 }
@@ -346,7 +346,7 @@ mod tests {
     use super::*;
 
     fn root() -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..")
     }
 
     #[test]

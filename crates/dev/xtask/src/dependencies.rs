@@ -64,7 +64,7 @@ fn licence(metadata: &Metadata, package: &Package) -> Option<Problem> {
             Ok(true) => return None,
             Ok(false) => format!(
                 "licence {licence} is not one that we may pass on; replace the crate, or add the licence to ALLOWED in \
-                 crates/xtask/src/dependencies.rs if it asks for no more than a notice"
+                 crates/dev/xtask/src/dependencies.rs if it asks for no more than a notice"
             ),
             Err(error) => format!("licence {licence}: {error}"),
         },

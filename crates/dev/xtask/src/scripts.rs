@@ -11,8 +11,8 @@ const EXEMPT: [&str; 6] = [
     "nixos/publish.sh",
     "nixos/tests/runner.sh",
     "terraform/fleet/userdata/common.sh",
-    "crates/bench/src/peers/ctl",
-    "crates/xtask/rustc",
+    "crates/dev/bench/src/peers/ctl",
+    "crates/dev/xtask/rustc",
     "packaging/trial/inside.sh",
 ];
 

@@ -1,6 +1,6 @@
 //! How a test tells the runner of `cargo verify` what kind of failure it had. Only a missed deadline is retried.
 //!
-//! The runner reads the test's output: see `crates/xtask/src/testing/failure.rs`.
+//! The runner reads the test's output: see `crates/dev/xtask/src/testing/failure.rs`.
 
 use std::{
     fmt::Display,

@@ -20,7 +20,7 @@ use crate::{
 /// The binary that compares.
 const BINARY: &str = "deployinator-conformance";
 /// What moto is, with all that it needs: versions and hashes.
-const REQUIREMENTS: &str = "crates/fakeaws/conformance/requirements.txt";
+const REQUIREMENTS: &str = "crates/dev/fakeaws/conformance/requirements.txt";
 
 /// Sees to moto, builds what compares, and becomes it; returns only when that does not work.
 pub(crate) fn conformance(shell: &Shell, args: &[OsString]) -> Result<ExitCode> {

@@ -42,7 +42,7 @@ impl Shell {
         // `cargo run` says where the manifest is now; the path from the build can be that of another checkout.
         let manifest =
             std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
-        let root = Path::new(&manifest).join("../..");
+        let root = Path::new(&manifest).join("../../..");
         let root =
             root.canonicalize().with_context(|| format!("find the repository at {}", root.display()))?;
         Ok(Self { root, verbose, compiled_ms: AtomicU64::default(), ahead: Mutex::default() })
@@ -71,11 +71,11 @@ impl Shell {
         command
     }
 
-    /// The same for a build of our own crates that takes no warning: see `crates/xtask/rustc`. What is built so is built again by any other cargo
+    /// The same for a build of our own crates that takes no warning: see `crates/dev/xtask/rustc`. What is built so is built again by any other cargo
     /// command, but for the dependencies.
     pub(crate) fn strict_cargo<S: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = S>) -> Command {
         let mut command = self.cargo(args);
-        command.env("RUSTC_WORKSPACE_WRAPPER", self.root.join("crates/xtask/rustc"));
+        command.env("RUSTC_WORKSPACE_WRAPPER", self.root.join("crates/dev/xtask/rustc"));
         command
     }
 

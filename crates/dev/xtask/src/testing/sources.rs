@@ -78,7 +78,7 @@ fn missing<'t>(
             match folders.iter().position(|folder| root.join(path).starts_with(folder)) {
                 Some(index) => drop(folders.swap_remove(index)),
                 None => {
-                    let advice = "declare its module, or name its file in SUITES of crates/xtask/src/testing/sources.rs";
+                    let advice = "declare its module, or name its file in SUITES of crates/dev/xtask/src/testing/sources.rs";
                     problems.push(Problem::at(
                         path,
                         line,
