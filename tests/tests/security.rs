@@ -24,7 +24,7 @@ use api::v1::{
 use demo::{programs::Released, releases::Recipe, trust};
 use serde_json::json;
 use tests::{PATIENCE, Stage, done, ends_with, policy, typed, within};
-use tonic::{Code, Streaming, codegen::tokio_stream::iter, transport::Endpoint};
+use tonic::{Code, transport::Endpoint};
 
 /// Makes a new key and certificate for a person in `folder`. Returns the environment of a command line that uses it.
 fn person(stage: &Stage, name: &str, folder: &str) -> Result<Vec<(String, String)>> {
@@ -158,7 +158,7 @@ async fn a_host_speaks_for_itself_only() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_host_speaks_for_itself_only_in_each_message_of_a_kept_stream() -> Result<()> {
+async fn a_host_speaks_only_for_itself() -> Result<()> {
     let (mut stage, _) = Stage::serving(2).await?;
     let leader = stage.leader().await?;
     let other = stage.other_than(&[leader])?;
@@ -174,26 +174,25 @@ async fn a_host_speaks_for_itself_only_in_each_message_of_a_kept_stream() -> Res
         sightings: "{}".into(),
         ..Default::default()
     });
-    let answers = AgentClient::new(channel.clone()).sight_each(iter(sightings)).await?;
-    only_the_first_is_taken(answers.into_inner()).await?;
+    let mut client = AgentClient::new(channel.clone());
+    let [own, foreign] = sightings;
+    client.sight(own).await?;
+    assert_eq!(client.sight(foreign).await.unwrap_err().code(), Code::PermissionDenied);
 
     let reports = hosts.clone().map(|host| {
         let report = json!({ "host": host, "service": "web", "report": { "staged": { "release": "none" } } });
         let command = json!({ "proposer": format!("{host}/test"), "sequence": 1, "at": 0, "act": { "report": report } });
         v1::ProposeRequest { version: 1, cluster: cluster.clone(), command: command.to_string().into(), ..Default::default() }
     });
-    let answers = AgentClient::new(channel.clone()).propose_each(iter(reports)).await?;
-    only_the_first_is_taken(answers.into_inner()).await?;
+    let [own, foreign] = reports;
+    client.propose(own).await?;
+    assert_eq!(client.propose(foreign).await.unwrap_err().code(), Code::PermissionDenied);
 
     let from_another = v1::PeerRequest { from: format!("{}.1", hosts[1]), ..Default::default() };
-    let mut answers = PeerClient::new(channel).exchange_each(iter([from_another])).await?.into_inner();
-    assert_eq!(answers.message().await.err().map(|status| status.code()), Some(Code::PermissionDenied));
-    Ok(())
-}
-
-async fn only_the_first_is_taken<A>(mut answers: Streaming<A>) -> Result<()> {
-    answers.message().await?.context("an answer to the first")?;
-    assert_eq!(answers.message().await.err().map(|status| status.code()), Some(Code::PermissionDenied));
+    assert_eq!(
+        PeerClient::new(channel).exchange(from_another).await.unwrap_err().code(),
+        Code::PermissionDenied
+    );
     Ok(())
 }
 

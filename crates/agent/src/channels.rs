@@ -10,10 +10,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use api::{
-    kept::KeptStreams,
-    v1::{ProposeRequest, SightRequest},
-};
 use model::HostId;
 use tls::Connector;
 use tonic::transport::{Channel, Endpoint};
@@ -42,30 +38,8 @@ const HEADER_TABLE_BYTES: u32 = 256;
 pub struct Channels {
     listen: IpAddr,
     tls: Option<Connector>,
-    open: Arc<Mutex<Lines>>,
-}
-
-/// Each with the time of its last use.
-type Lines = HashMap<SocketAddr, (Arc<Line>, Instant)>;
-
-/// The connection to one agent, with the streams that are kept on it.
-#[derive(Debug)]
-pub(crate) struct Line {
-    channel: Channel,
-    pub(crate) sightings: KeptStreams<SightRequest>,
-    pub(crate) reports: KeptStreams<ProposeRequest>,
-}
-
-impl Line {
-    fn new(channel: Channel) -> Self {
-        let (sightings, reports) = (KeptStreams::new(channel.clone()), KeptStreams::new(channel.clone()));
-        Self { channel, sightings, reports }
-    }
-
-    pub(crate) fn keep_streams(&self, is_wanted: bool) {
-        self.sightings.keep(is_wanted);
-        self.reports.keep(is_wanted);
-    }
+    /// Each with the time of its last use.
+    open: Arc<Mutex<HashMap<SocketAddr, (Channel, Instant)>>>,
 }
 
 impl Default for Channels {
@@ -84,20 +58,14 @@ impl Channels {
     /// The connection to an agent; it is made with the first call on it, and again after it broke.
     #[must_use]
     pub fn to(&self, address: SocketAddr) -> Channel {
-        self.line(address).channel.clone()
-    }
-
-    /// The same connection, with its kept streams.
-    pub(crate) fn line(&self, address: SocketAddr) -> Arc<Line> {
         let now = Instant::now();
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         // Whoever still has a clone of one that is given up here goes on with it.
         open.retain(|other, (_, used)| *other == address || now.duration_since(*used) < UNUSED);
-        let (line, used) = open
-            .entry(address)
-            .or_insert_with(|| (Line::new(self.connect(address, None, waits)).into(), now));
+        let (channel, used) =
+            open.entry(address).or_insert_with(|| (self.connect(address, None, waits), now));
         *used = now;
-        line.clone()
+        channel.clone()
     }
 
     /// Gives up the connections that were not used for long. Each call does that too; this is for an agent that makes none.

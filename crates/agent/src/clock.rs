@@ -1,20 +1,14 @@
 //! The boot-time clock: it counts while the machine sleeps, and nobody can set it.
 
 use std::{
-    sync::{
-        LazyLock,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::LazyLock,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use model::{Timestamp, time::WallTime};
 use rustix::time::{ClockId, clock_gettime};
-use tokio::time::Instant;
 
 const SECOND: Duration = Duration::from_secs(1);
-
-static IS_APART: AtomicBool = AtomicBool::new(false);
 
 /// The time now, of this machine's boot-time clock.
 #[must_use]
@@ -45,28 +39,15 @@ pub async fn sleep_until(moment: Option<Timestamp>) {
             return;
         }
         // Timers do not count a sleep of the machine, so that long waits look at the clock again.
-        let look = next_tick(SECOND);
-        tokio::time::sleep_until(look.min(Instant::now() + left.min(SECOND))).await;
+        tokio::time::sleep(left.min(SECOND)).await;
     }
 }
 
-/// Sleeps for at most `period`. Loops that use it wake together, and so do the hosts of a small fleet: at rest, waking costs more than what
-/// they do, and a leader wakes for each of their messages.
+/// Sleeps until the next multiple of `period`, shifted by an offset that is random for each process. Without the offset, hosts that
+/// start together would all call the leader at the same moment.
 pub async fn tick(period: Duration) {
-    tokio::time::sleep_until(next_tick(period)).await;
-}
-
-/// Says whether this host ticks at moments of its own. Those of a large fleet do: together they would overrun the members.
-pub(crate) fn keep_apart(is_apart: bool) {
-    IS_APART.store(is_apart, Ordering::Relaxed);
-}
-
-/// When [`tick`] returns. Only the phase is from the time of day, so a clock that is wrong or set lengthens no wait.
-pub(crate) fn next_tick(period: Duration) -> Instant {
     static OFFSET: LazyLock<Duration> = LazyLock::new(|| Duration::from_millis(rand::random::<u32>().into()));
-    let offset = if IS_APART.load(Ordering::Relaxed) { *OFFSET } else { Duration::ZERO };
-    let rest = rest_of(period, since_epoch() + offset);
-    Instant::now() + rest
+    tokio::time::sleep(rest_of(period, Duration::from_millis(now().0) + *OFFSET)).await;
 }
 
 fn rest_of(period: Duration, since: Duration) -> Duration {

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
-use api::v1::{FollowRequest, FollowResponse, agent_client::AgentClient};
+use api::v1::{FollowRequest, FollowResponse};
 use model::fleet::Assignment;
 use rand::seq::IteratorRandom as _;
 use tokio::{sync::watch, time::timeout};
@@ -110,9 +110,7 @@ async fn open(link: &Link, address: SocketAddr) -> Option<(FollowResponse, Strea
         cluster: link.cluster().to_string(),
         host: link.host().to_string(),
     };
-    let mut client =
-        AgentClient::new(link.channels().to(address)).max_decoding_message_size(api::MESSAGE_LIMIT_BYTES);
-    let answer = timeout(QUIET, client.follow(request)).await.ok()?;
+    let answer = timeout(QUIET, link.client(address).follow(request)).await.ok()?;
     let mut stream = answer.inspect_err(|refusal| link.learn(refusal)).ok()?.into_inner();
     Some((next(&mut stream).await?, stream))
 }
@@ -168,7 +166,6 @@ fn take(link: &Link, address: SocketAddr, response: FollowResponse, to: &watch::
     link.hear_of_members(member_hosts);
     link.set_relay(relays.then_some(address));
     link.set_large(is_large);
-    clock::keep_apart(is_large);
     match serde_json::from_slice::<Assignment>(&assignment) {
         Ok(assignment) => offer(link, to, assignment),
         Err(error) => tracing::warn!(

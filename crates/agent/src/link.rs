@@ -13,10 +13,11 @@ use std::{
 };
 
 use crate::leader::Leadership;
+use api::v1::agent_client::AgentClient;
 use model::{ClusterId, HostId, fleet::Fleet};
 use raft::{Node, Role};
 use tokio::{sync::mpsc, time::timeout};
-use tonic::{Code, Status};
+use tonic::{Code, Status, transport::Channel};
 
 use crate::{
     channels::Channels,
@@ -206,6 +207,13 @@ impl Link {
     #[must_use]
     pub fn channels(&self) -> &Channels {
         &self.inner.deps.channels
+    }
+
+    /// A client for the agent at `address`.
+    pub fn client(&self, address: SocketAddr) -> AgentClient<Channel> {
+        AgentClient::new(self.channels().to(address))
+            .max_encoding_message_size(api::MESSAGE_LIMIT_BYTES)
+            .max_decoding_message_size(api::MESSAGE_LIMIT_BYTES)
     }
 
     /// Other agents.

@@ -175,7 +175,7 @@ async fn open_node(parts: &Parts, cluster: &ClusterId) -> Result<Node<Fleet>, Me
         had_file,
         timers,
         dial,
-        next_beat: clock::next_tick,
+
         ..Options::new(node, cluster.clone(), state.raft(cluster, !parts.predecessors.is_empty()))
     };
     let opened = Node::open(options).await.map_err(|source| {

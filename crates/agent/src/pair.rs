@@ -1,7 +1,6 @@
 //! Two nodes for this crate's own tests, one of which can be away.
 
 use std::{
-    future::pending,
     net::SocketAddr,
     path::Path,
     sync::{
@@ -11,18 +10,15 @@ use std::{
     time::Duration,
 };
 
-use api::{
-    kept::{Answers, answer_each},
-    v1::{
-        PeerRequest, PeerResponse,
-        peer_server::{Peer, PeerServer},
-    },
+use api::v1::{
+    PeerRequest, PeerResponse,
+    peer_server::{Peer, PeerServer},
 };
 use model::fleet::Fleet;
 use raft::{Node, NodeId, Options, PeerService, Role, Timers};
 use tokio::time::timeout;
 use tonic::{
-    Request, Response, Status, Streaming,
+    Request, Response, Status,
     transport::{Server, server::TcpIncoming},
 };
 
@@ -35,36 +31,19 @@ use crate::{
 /// Longest wait for anything, on a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Refuses each message while its node is away, also on a stream that is open.
-#[derive(Clone)]
+/// Refuses messages while its node is away.
 struct Gate {
-    node: Arc<PeerService<Fleet>>,
+    node: PeerService<Fleet>,
     away: Arc<AtomicBool>,
-}
-
-impl Gate {
-    async fn pass(self, message: PeerRequest) -> Result<Response<PeerResponse>, Status> {
-        if self.away.load(Ordering::Acquire) {
-            return Err(Status::unavailable("this one is away"));
-        }
-        self.node.exchange(Request::new(message)).await
-    }
 }
 
 #[tonic::async_trait]
 impl Peer for Gate {
     async fn exchange(&self, request: Request<PeerRequest>) -> Result<Response<PeerResponse>, Status> {
-        self.clone().pass(request.into_inner()).await
-    }
-
-    type ExchangeEachStream = Answers<PeerResponse>;
-
-    async fn exchange_each(
-        &self,
-        request: Request<Streaming<PeerRequest>>,
-    ) -> Result<Response<Self::ExchangeEachStream>, Status> {
-        let gate = self.clone();
-        Ok(answer_each(request.into_inner(), pending(), move |message| gate.clone().pass(message)))
+        if self.away.load(Ordering::Acquire) {
+            return Err(Status::unavailable("this one is away"));
+        }
+        self.node.exchange(request).await
     }
 }
 
@@ -75,7 +54,7 @@ async fn node(dir: &Path, name: &str, timers: Timers, away: &Arc<AtomicBool>) ->
     let node = Node::<Fleet>::open(options).await.unwrap();
     let incoming = TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap().with_nodelay(Some(true));
     let address = incoming.local_addr().unwrap();
-    let service = PeerServer::new(Gate { node: node.peer().into(), away: away.clone() });
+    let service = PeerServer::new(Gate { node: node.peer(), away: away.clone() });
     tokio::spawn(async move { Server::builder().add_service(service).serve_with_incoming(incoming).await });
     (node, address)
 }

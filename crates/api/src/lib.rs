@@ -16,7 +16,6 @@ mod cursor;
 pub mod exit;
 #[cfg(any(test, feature = "fake"))]
 pub mod fake;
-pub mod kept;
 pub mod limits;
 mod logs;
 mod operation;

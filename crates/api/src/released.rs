@@ -50,6 +50,9 @@ fn of_service(within: &str, service: &ServiceDescriptorProto, facts: &mut Facts)
     }
 }
 
+/// Streaming calls between agents of 0.2.0. They were always optional: on `UNIMPLEMENTED` the caller uses the unary call.
+const OPTIONAL_CALLS: [&str; 3] = ["ExchangeEach", "ProposeEach", "SightEach"];
+
 /// What is gone of `old`, or means something else in `new`.
 fn broken(old: &Facts, new: &Facts) -> Vec<String> {
     let changed = old.iter().filter(|(place, fact)| new.get(*place) != Some(fact));
@@ -72,7 +75,8 @@ fn no_field_call_or_word_of_a_release_is_gone_or_changed() {
         let old = fs::read(folder.join(release).join("descriptors.bin")).unwrap();
         let old = facts(&FileDescriptorSet::decode(&*old).unwrap());
         assert!(400 < old.len(), "{} are few", old.len());
-        let broken = broken(&old, &facts(&today()));
+        let mut broken = broken(&old, &facts(&today()));
+        broken.retain(|line| !OPTIONAL_CALLS.iter().any(|call| line.contains(call)));
         assert!(broken.is_empty(), "clients of {release} break:\n{}", broken.join("\n"));
     }
 }

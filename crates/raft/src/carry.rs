@@ -8,8 +8,8 @@ use std::{
 };
 
 use api::{
-    kept::KeptStreams,
-    v1::{PeerRequest, PeerResponse},
+    PEER_LIMIT_BYTES,
+    v1::{PeerRequest, PeerResponse, peer_client::PeerClient},
 };
 use tokio::time::{Instant, sleep_until};
 use tonic::{
@@ -57,8 +57,6 @@ pub(crate) trait Carry: Send + Sync {
     fn follow(&self, addresses: &BTreeMap<NodeId, SocketAddr>);
 }
 
-type Streams = Arc<KeptStreams<PeerRequest>>;
-
 /// A channel is given up when it was not used for so many of the longest election timeouts. Voters call each other during an election
 /// only, and would go on probing those connections for ever.
 const UNUSED: u32 = 5;
@@ -74,7 +72,7 @@ type Open = Mutex<BTreeMap<NodeId, Way>>;
 
 struct Way {
     address: SocketAddr,
-    streams: Streams,
+    channel: Channel,
     used: Instant,
 }
 
@@ -85,12 +83,12 @@ impl Channels {
         Self { dial, timers, open }
     }
 
-    /// The way to `to`. It connects on first use.
-    fn streams(&self, to: &NodeId, address: SocketAddr) -> Result<Streams, Error> {
+    /// The channel to `to`. It connects on first use.
+    fn channel(&self, to: &NodeId, address: SocketAddr) -> Result<Channel, Error> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(way) = open.get_mut(to).filter(|way| way.address == address) {
             way.used = Instant::now();
-            return Ok(way.streams.clone());
+            return Ok(way.channel.clone());
         }
         // A partition can leave a connection that is dead but open: only keepalive notices, and only if it also
         // runs while no call is under way.
@@ -102,9 +100,9 @@ impl Channels {
                 .keep_alive_timeout(self.timers.keepalive)
                 .keep_alive_while_idle(true)
         };
-        let streams = Arc::new(KeptStreams::new((self.dial)(to, address, &waits)?));
-        open.insert(to.clone(), Way { address, streams: streams.clone(), used: Instant::now() });
-        Ok(streams)
+        let channel = (self.dial)(to, address, &waits)?;
+        open.insert(to.clone(), Way { address, channel: channel.clone(), used: Instant::now() });
+        Ok(channel)
     }
 }
 
@@ -128,8 +126,14 @@ impl Carry for Channels {
         address: SocketAddr,
         request: PeerRequest,
     ) -> Result<PeerResponse, NotCarried> {
-        let streams = self.streams(to, address).map_err(NotCarried::Dial)?;
-        streams.call(request).await.map_err(|status| NotCarried::Failed(Box::new(status)))
+        let mut client = PeerClient::new(self.channel(to, address).map_err(NotCarried::Dial)?)
+            .max_decoding_message_size(PEER_LIMIT_BYTES)
+            .max_encoding_message_size(PEER_LIMIT_BYTES);
+        client
+            .exchange(request)
+            .await
+            .map(tonic::Response::into_inner)
+            .map_err(|status| NotCarried::Failed(Box::new(status)))
     }
 
     fn follow(&self, addresses: &BTreeMap<NodeId, SocketAddr>) {
@@ -146,15 +150,15 @@ mod tests {
     async fn a_channel_that_is_used_stays_and_one_that_is_not_is_given_up() {
         let timers = Timers::default();
         let channels = Channels::new(plaintext(), timers.clone());
-        let way = |name: &str| {
-            let streams = channels.streams(&name.parse().unwrap(), "127.0.0.1:9".parse().unwrap());
-            Arc::downgrade(&streams.unwrap())
-        };
-        let ways = [way("a"), way("b")];
+        let call =
+            |name: &str| channels.channel(&name.parse().unwrap(), "127.0.0.1:9".parse().unwrap()).unwrap();
+        call("a");
+        call("b");
         for _ in 0..=UNUSED {
             tokio::time::sleep(timers.election_max).await;
-            way("a");
+            call("a");
         }
-        assert_eq!(ways.map(|way| way.strong_count()), [1, 0]);
+        let open = channels.open.lock().unwrap();
+        assert_eq!(open.keys().map(NodeId::as_str).collect::<Vec<_>>(), ["a"]);
     }
 }

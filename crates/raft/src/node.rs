@@ -15,7 +15,7 @@ use model::{ClusterId, Revision};
 use openraft::{ReadPolicy, errors::RaftError};
 use tokio::{
     sync::watch,
-    time::{Instant, sleep_until, timeout_at},
+    time::{Instant, sleep, sleep_until, timeout_at},
 };
 
 use crate::{
@@ -99,7 +99,7 @@ impl<M: Machine> Node<M> {
         store: Store,
         carry: Box<dyn Carry>,
     ) -> Result<Self, OpenError> {
-        let Options { node, cluster, timers, next_beat, .. } = options;
+        let Options { node, cluster, timers, .. } = options;
         let (sender, state) = watch::channel(Arc::new(M::default()));
         let outgrown = Arc::new(OnceLock::new());
         let applier = Applier::new(store.clone(), sender, outgrown.clone());
@@ -114,7 +114,7 @@ impl<M: Machine> Node<M> {
             }
         })?;
         let status = status::publish(&raft, peers);
-        tokio::spawn(beat(raft.clone(), status.clone(), move || next_beat(timers.heartbeat)));
+        tokio::spawn(beat(raft.clone(), status.clone(), timers.heartbeat));
         tokio::spawn(tick(raft.clone(), status.clone()));
         let (contact, stopping) = (Contact::new(), AtomicBool::new(false));
         let parts = Parts::new(timers.snapshot);
@@ -250,15 +250,11 @@ impl<M: Machine> Node<M> {
 }
 
 /// Shows that a leader is there, until the node stops.
-async fn beat<M: Machine>(
-    raft: Raft<M>,
-    mut status: watch::Receiver<RaftStatus>,
-    next: impl Fn() -> Instant,
-) {
+async fn beat<M: Machine>(raft: Raft<M>, mut status: watch::Receiver<RaftStatus>, interval: Duration) {
     while status.wait_for(|now| now.role == Role::Leader).await.is_ok() {
         // An error is a node that has stopped, which its standing tells next.
         let _ = raft.trigger().heartbeat().await;
-        sleep_until(next()).await;
+        sleep(interval).await;
     }
 }
 

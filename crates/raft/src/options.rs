@@ -4,7 +4,6 @@ use std::{fmt, path::PathBuf, time::Duration};
 
 use model::ClusterId;
 use openraft::{Config, SnapshotPolicy};
-use tokio::time::Instant;
 
 use crate::{Dial, NodeId, plaintext};
 
@@ -25,8 +24,6 @@ pub struct Options {
     pub compaction: Compaction,
     /// How it reaches its peers.
     pub dial: Dial,
-    /// When the next heartbeat is due, at most so long from now. It can fall together with what else the process wakes for.
-    pub next_beat: fn(Duration) -> Instant,
 }
 
 impl Options {
@@ -41,14 +38,13 @@ impl Options {
             timers: Timers::default(),
             compaction: Compaction::default(),
             dial: plaintext(),
-            next_beat: |every| Instant::now() + every,
         }
     }
 }
 
 impl fmt::Debug for Options {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { node, cluster, dir, had_file, timers, compaction, dial: _, next_beat: _ } = self;
+        let Self { node, cluster, dir, had_file, timers, compaction, dial: _ } = self;
         f.debug_struct("Options")
             .field("node", node)
             .field("cluster", cluster)

@@ -158,16 +158,13 @@ impl Peers {
 
 #[cfg(test)]
 mod tests {
-    use api::{
-        kept::Answers,
-        v1::{
-            PeerResponse,
-            peer_server::{Peer, PeerServer},
-        },
+    use api::v1::{
+        PeerResponse,
+        peer_server::{Peer, PeerServer},
     };
     use openraft::raft::VoteRequest;
     use tonic::{
-        Request, Response, Streaming,
+        Request, Response,
         transport::{Server, server::TcpIncoming},
     };
 
@@ -184,15 +181,6 @@ mod tests {
     #[tonic::async_trait]
     impl Peer for Mute {
         async fn exchange(&self, _: Request<PeerRequest>) -> Result<Response<PeerResponse>, Status> {
-            std::future::pending().await
-        }
-
-        type ExchangeEachStream = Answers<PeerResponse>;
-
-        async fn exchange_each(
-            &self,
-            _: Request<Streaming<PeerRequest>>,
-        ) -> Result<Response<Self::ExchangeEachStream>, Status> {
             std::future::pending().await
         }
     }

@@ -1,13 +1,10 @@
 //! The answering side: hands the messages of this cluster's nodes to openraft, and refuses all others.
 
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
 
-use api::{
-    kept::{Answers, answer_each},
-    v1::{
-        PeerRequest, PeerResponse,
-        peer_server::{Peer, PeerServer},
-    },
+use api::v1::{
+    PeerRequest, PeerResponse,
+    peer_server::{Peer, PeerServer},
 };
 use openraft::{
     Snapshot,
@@ -15,10 +12,10 @@ use openraft::{
     raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest},
 };
 use serde::Serialize;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status};
 
 use crate::{
-    Machine, Role,
+    Machine,
     node::Inner,
     parts::{Announced, NotTaken},
     types::{LogId, Types},
@@ -36,10 +33,6 @@ impl<M: Machine> PeerService<M> {
         Self { node }
     }
 
-    fn node(&self) -> Result<Arc<Inner<M>>, Status> {
-        self.node.upgrade().ok_or_else(|| Status::unavailable("this node has stopped"))
-    }
-
     pub(crate) fn server(node: Weak<Inner<M>>) -> PeerServer<Self> {
         PeerServer::new(Self::new(node))
             .max_decoding_message_size(api::PEER_LIMIT_BYTES)
@@ -50,25 +43,11 @@ impl<M: Machine> PeerService<M> {
 #[tonic::async_trait]
 impl<M: Machine> Peer for PeerService<M> {
     async fn exchange(&self, request: Request<PeerRequest>) -> Result<Response<PeerResponse>, Status> {
-        let node = self.node()?;
+        let node = self.node.upgrade().ok_or_else(|| Status::unavailable("this node has stopped"))?;
         let request = request.into_inner();
         admit(&node, &request)?;
         let payload = dispatch(&node, request).await?;
         Ok(Response::new(PeerResponse { payload }))
-    }
-
-    type ExchangeEachStream = Answers<PeerResponse>;
-
-    async fn exchange_each(
-        &self,
-        request: Request<Streaming<PeerRequest>>,
-    ) -> Result<Response<Self::ExchangeEachStream>, Status> {
-        let (node, mut status) = (self.node.clone(), self.node()?.status.clone());
-        let stopped = async move { drop(status.wait_for(|now| now.role == Role::Stopped).await) };
-        Ok(answer_each(request.into_inner(), stopped, move |message| {
-            let service = Self::new(node.clone());
-            async move { service.exchange(Request::new(message)).await }
-        }))
     }
 }
 

@@ -6,15 +6,11 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use api::{
-    kept::Answers,
-    v1::{
-        FollowRequest, FollowResponse, FormRequest, FormResponse, HoldsRequest, HoldsResponse,
-        HostLogsRequest, KeysRequest, KeysResponse, ListedRequest, ListedResponse, LogsResponse,
-        ProposeRequest, ProposeResponse, RelaySightingsRequest, RelaySightingsResponse, SightRequest,
-        SightResponse, StandingRequest, StandingResponse, SucceedRequest, SucceedResponse,
-        agent_server::Agent,
-    },
+use api::v1::{
+    FollowRequest, FollowResponse, FormRequest, FormResponse, HoldsRequest, HoldsResponse, HostLogsRequest,
+    KeysRequest, KeysResponse, ListedRequest, ListedResponse, LogsResponse, ProposeRequest, ProposeResponse,
+    RelaySightingsRequest, RelaySightingsResponse, SightRequest, SightResponse, StandingRequest,
+    StandingResponse, SucceedRequest, SucceedResponse, agent_server::Agent,
 };
 use model::{
     HostId,
@@ -26,8 +22,7 @@ use ports::Inventory as _;
 use tls::{Expiries, Expiry};
 use tokio::sync::oneshot;
 use tokio_stream::Stream;
-use tokio_util::sync::CancellationToken;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status};
 
 use super::{
     Backend,
@@ -36,7 +31,7 @@ use super::{
     relay::{Relay, SIGHTING_BYTES},
     speakers::{check_speaker, is_members_own},
     warrants,
-    who::{End, Who, each_as_a_call},
+    who::{End, Who},
 };
 use crate::{
     clock,
@@ -53,19 +48,16 @@ const COMMIT: Duration = Duration::from_secs(3);
 const SERVICES_KEPT: usize = 256;
 
 /// What other agents ask of this one.
-#[derive(Clone)]
 pub struct Agents {
-    backend: Arc<Backend>,
-    followers: Arc<OnceLock<Followers>>,
-    relay: Arc<OnceLock<Relay>>,
-    stop: CancellationToken,
+    backend: Backend,
+    followers: OnceLock<Followers>,
+    relay: OnceLock<Relay>,
 }
 
 impl Agents {
-    /// Of this agent. Kept streams end with `stop`.
-    #[must_use]
-    pub fn new(backend: Backend, stop: CancellationToken) -> Self {
-        Self { backend: Arc::new(backend), followers: Arc::default(), relay: Arc::default(), stop }
+    /// Of this agent.
+    pub fn new(backend: Backend) -> Self {
+        Self { backend, followers: OnceLock::new(), relay: OnceLock::new() }
     }
 
     /// The core, for a sender of the same cluster and version.
@@ -192,20 +184,6 @@ impl Agent for Agents {
         Ok(Response::new(ProposeResponse { revision: revision.0, reply }))
     }
 
-    type ProposeEachStream = Answers<ProposeResponse>;
-
-    async fn propose_each(
-        &self,
-        request: Request<Streaming<ProposeRequest>>,
-    ) -> Result<Response<Self::ProposeEachStream>, Status> {
-        Ok(each_as_a_call(
-            self,
-            request,
-            &self.stop,
-            |this, request| async move { this.propose(request).await },
-        ))
-    }
-
     type FollowStream = Pin<Box<dyn Stream<Item = Result<FollowResponse, Status>> + Send>>;
 
     async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
@@ -244,20 +222,6 @@ impl Agent for Agents {
         } else {
             Err(no_leader(&core))
         }
-    }
-
-    type SightEachStream = Answers<SightResponse>;
-
-    async fn sight_each(
-        &self,
-        request: Request<Streaming<SightRequest>>,
-    ) -> Result<Response<Self::SightEachStream>, Status> {
-        Ok(each_as_a_call(
-            self,
-            request,
-            &self.stop,
-            |this, request| async move { this.sight(request).await },
-        ))
     }
 
     async fn relay_sightings(

@@ -1,34 +1,22 @@
 //! Stands in front of Raft: a message may start a node here only if the forming machine agrees to the cluster it is of.
 
-use std::sync::Arc;
-
-use api::{
-    kept::Answers,
-    v1::{PeerRequest, PeerResponse, peer_server::Peer},
-};
+use api::v1::{PeerRequest, PeerResponse, peer_server::Peer};
 use model::{ClusterId, HostId};
 use tokio::sync::oneshot;
-use tokio_util::sync::CancellationToken;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status};
 
-use super::{
-    Backend,
-    who::{Who, each_as_a_call},
-};
+use super::{Backend, who::Who};
 use crate::forming::request::FormingRequest;
 
 /// The gate.
-#[derive(Clone)]
 pub struct Gate {
-    backend: Arc<Backend>,
-    stop: CancellationToken,
+    backend: Backend,
 }
 
 impl Gate {
-    /// In front of this agent's node. Kept streams end with `stop`.
-    #[must_use]
-    pub fn new(backend: Backend, stop: CancellationToken) -> Self {
-        Self { backend: Arc::new(backend), stop }
+    /// In front of this agent's node.
+    pub fn new(backend: Backend) -> Self {
+        Self { backend }
     }
 
     async fn knock(&self, request: &PeerRequest) -> Result<(), Status> {
@@ -67,19 +55,5 @@ impl Peer for Gate {
             Some(core) => core.peer.exchange(request).await,
             None => Err(Status::unavailable("this agent is in no cluster yet")),
         }
-    }
-
-    type ExchangeEachStream = Answers<PeerResponse>;
-
-    async fn exchange_each(
-        &self,
-        request: Request<Streaming<PeerRequest>>,
-    ) -> Result<Response<Self::ExchangeEachStream>, Status> {
-        Ok(each_as_a_call(
-            self,
-            request,
-            &self.stop,
-            |this, request| async move { this.exchange(request).await },
-        ))
     }
 }

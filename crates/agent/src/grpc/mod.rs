@@ -105,10 +105,10 @@ pub async fn serve(
     // Python's `grpcio-reflection` and older tools ask the first version of the protocol, all others the last.
     let reflection = reflected().build_v1().expect("the descriptors were made by the compiler");
     let older_reflection = reflected().build_v1alpha().expect("the descriptors were made by the compiler");
-    let peer = PeerServer::new(gate::Gate::new(backend.clone(), stop.clone()))
+    let peer = PeerServer::new(gate::Gate::new(backend.clone()))
         .max_decoding_message_size(api::PEER_LIMIT_BYTES)
         .max_encoding_message_size(api::PEER_LIMIT_BYTES);
-    let agents = AgentServer::new(agents::Agents::new(backend.clone(), stop.clone()))
+    let agents = AgentServer::new(agents::Agents::new(backend.clone()))
         .max_decoding_message_size(api::MESSAGE_LIMIT_BYTES)
         .max_encoding_message_size(api::MESSAGE_LIMIT_BYTES);
     let public = DeployinatorServer::new(door::Door::new(backend))

@@ -3,14 +3,9 @@
 use std::sync::Arc;
 
 use crate::configuration::Configuration;
-use api::kept::{Answers, answer_each};
 use model::{HostId, Role, key::KeyId};
 use tls::{Credentials, Shown};
-use tokio_util::sync::CancellationToken;
-use tonic::{
-    Code, Request, Response, Status, Streaming, codegen::http::Extensions, metadata::MetadataMap,
-    transport::server::TcpConnectInfo,
-};
+use tonic::{Code, Request, Status, codegen::http::Extensions, transport::server::TcpConnectInfo};
 
 use crate::{clock, people::Person};
 
@@ -168,26 +163,6 @@ pub(super) fn hosts(request: Request<()>) -> Result<Request<()>, Status> {
         Who::Anyone | Who::Plaintext | Who::Host(_) => Ok(request),
         other => Err(Status::permission_denied(format!("only agents may ask this, and this is {other}"))),
     }
-}
-
-/// Answers each message of an agent's kept stream as a call of its own. So it is let through anew: what the agent has shown may have ended.
-pub(super) fn each_as_a_call<S, M, A, F>(
-    service: &S,
-    request: Request<Streaming<M>>,
-    stop: &CancellationToken,
-    call: impl Fn(S, Request<M>) -> F + Send + 'static,
-) -> Response<Answers<A>>
-where
-    S: Clone + Send + 'static,
-    M: Send + 'static,
-    F: Future<Output = Result<Response<A>, Status>> + Send + 'static,
-{
-    let (service, (_, end, messages)) = (service.clone(), request.into_parts());
-    answer_each(messages, stop.clone().cancelled_owned(), move |message| {
-        let admitted = hosts(Request::from_parts(MetadataMap::new(), end.clone(), ()));
-        let answer = admitted.map(|admitted| call(service.clone(), admitted.map(|()| message)));
-        async move { answer?.await }
-    })
 }
 
 /// Lets everybody through who has shown who it is, and notes that.

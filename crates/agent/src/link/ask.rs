@@ -105,7 +105,7 @@ impl Link {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let answer = super::within(ANSWER, ask(AgentClient::new(self.channels().to(address)))).await;
+        let answer = super::within(ANSWER, ask(self.client(address))).await;
         answer.map(Response::into_inner).map_err(|status| {
             let named = self.redirect(address, &status).leader;
             (status, named)

@@ -2,14 +2,13 @@
 
 use std::{
     net::SocketAddr,
-    sync::{Arc, MutexGuard, PoisonError, atomic::Ordering},
+    sync::{MutexGuard, PoisonError, atomic::Ordering},
     time::Duration,
 };
 
 use rand::seq::SliceRandom as _;
 
 use super::Link;
-use crate::channels::Line;
 
 /// Mean pause after a call that has found no leader.
 pub(super) const BACK_OFF: Duration = Duration::from_secs(1);
@@ -73,13 +72,6 @@ impl Link {
         others.shuffle(&mut rand::rng());
         round.extend(others.into_iter().take(OTHERS));
         round
-    }
-
-    /// The way to an agent. One of many hosts keeps no streams there, as they would cost the members too much memory.
-    pub(super) fn line(&self, address: SocketAddr) -> Arc<Line> {
-        let line = self.channels().line(address);
-        line.keep_streams(!self.is_one_of_many());
-        line
     }
 
     /// Whether this host follows in a large fleet.

@@ -233,13 +233,8 @@ impl Link {
             warrant: warrant.cloned(),
             may_relay: self.relay() == Some(address),
         };
-        let line = self.line(address);
-        let answer = match command.act {
-            // Reports come in runs. What else is proposed is rare.
-            Act::Report { .. } => super::within(within, line.reports.call(request)).await,
-            _ => super::within(within, line.reports.call_alone(request)).await,
-        };
-        let answer = answer.map_err(|status| self.redirect(address, &status))?;
+        let answer = super::within(within, self.client(address).propose(request)).await;
+        let answer = answer.map_err(|status| self.redirect(address, &status))?.into_inner();
         // It is committed, whatever was answered: a newer agent may use words that this one does not know.
         let reply = serde_json::from_slice(&answer.reply)
             .map_err(|why| Redirect { taken: true, ..unreadable(why) })?;

@@ -75,14 +75,13 @@ impl Link {
             ca_expires_ms: millis(setup.expiries.ca),
             signed_services: setup.signed_services.iter().cloned().collect(),
         };
-        let line = self.line(address);
-        let answer = within(limit, line.sightings.call(request)).await;
+        let answer = within(limit, self.client(address).sight(request)).await;
         let answer = answer.inspect_err(|status| {
             if status.code() == Code::DeadlineExceeded {
                 self.lose_relay(address);
             }
         });
-        let answer = answer.map_err(|status| self.redirect(address, &status))?;
+        let answer = answer.map_err(|status| self.redirect(address, &status))?.into_inner();
         let leader = answer.leader.map_or(Some(address), |named| named.parse().ok());
         *self.inner.leader.lock().unwrap_or_else(PoisonError::into_inner) = leader;
         Ok(())
