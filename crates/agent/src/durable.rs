@@ -1,8 +1,7 @@
 //! Small files that are replaced whole: either the old content is there after a crash, or the new one.
 
 use std::{
-    fs::{self, File},
-    io::{self, Write as _},
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -61,34 +60,11 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, FileError> {
 pub fn write<T: Serialize>(path: &Path, value: &T) -> Result<(), FileError> {
     let fail = |source| FileError::Write { path: path.to_owned(), source };
     let text = serde_json::to_vec_pretty(value).map_err(|error| fail(io::Error::other(error)))?;
-    let mut fresh = path.as_os_str().to_owned();
-    fresh.push(".new");
-    let fresh = PathBuf::from(fresh);
-    let replace = || {
-        let mut file = File::create(&fresh)?;
-        file.write_all(&text)?;
-        file.sync_all()?;
-        fs::rename(&fresh, path)?;
-        // The rename itself is durable only with its directory.
-        sync_parent(path)
-    };
-    raft::blocking(replace).map_err(fail)
-}
-
-/// Makes the name of a file or directory durable.
-///
-/// # Errors
-/// Its directory cannot be opened or written.
-pub fn sync_parent(path: &Path) -> io::Result<()> {
-    path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
+    ::durable::blocking(|| ::durable::replace(path, &text, ::durable::PUBLIC)).map_err(fail)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use rustix::fs::{CWD, FileType, Mode, mknodat};
-
     use super::*;
 
     #[test]
@@ -101,27 +77,5 @@ mod tests {
         let whole = fs::read(&path).unwrap();
         fs::write(&path, &whole[..whole.len() / 2]).unwrap();
         assert!(matches!(read::<Vec<u8>>(&path), Err(FileError::Damaged { .. })));
-    }
-
-    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn other_tasks_run_while_one_waits_for_the_disk() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("record.json");
-        // A pipe can be written to once somebody reads from it.
-        let pipe = dir.path().join("record.json.new");
-        mknodat(CWD, &pipe, FileType::Fifo, Mode::RWXU, 0).unwrap();
-        let (begins, begun) = std::sync::mpsc::channel();
-        let written = tokio::spawn(async move {
-            begins.send(()).unwrap();
-            write(&path, &1)
-        });
-        begun.recv().unwrap();
-        let (done, other) = std::sync::mpsc::channel();
-        tokio::spawn(async move { done.send(()) });
-        // This thread is none of the runtime's workers, so it may wait.
-        let other = other.recv_timeout(Duration::from_secs(10));
-        drop(File::open(&pipe).unwrap());
-        other.expect("the only worker stands still");
-        written.await.unwrap().expect_err("a pipe cannot be flushed");
     }
 }

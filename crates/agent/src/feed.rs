@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
 use api::v1::{FollowRequest, FollowResponse};
-use model::fleet::Assignment;
+use model::{Backoff, fleet::Assignment};
 use rand::seq::IteratorRandom as _;
 use tokio::{sync::watch, time::timeout};
 use tonic::Streaming;
@@ -13,9 +13,8 @@ use crate::{
     link::{Link, VERSION},
 };
 
-/// Pause before the members are asked again, and its longest.
-const PAUSE: Duration = Duration::from_millis(300);
-const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+/// Pauses before the members are asked again.
+const BACKOFF: Backoff = Backoff { first: Duration::from_millis(300), max: Duration::from_secs(2) };
 /// Time between two looks at whether the group still has this node.
 const LOOK: Duration = Duration::from_secs(1);
 /// Time between two tries to return to this host's own member.
@@ -55,7 +54,7 @@ async fn from_replica(link: &Link, to: &watch::Sender<Arc<Assignment>>) {
 
 /// Follows whoever can be followed; without anybody, rests longer and longer, as all others look for somebody too.
 async fn from_members(link: &Link, to: &watch::Sender<Arc<Assignment>>) {
-    let mut pause = PAUSE;
+    let mut retries = 0;
     while !link.is_member() && !to.is_closed() {
         let mut has_followed = false;
         let round = link.round(link.members().to_follow(link.host()));
@@ -65,7 +64,7 @@ async fn from_members(link: &Link, to: &watch::Sender<Arc<Assignment>>) {
                 break;
             }
             if follow(link, address, to).await {
-                (pause, has_followed) = (PAUSE, true);
+                (retries, has_followed) = (0, true);
             } else {
                 link.back_off().await;
             }
@@ -80,8 +79,7 @@ async fn from_members(link: &Link, to: &watch::Sender<Arc<Assignment>>) {
         if !has_followed {
             link.set_relay(None);
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        tokio::time::sleep(BACKOFF.next(&mut retries)).await;
     }
 }
 

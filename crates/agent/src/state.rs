@@ -224,7 +224,7 @@ impl StateDir {
         let path = self.raft(cluster, true);
         let made = make(&path, 0o700);
         // What names this directory is written durably, and so has to be the directory.
-        let made = made.and_then(|()| durable::sync_parent(&path));
+        let made = made.and_then(|()| ::durable::sync_parent(&path));
         made.map_err(|source| StateError::NotWritable { path: path.clone(), source })?;
         Ok(path)
     }

@@ -136,10 +136,9 @@ impl Fleets {
 
 /// Written whole or not at all.
 fn write(file: &Path, text: &str) -> Result<(), Failure> {
-    let draft = file.with_extension(format!("{}.new", std::process::id()));
-    let folder = file.parent().unwrap_or(file);
-    let written = fs::create_dir_all(folder).and_then(|()| fs::write(&draft, text));
-    written.and_then(|()| fs::rename(&draft, file)).map_err(failed("write", file))
+    let made = fs::create_dir_all(file.parent().unwrap_or(file));
+    made.and_then(|()| durable::replace(file, text.as_bytes(), durable::PUBLIC))
+        .map_err(failed("write", file))
 }
 
 fn failed(did: &str, path: &Path) -> impl Fn(io::Error) -> Failure {

@@ -32,7 +32,7 @@ impl Order {
         order.retain(|known| known != id && standing.contains(known));
         order.push(id.clone());
         let text: String = order.iter().map(|id| format!("{id}\n")).collect();
-        write::replace(&self.0.join(".order"), &self.0.join(".tmp-order"), text.as_bytes())
+        write::replace(&self.0.join(".order"), text.as_bytes())
     }
 }
 

@@ -70,7 +70,7 @@ impl Originals {
     /// Notes what belongs to a release.
     pub(crate) fn note(&self, release: &ReleaseId, listing: &Listing) -> Result<(), Trouble> {
         let path = self.list(release);
-        write::replace(&path, &self.folder.join("list"), &listing.to_bytes())
+        write::replace(&path, &listing.to_bytes())
     }
 
     /// Bytes and files of the release in `root` of which there is no copy yet.

@@ -96,13 +96,8 @@ pub(crate) fn flush_folder(folder: &Path) -> Result<(), Trouble> {
     File::open(folder).and_then(|folder| folder.sync_all()).map_err(Trouble::io("flush", folder))
 }
 
-/// Puts `text` in the place of `path` in one step. `beside` is a name in the same folder that nobody else uses.
-pub(crate) fn replace(path: &Path, beside: &Path, text: &[u8]) -> Result<(), Trouble> {
-    remove(beside)?;
-    let mut file = create(beside, 0o644)?;
-    file.write_all(text).and_then(|()| file.sync_all()).map_err(Trouble::io("write", beside))?;
-    fs::rename(beside, path).map_err(Trouble::io("replace", path))?;
-    flush_folder(path.parent().unwrap_or(path))
+pub(crate) fn replace(path: &Path, text: &[u8]) -> Result<(), Trouble> {
+    durable::replace(path, text, durable::PUBLIC).map_err(Trouble::io("write", path))
 }
 
 /// Removes whatever is at `path`, read-only folders too. What is not there is removed already.

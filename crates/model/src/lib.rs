@@ -7,6 +7,7 @@
 //! Absent on purpose: I/O, clocks, randomness, async. Time is an argument, and random values arrive in commands.
 
 pub mod advice;
+mod backoff;
 pub mod fleet;
 pub mod forming;
 pub mod host;
@@ -22,6 +23,7 @@ pub mod signature;
 pub mod text;
 pub mod time;
 
+pub use backoff::Backoff;
 pub use ids::{ClusterId, Fence, HostId, Incarnation, Revision, RolloutId, ServiceName};
 pub use policy::Policy;
 pub use release::{Release, ReleaseId, StageProgress};

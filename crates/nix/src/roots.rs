@@ -93,18 +93,10 @@ impl Roots {
         }
     }
 
-    /// In one step, and flushed.
     fn write_order(&self, order: &[ReleaseId]) -> Result<(), Trouble> {
         let text: String = order.iter().map(|id| format!("{id}\n")).collect();
-        let (path, beside) = (self.folder.join(".order"), self.folder.join(".tmp-order"));
-        let write = || -> std::io::Result<()> {
-            let mut file = OpenOptions::new().write(true).create(true).truncate(true).open(&beside)?;
-            file.write_all(text.as_bytes())?;
-            file.sync_all()?;
-            fs::rename(&beside, &path)
-        };
-        write().map_err(Trouble::io("write", &path))?;
-        flush(&self.folder)
+        let path = self.folder.join(".order");
+        durable::replace(&path, text.as_bytes(), durable::PUBLIC).map_err(Trouble::io("write", &path))
     }
 
     /// Whoever panicked with it held a whole set.

@@ -199,13 +199,9 @@ impl RecordFile {
 
     fn write(&self, record: &Record) -> io::Result<()> {
         let body = serde_json::to_string(record)?;
-        let new = self.dir.join("record.new");
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
         let version = if record.is_plain() { PLAIN } else { VERSION };
-        writeln!(file, "{MAGIC} {version} {sum:016x}\n{body}", sum = checksum(body.as_bytes()))?;
-        file.sync_all()?;
-        fs::rename(&new, self.path())?;
-        File::open(&self.dir)?.sync_all()
+        let text = format!("{MAGIC} {version} {sum:016x}\n{body}\n", sum = checksum(body.as_bytes()));
+        durable::replace(&self.path(), text.as_bytes(), durable::PRIVATE)
     }
 }
 

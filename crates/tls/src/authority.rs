@@ -230,7 +230,6 @@ pub(crate) fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), Author
 
 /// Written whole or not at all: an agent may read it just now.
 fn replace(path: &Path, text: &str) -> Result<(), AuthorityError> {
-    let draft = path.with_extension("new");
-    let written = fs::write(&draft, text).and_then(|()| fs::rename(&draft, path));
+    let written = durable::replace(path, text.as_bytes(), durable::PUBLIC);
     written.map_err(|source| AuthorityError::File { did: "write", path: path.to_owned(), source })
 }

@@ -171,16 +171,10 @@ impl Book {
 
     fn save(&self) {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
-        let draft = self.file.with_extension(format!("{}.new", std::process::id()));
-        let write = || -> io::Result<()> {
-            let text = serde_json::to_vec(&*self.lock())?;
-            let mut file = File::create(&draft)?;
-            file.write_all(&text).and_then(|()| file.sync_all())?;
-            fs::rename(&draft, &self.file)
-        };
-        // What is not written down is asked for again after the next start.
-        if write().is_err() {
-            let _ = fs::remove_file(&draft);
+        let text = serde_json::to_vec(&*self.lock()).map_err(io::Error::from);
+        // After a restart the fleet is asked again, so a failure is no reason to refuse a caller.
+        if let Err(error) = text.and_then(|text| durable::replace(&self.file, &text, durable::PUBLIC)) {
+            tracing::warn!(%error, file = %self.file.display(), "known keys and bans are not saved");
         }
     }
 

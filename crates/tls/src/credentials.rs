@@ -232,12 +232,13 @@ impl Credentials {
         if !announce(renewal).await {
             return Ok(false);
         }
-        fs::write(&kept, text).map_err(|source| FilesError::Write { path: kept, source })?;
+        durable::replace(&kept, &text, durable::PUBLIC)
+            .map_err(|source| FilesError::Write { path: kept, source })?;
         let loaded = Arc::new(self.sources.load(Some(next))?);
         let failed = |source| FilesError::Write { path: file.clone(), source };
         fs::rename(&waiting, file).map_err(failed)?;
         *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = loaded;
-        key::sync_name(file).map_err(failed).map(|()| true)
+        durable::sync_parent(file).map_err(failed).map(|()| true)
     }
 
     /// Whether the fleet has ended plaintext.

@@ -81,7 +81,9 @@ impl Key {
             let key = KeyPair::generate().map_err(|error| unfit(&error))?;
             let written =
                 authority::write_new(&draft, &key.serialize_pem(), 0o600).map_err(std::io::Error::other);
-            let linked = written.and_then(|()| fs::hard_link(&draft, path)).and_then(|()| sync_name(path));
+            // A host that came back from a power failure with another key would be refused.
+            let linked =
+                written.and_then(|()| fs::hard_link(&draft, path)).and_then(|()| durable::sync_parent(path));
             let _ = fs::remove_file(&draft);
             if !path.exists() {
                 linked.map_err(|source| FilesError::Write { path: path.into(), source })?;
@@ -99,9 +101,4 @@ impl Key {
         let schemes = aws_lc_rs::default_provider().signature_verification_algorithms.supported_schemes();
         self.certified.key.choose_scheme(&schemes)?.sign(&purpose.before(text)).ok()
     }
-}
-
-/// A host that came back from a power failure with another key would be refused.
-pub(crate) fn sync_name(path: &Path) -> std::io::Result<()> {
-    path.parent().map_or(Ok(()), |folder| fs::File::open(folder)?.sync_all())
 }

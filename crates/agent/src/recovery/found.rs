@@ -80,7 +80,7 @@ pub fn found(parts: &Parts, record: &Record, founding: Founding) -> Result<Found
     raft::found(&dir, &node, settings.agent.advertise, &cluster, fleet.revision, &fleet).map_err(log)?;
     // The log was begun in a fresh directory.
     let unnamed = |source| FoundError::Place(StateError::NotWritable { path: dir.clone(), source });
-    durable::sync_parent(&dir).map_err(unnamed)?;
+    ::durable::sync_parent(&dir).map_err(unnamed)?;
     // From here on this host is in the new cluster.
     let over = record.gone_over(Succession { cluster: cluster.clone(), predecessors });
     durable::write(&state.forming(), &over).map_err(FoundError::Record)?;

@@ -5,7 +5,6 @@ mod ahead;
 mod describe;
 mod look_ahead;
 mod perform;
-mod precedence;
 mod seen;
 mod sides;
 mod stages;
@@ -135,8 +134,6 @@ where
             if moment_of(&effect).is_some_and(|moment| settings.ends_machine(machine.ledger(), moment)) {
                 break 'events;
             }
-            let queued = machine.ledger().reports.iter().map(|queued| &queued.report);
-            let delay = precedence::delay(&effect, queued);
             match effect {
                 Effect::Persist(remember) => durable::write(&ledger, &Stored::from(*remember))?,
                 Effect::Log(text) => info!(%service, "{text}"),
@@ -144,7 +141,6 @@ where
                     debug!(%service, ?report, "reports");
                     let (link, done, service) = (link.clone(), done.clone(), service.clone());
                     running.spawn(async move {
-                        precedence::wait(delay).await;
                         let act = Act::Report { host: link.host().clone(), service, report };
                         let began = clock::now();
                         let answer = answered(&link, act).await;
@@ -156,7 +152,6 @@ where
                 effect => {
                     let (worlds, done) = (worlds.clone(), done.clone());
                     running.spawn(async move {
-                        precedence::wait(delay).await;
                         if let Some(event) = worlds.perform(effect).await {
                             let _ = done.send(event);
                         }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use model::Backoff;
 use model::{RolloutId, ServiceName};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::{Code, Status, Streaming};
@@ -17,10 +18,8 @@ use crate::{
     v1::{Cursor, events_response, watch_response},
 };
 
-/// Shortest pause after all agents were asked in vain.
-const PAUSE: Duration = Duration::from_millis(100);
-/// Longest such pause.
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// Pauses after all agents were tried without success.
+const BACKOFF: Backoff = Backoff { first: Duration::from_millis(100), max: Duration::from_secs(1) };
 /// Time between two words on what is waited for, while they stay the same.
 const WORD: Duration = Duration::from_secs(10);
 /// How long no agent may answer before that is said.
@@ -120,7 +119,7 @@ pub(super) struct Resuming<S: Source> {
     quiet: Option<Quiet>,
     /// Until when the present agent may go without a quorum.
     turn_ends: Option<Instant>,
-    pause: Duration,
+    retries: u32,
     /// What agents said in this round who do not know who asks.
     unknown: Vec<ClientError>,
     over: bool,
@@ -161,7 +160,7 @@ impl<S: Source> Resuming<S> {
             gives_up: true,
             quiet: None,
             turn_ends: None,
-            pause: PAUSE,
+            retries: 0,
             unknown: Vec::new(),
             over: false,
         }
@@ -342,7 +341,7 @@ impl<S: Source> Resuming<S> {
                 Ok(stream) => {
                     self.client.agents.prefer(agent);
                     (self.open, self.opened) = (Some((agent, stream)), Instant::now());
-                    (self.found, self.pause) = (true, PAUSE);
+                    (self.found, self.retries) = (true, 0);
                     self.quiet().attempts.clear();
                     return Ok(());
                 }
@@ -357,8 +356,7 @@ impl<S: Source> Resuming<S> {
         }
         let quiet = self.quiet();
         quiet.attempts = attempts;
-        sleep(self.pause).await;
-        self.pause = (self.pause * 2).min(LONGEST_PAUSE);
+        sleep(BACKOFF.next(&mut self.retries)).await;
         Ok(())
     }
 

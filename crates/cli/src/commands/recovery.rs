@@ -59,21 +59,7 @@ pub(super) async fn backup(context: &mut Context, args: Backup) -> Result<u8, Fa
 
 /// Writes the file whole or not at all, for its owner only: it names every host.
 fn write(path: &Path, content: &[u8]) -> io::Result<()> {
-    let mut draft = path.as_os_str().to_owned();
-    draft.push(format!(".{}.new", std::process::id()));
-    let draft = PathBuf::from(draft);
-    let fill = || {
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&draft)?;
-        file.write_all(content)?;
-        file.sync_all()?;
-        fs::rename(&draft, path)?;
-        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        File::open(dir)?.sync_all()
-    };
-    fill().inspect_err(|_| {
-        // It may not be there at all.
-        let _ = fs::remove_file(&draft);
-    })
+    durable::replace(path, content, durable::PRIVATE)
 }
 
 pub(super) async fn recover(context: &mut Context, args: Recover) -> Result<u8, Failure> {

@@ -3,29 +3,22 @@
 use std::time::Duration;
 
 use super::event::Ticket;
+use crate::Backoff;
 use crate::Timestamp;
 
-/// How the pauses grow.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Backoff {
-    pub(super) first: Duration,
-    pub(super) most: Duration,
-}
+/// For the store: fetching again is expensive.
+pub(super) const STAGE_BACKOFF: Backoff =
+    Backoff { first: Duration::from_secs(1), max: Duration::from_secs(30) };
+/// For the balancer, whose API throttles.
+pub(super) const BALANCER_BACKOFF: Backoff =
+    Backoff { first: Duration::from_millis(500), max: Duration::from_secs(15) };
+/// For the keeper, which is local.
+pub(super) const KEEPER_BACKOFF: Backoff =
+    Backoff { first: Duration::from_millis(200), max: Duration::from_secs(5) };
 
-impl Backoff {
-    /// For the store: fetching again costs much.
-    pub(super) const STAGE: Self = Self { first: Duration::from_secs(1), most: Duration::from_secs(30) };
-    /// For the balancer: its API throttles.
-    pub(super) const BALANCER: Self =
-        Self { first: Duration::from_millis(500), most: Duration::from_secs(15) };
-    /// For the keeper, which is a neighbour.
-    pub(super) const KEEPER: Self = Self { first: Duration::from_millis(200), most: Duration::from_secs(5) };
-
-    /// The pause after so many failures: doubled with each, a fifth more or less by `seed`.
-    pub(super) fn pause(self, failures: u32, seed: u64) -> Duration {
-        let doubled = self.first.saturating_mul(2_u32.saturating_pow(failures.min(16)));
-        doubled.min(self.most) * spread(seed, failures) / 100
-    }
+/// The backoff's pause, up to a fifth longer or shorter by `seed`.
+pub(super) fn jittered(backoff: Backoff, failures: u32, seed: u64) -> Duration {
+    backoff.pause(failures) * spread(seed, failures) / 100
 }
 
 /// A number from 80 to 120 that looks drawn, but is the same for the same input.
@@ -162,7 +155,7 @@ impl Call {
 
     /// The answer was a fault: the call is made again after a pause.
     pub(super) fn failed(&mut self, trouble: String, now: Timestamp, backoff: Backoff, seed: u64) {
-        self.state = State::Due(now + backoff.pause(self.failures, seed));
+        self.state = State::Due(now + jittered(backoff, self.failures, seed));
         self.failures += 1;
         self.trouble = Some(trouble);
         self.failing.get_or_insert(now);
@@ -199,12 +192,12 @@ mod tests {
 
     #[test]
     fn pauses_double_up_to_the_limit_and_differ_between_hosts() {
-        let pauses: Vec<_> = (0..8).map(|n| Backoff::STAGE.pause(n, 7).as_millis()).collect();
+        let pauses: Vec<_> = (0..8).map(|n| jittered(STAGE_BACKOFF, n, 7).as_millis()).collect();
         for (n, pause) in pauses.iter().enumerate() {
             let plain = (1000 << n).min(30_000);
             assert!((plain * 8 / 10..=plain * 12 / 10).contains(pause), "after {n} failures: {pause} ms");
         }
-        let other: Vec<_> = (0..8).map(|n| Backoff::STAGE.pause(n, 8).as_millis()).collect();
+        let other: Vec<_> = (0..8).map(|n| jittered(STAGE_BACKOFF, n, 8).as_millis()).collect();
         assert_ne!(pauses, other);
     }
 
@@ -245,7 +238,7 @@ mod tests {
         let fails = |call: &mut Call, ms| {
             call.sent(Ticket(1));
             assert!(call.answered(Ticket(1)));
-            call.failed("no route".into(), Timestamp(ms), Backoff::STAGE, 7);
+            call.failed("no route".into(), Timestamp(ms), STAGE_BACKOFF, 7);
         };
         fails(&mut call, 10);
         fails(&mut call, 5_000);

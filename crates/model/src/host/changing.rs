@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{
     Host, Side,
-    call::Backoff,
+    call::{KEEPER_BACKOFF, STAGE_BACKOFF},
     effect::Effect,
     event::{Denied, Ticket},
     frozen::Frozen,
@@ -310,7 +310,7 @@ impl Host {
             self.calls.query_staged.plan(now);
             self.wait.denied = Some(Denial { release, reason: reason.clone() });
         }
-        let backoff = if last { Backoff::STAGE } else { Backoff::KEEPER };
+        let backoff = if last { STAGE_BACKOFF } else { KEEPER_BACKOFF };
         self.calls.act.failed(reason, now, backoff, self.setup.seed);
     }
 

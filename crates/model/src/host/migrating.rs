@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{
     Host,
-    call::Backoff,
+    call::{KEEPER_BACKOFF, STAGE_BACKOFF},
     effect::Effect,
     event::{Denied, Ticket},
     ledger::{Freezes, MigrationNote, MigrationProgress},
@@ -313,7 +313,7 @@ impl Host {
     fn migrate_again(&mut self, trouble: String, now: Timestamp) {
         self.seen.asked = false;
         self.calls.observe.plan(now);
-        self.calls.migrate.failed(trouble, now, Backoff::STAGE, self.setup.seed);
+        self.calls.migrate.failed(trouble, now, STAGE_BACKOFF, self.setup.seed);
     }
 
     pub(super) fn migration_stopped(
@@ -334,7 +334,7 @@ impl Host {
             Err(Denied::Fault(fault)) => fault.text,
         };
         self.calls.observe.plan(now);
-        self.calls.stop_migration.failed(trouble, now, Backoff::KEEPER, self.setup.seed);
+        self.calls.stop_migration.failed(trouble, now, KEEPER_BACKOFF, self.setup.seed);
     }
 
     /// What is to be looked at when, of a migration.

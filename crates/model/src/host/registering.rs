@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{
     Host, TargetHealth,
-    call::Backoff,
+    call::BALANCER_BACKOFF,
     event::{FaultSeen, Ticket},
     outside::FaultKind,
     phase::Step,
@@ -81,7 +81,7 @@ impl Host {
                 if fault.kind == FaultKind::Permanent {
                     self.wait.denied = Some(Denial { release: false, reason: fault.text.clone() });
                 }
-                self.calls.act.failed(fault.text, now, Backoff::BALANCER, self.setup.seed);
+                self.calls.act.failed(fault.text, now, BALANCER_BACKOFF, self.setup.seed);
                 // It may have worked, and only the answer was lost.
                 self.calls.standing.plan(now + POLL_LEAST);
             }

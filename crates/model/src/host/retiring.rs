@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Host,
-    call::Backoff,
+    call::{BALANCER_BACKOFF, KEEPER_BACKOFF},
     effect::Effect,
     event::{Denied, FaultSeen},
     outside::{FaultKind, Observation, TargetHealth},
@@ -211,7 +211,7 @@ impl Host {
                     text.push_str("; fix that, or deregister the target by hand");
                     self.calls.other_standing.plan(now + POLL_LEAST);
                 }
-                self.calls.other_act.failed(text, now, Backoff::BALANCER, self.setup.seed);
+                self.calls.other_act.failed(text, now, BALANCER_BACKOFF, self.setup.seed);
             }
         }
     }
@@ -220,7 +220,7 @@ impl Host {
         let standing = match result {
             Ok(standing) => standing,
             Err(fault) => {
-                return self.calls.other_standing.failed(fault.text, now, Backoff::BALANCER, self.setup.seed);
+                return self.calls.other_standing.failed(fault.text, now, BALANCER_BACKOFF, self.setup.seed);
             }
         };
         self.calls.other_standing.worked();
@@ -269,7 +269,7 @@ impl Host {
                 format!("stop: the supervisor has seen fence {newest}, which is newer")
             }
         };
-        self.calls.other_act.failed(trouble, now, Backoff::KEEPER, self.setup.seed);
+        self.calls.other_act.failed(trouble, now, KEEPER_BACKOFF, self.setup.seed);
     }
 
     /// A drain that outlasts its deadline is told, and not cut short: the process may still get requests.

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use super::{
     Host,
-    call::Backoff,
+    call::{BALANCER_BACKOFF, KEEPER_BACKOFF},
     event::{FaultSeen, Miss, Ticket},
     frozen::Frozen,
     outside::{Exit, Observation, Process, TargetHealth},
@@ -222,7 +222,7 @@ impl Host {
                     self.resume(now);
                 }
             }
-            Err(fault) => self.calls.observe.failed(fault.text, now, Backoff::KEEPER, self.setup.seed),
+            Err(fault) => self.calls.observe.failed(fault.text, now, KEEPER_BACKOFF, self.setup.seed),
         }
     }
 
@@ -315,7 +315,7 @@ impl Host {
             }
             Err(fault) => {
                 self.wait.standing_ok = false;
-                self.calls.standing.failed(fault.text, now, Backoff::BALANCER, self.setup.seed);
+                self.calls.standing.failed(fault.text, now, BALANCER_BACKOFF, self.setup.seed);
             }
         }
     }
@@ -329,7 +329,7 @@ impl Host {
             Err(Miss::Service(why)) => Err(why),
             // Not a word about the service, good or bad.
             Err(Miss::Unasked(why)) => {
-                return self.calls.probe.failed(why, now, Backoff::KEEPER, self.setup.seed);
+                return self.calls.probe.failed(why, now, KEEPER_BACKOFF, self.setup.seed);
             }
         };
         self.calls.probe.worked();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Host,
-    call::Backoff,
+    call::{STAGE_BACKOFF, jittered},
     effect::Effect,
     event::{FaultSeen, Ticket},
 };
@@ -57,7 +57,7 @@ impl Host {
                 self.calls.query_staged.worked();
                 self.seen.staged = Some(staged);
             }
-            Err(fault) => self.calls.query_staged.failed(fault.text, now, Backoff::STAGE, self.setup.seed),
+            Err(fault) => self.calls.query_staged.failed(fault.text, now, STAGE_BACKOFF, self.setup.seed),
         }
     }
 
@@ -80,7 +80,8 @@ impl Host {
             Err(fault) => {
                 let before = self.staging.troubles.remove(&release);
                 let failures = before.as_ref().map_or(0, |before| before.failures);
-                let again = if signed { now } else { now + Backoff::STAGE.pause(failures, self.setup.seed) };
+                let again =
+                    if signed { now } else { now + jittered(STAGE_BACKOFF, failures, self.setup.seed) };
                 let told = before.is_some_and(|before| before.told && before.reason == fault.text);
                 let trouble = Trouble { failures: failures + 1, reason: fault.text, again, told };
                 self.staging.troubles.insert(release, trouble);
@@ -184,7 +185,7 @@ impl Host {
                     staged.retain(|release| !removed.contains(release));
                 }
             }
-            Err(fault) => self.calls.collect.failed(fault.text, now, Backoff::STAGE, self.setup.seed),
+            Err(fault) => self.calls.collect.failed(fault.text, now, STAGE_BACKOFF, self.setup.seed),
         }
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{
     Host, Side,
-    call::Backoff,
+    call::KEEPER_BACKOFF,
     effect::Effect,
     event::{Denied, Ticket},
     outside::{Process, TargetHealth},
@@ -262,7 +262,7 @@ impl Host {
                 format!("keep it running: the supervisor has seen fence {newest}, which is newer")
             }
         };
-        self.calls.keep.failed(trouble, now, Backoff::KEEPER, self.setup.seed);
+        self.calls.keep.failed(trouble, now, KEEPER_BACKOFF, self.setup.seed);
     }
 
     pub(super) fn watch_standing_pause(&self) -> Option<Duration> {

@@ -5,15 +5,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use model::Backoff;
 use ports::supervisor::Exit;
 use tokio::{sync::oneshot, task::JoinHandle};
 
 use crate::{processes::Identity, protocol::Reply};
 
-/// First pause before a service that ended unasked is started again. Doubles with each quick end.
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-/// Longest pause before a restart.
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+/// Pauses before a service that exited by itself is restarted.
+const BACKOFF: Backoff = Backoff { first: Duration::from_millis(100), max: Duration::from_secs(10) };
 /// A service that ran this long is not in a loop of crashes.
 const STEADY_AFTER: Duration = Duration::from_secs(30);
 
@@ -36,7 +35,8 @@ pub(super) struct ProcessSlot {
     pub(super) stopping: Option<Stopping>,
     /// When it is started again.
     pub(super) restart_at: Option<Instant>,
-    pause: Duration,
+    /// Restarts since it last ran for long.
+    quick_restarts: u32,
 }
 
 /// A stop under way.
@@ -62,7 +62,7 @@ impl ProcessSlot {
             started: Instant::now(),
             stopping: None,
             restart_at: None,
-            pause: FIRST_PAUSE,
+            quick_restarts: 0,
         }
     }
 
@@ -89,16 +89,15 @@ impl ProcessSlot {
     /// Plans the next start, later with each quick end.
     pub(super) fn plan_restart(&mut self, now: Instant) {
         if now.duration_since(self.started) >= STEADY_AFTER {
-            self.pause = FIRST_PAUSE;
+            self.quick_restarts = 0;
         }
-        self.restart_at = Some(now + self.pause);
-        self.pause = (self.pause * 2).min(LONGEST_PAUSE);
+        self.restart_at = Some(now + BACKOFF.next(&mut self.quick_restarts));
     }
 
     /// Forgets restarts: a caller decides anew.
     pub(super) fn calm(&mut self) {
         self.restart_at = None;
-        self.pause = FIRST_PAUSE;
+        self.quick_restarts = 0;
     }
 }
 
@@ -118,6 +117,6 @@ mod tests {
         assert_eq!(pauses, [100, 200, 400, 800, 1600, 3200, 6400, 10_000, 10_000]);
         let now = lane.started + STEADY_AFTER;
         lane.plan_restart(now);
-        assert_eq!(lane.restart_at.unwrap().duration_since(now), FIRST_PAUSE);
+        assert_eq!(lane.restart_at.unwrap().duration_since(now), BACKOFF.first);
     }
 }

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use channel::Pointer;
 use model::{
-    ServiceName,
+    Backoff, ServiceName,
     fleet::{Act, ChannelWord, Found, Heard, Operator, Refusal, Reply, Request},
     output::redact,
 };
@@ -248,8 +248,7 @@ fn tidy(reason: &str) -> String {
 
 /// Time until the next look, or try: longer with each that failed, up to a minute.
 fn pause(poll: Duration, failures: u32) -> Duration {
-    let grown = poll.saturating_mul(1 << failures.min(10)).min(PATIENT.max(poll));
-    grown.mul_f64(rand::random_range(0.9..1.1))
+    Backoff { first: poll, max: PATIENT.max(poll) }.pause(failures).mul_f64(rand::random_range(0.9..1.1))
 }
 
 #[cfg(test)]

@@ -1,0 +1,120 @@
+//! Replaces files atomically and durably.
+//!
+//! Promise: readers, and the disk after a crash, have either the old content or the new one.
+//!
+//! Absent on purpose: locks. Threads that replace the same file must take turns; processes need not.
+
+use std::{
+    ffi::OsString,
+    fs::{self, File, OpenOptions},
+    io::{self, Write as _},
+    os::unix::fs::OpenOptionsExt as _,
+    path::{Path, PathBuf},
+};
+
+use tokio::runtime::{Handle, RuntimeFlavor};
+
+/// The mode of a file that only its owner may read.
+pub const PRIVATE: u32 = 0o600;
+/// The mode of a file that all may read, unless the umask forbids it.
+pub const PUBLIC: u32 = 0o644;
+
+/// Replaces or creates a file. The content and the name are on disk when this returns.
+///
+/// # Errors
+/// The file cannot be written, and then it is unchanged; or its directory cannot be flushed.
+pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+    let temporary = temporary(path);
+    // A crashed process with the same pid may have left one. `create_new` follows no link that was planted there.
+    let _ = fs::remove_file(&temporary);
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
+    let written = file.write_all(content).and_then(|()| file.sync_all());
+    if let Err(error) = written.and_then(|()| fs::rename(&temporary, path)) {
+        let _ = fs::remove_file(&temporary);
+        return Err(error);
+    }
+    sync_parent(path)
+}
+
+/// The directory store removes files with this prefix that a crash has left.
+fn temporary(path: &Path) -> PathBuf {
+    let mut name = OsString::from(format!(".tmp-{}-", std::process::id()));
+    name.push(path.file_name().unwrap_or_default());
+    path.with_file_name(name)
+}
+
+/// Flushes the directory that contains `path`, which makes a new or changed name durable.
+///
+/// # Errors
+/// The directory cannot be opened or flushed.
+pub fn sync_parent(path: &Path) -> io::Result<()> {
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
+}
+
+/// Runs disk I/O on this thread, while another thread takes over its tasks. Unlike `spawn_blocking`, the caller cannot be cancelled
+/// halfway. On a single-threaded runtime all tasks wait.
+pub fn blocking<T>(work: impl FnOnce() -> T) -> T {
+    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
+        _ => work(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        os::unix::fs::{MetadataExt as _, symlink},
+        sync::mpsc,
+        time::Duration,
+    };
+
+    use super::*;
+
+    fn names(dir: &Path) -> Vec<OsString> {
+        fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name()).collect()
+    }
+
+    #[test]
+    fn a_file_gets_the_new_content_and_mode_and_an_open_reader_keeps_the_old() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("key");
+        replace(&path, b"old", PUBLIC).unwrap();
+        let reader = File::open(&path).unwrap();
+        replace(&path, b"new", PRIVATE).unwrap();
+        assert_eq!(io::read_to_string(reader).unwrap(), "old");
+        assert_eq!(fs::read(&path).unwrap(), b"new");
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, PRIVATE);
+        assert_eq!(names(dir.path()), ["key"]);
+    }
+
+    #[test]
+    fn a_failure_leaves_no_temporary_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("directory");
+        fs::create_dir(&path).unwrap();
+        replace(&path, b"new", PUBLIC).unwrap_err();
+        assert_eq!(names(dir.path()), ["directory"]);
+    }
+
+    #[test]
+    fn a_link_at_the_temporary_name_is_not_followed() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, other) = (dir.path().join("backup"), dir.path().join("other"));
+        fs::write(&other, "untouched").unwrap();
+        symlink(&other, temporary(&path)).unwrap();
+        replace(&path, b"new", PRIVATE).unwrap();
+        assert_eq!(fs::read(&other).unwrap(), b"untouched");
+        assert_eq!(fs::read(&path).unwrap(), b"new");
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn other_tasks_run_while_one_blocks() {
+        let waiting = tokio::spawn(async {
+            let (done, other) = mpsc::channel();
+            tokio::spawn(async move { done.send(()) });
+            blocking(|| other.recv_timeout(Duration::from_secs(30)))
+        });
+        waiting.await.unwrap().expect("the only worker is blocked");
+    }
+}
