@@ -17,71 +17,36 @@
 //!   are not used: one that was set back would give old fences.
 //! - Hosts of the old cluster move to the new one when they hear of it, also a majority that was only cut off. There is
 //!   no other rule that cannot split the fleet. With TLS such a majority first wants the word of a member or of two
-//!   hosts (`recovery::doubt`), and until then there are two clusters.
+//!   hosts (`cluster::recovery::doubt`), and until then there are two clusters.
 //! - An agent that moves restarts itself with `exec`. It keeps its pid, so a service manager does not notice, and no
 //!   task goes on for the old cluster.
 
-pub mod channels;
-pub mod clock;
-pub mod configuration;
-pub mod core;
-pub mod durable;
-mod environment;
-pub mod feed;
-pub mod forming;
-pub mod grpc;
-pub mod instances;
-pub mod keys;
-pub mod leader;
-pub mod link;
-pub mod logs;
-pub mod member;
-pub mod members;
-pub mod preflight;
-pub mod program;
-pub mod recovery;
-pub mod run;
-pub mod secrets;
-mod security;
-pub mod shell;
-pub mod state;
-pub mod static_inventory;
-pub mod stores;
-pub mod stream_limits;
-
-mod installed;
-mod leaving;
-mod leftovers;
-mod log_writer;
-mod look;
-mod masks;
-mod metadata;
-mod moved;
-mod order;
-mod outside;
-mod pace;
-#[cfg(test)]
-mod pair;
-mod people;
+mod adapters;
+mod cluster;
+mod configuration;
+mod context;
+mod grpc;
+mod leader;
 mod services;
-mod signatures;
-mod sources;
-mod taken;
+mod startup;
+mod tasks;
+mod trust;
 
 use model::{HostId, fleet::Declaration};
 use raft::{InvalidNodeId, NodeId};
+
+pub use self::startup::command_line::main;
 
 /// The name of a host's node: of the host *and* of its state directory, so that a host that comes back empty is another node.
 ///
 /// # Errors
 /// The state is no UUID in its simple form.
-pub fn node_id(host: &HostId, state: &str) -> Result<NodeId, InvalidNodeId> {
+pub(crate) fn node_id(host: &HostId, state: &str) -> Result<NodeId, InvalidNodeId> {
     format!("{host}.{state}").parse()
 }
 
 /// The host of a node.
-#[must_use]
-pub fn host_of(node: &str) -> Option<HostId> {
+pub(crate) fn host_of(node: &str) -> Option<HostId> {
     node.rsplit_once('.')?.0.parse().ok()
 }
 
@@ -90,7 +55,7 @@ fn declaration(service: &config::Service) -> Declaration {
     Declaration {
         port: service.address.port(),
         probe: service.probe.as_ref().map(ToString::to_string),
-        balancer: service.balancer.as_ref().map(outside::named),
+        balancer: service.balancer.as_ref().map(adapters::declared),
         channel: service.channel.as_ref().map(|channel| channel.url.to_string()),
     }
 }

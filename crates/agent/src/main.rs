@@ -3,5 +3,5 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    agent::program::main(version::with_commit!())
+    agent::main(version::with_commit!())
 }

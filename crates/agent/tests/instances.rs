@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use agent::instances::{Count, Supervisors, address_of, dir_of};
+use host::instances::{Count, Supervisors, address_of, dir_of};
 use model::{Fence, Incarnation, Revision};
 use ports::{
     Supervisor,

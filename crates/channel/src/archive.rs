@@ -45,6 +45,7 @@ impl Http {
     }
 }
 
+#[ports::async_trait]
 impl Body for Arriving {
     async fn next(&mut self) -> Result<Option<Bytes>, Fault> {
         while let Some(frame) = self.body.frame().await {

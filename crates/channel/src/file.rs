@@ -39,6 +39,7 @@ impl Drop for Ends {
     }
 }
 
+#[ports::async_trait]
 impl Channel for File {
     async fn look(&self, _: Option<&str>) -> Result<Poll, Fault> {
         let path = self.path.clone();

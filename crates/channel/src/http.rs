@@ -123,6 +123,7 @@ async fn read(response: Response<Incoming>, authority: &str) -> Result<Poll, Fai
     Ok(Poll::Content(Said { bytes, tag }))
 }
 
+#[ports::async_trait]
 impl Channel for Http {
     async fn look(&self, known: Option<&str>) -> Result<Poll, Fault> {
         let answered = timeout(LIMIT, self.get(known)).await.unwrap_or(Err(Failed::Late));

@@ -149,6 +149,7 @@ async fn blocking<T: Send + 'static>(
     }
 }
 
+#[ports::async_trait]
 impl ReleaseStore for Store {
     async fn resolve(&self, source: &str) -> Result<Release, NotARelease> {
         let next = "push a directory that every host can read, with an executable bin/serve";

@@ -180,6 +180,7 @@ fn name(target: &Target) -> TargetName {
     TargetName { host: target.host.clone(), address: target.address }
 }
 
+#[ports::async_trait]
 impl Balancer for Client {
     async fn join(&self, target: &Target) -> Result<(), Fault> {
         let verb = format!("register {} in", target.host);

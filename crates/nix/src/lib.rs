@@ -186,6 +186,7 @@ impl Inner {
     }
 }
 
+#[ports::async_trait]
 impl ReleaseStore for Store {
     async fn resolve(&self, source: &str) -> Result<Release, NotARelease> {
         let attempted = || format!("resolve {source}");

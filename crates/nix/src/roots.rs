@@ -3,8 +3,8 @@
 
 use std::{
     collections::BTreeSet,
-    fs::{self, File, OpenOptions},
-    io::{ErrorKind, Write as _},
+    fs,
+    io::ErrorKind,
     path::{Path, PathBuf},
     sync::{Mutex, MutexGuard, PoisonError},
 };
@@ -103,10 +103,6 @@ impl Roots {
     fn changed(&self) -> MutexGuard<'_, BTreeSet<ReleaseId>> {
         self.changed.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-fn flush(folder: &Path) -> Result<(), Trouble> {
-    File::open(folder).and_then(|folder| folder.sync_all()).map_err(Trouble::io("flush", folder))
 }
 
 #[cfg(test)]

@@ -3,8 +3,13 @@
 pub mod contract;
 pub mod fake;
 
-use std::{future::Future, net::SocketAddr, time::Duration};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
 
+use async_trait::async_trait;
 use model::HostId;
 pub use model::host::TargetHealth;
 
@@ -20,30 +25,55 @@ pub struct Target {
 }
 
 /// Admits and drains one target of one service. What every implementation owes is written in [`contract`].
+#[async_trait]
 pub trait Balancer: Send + Sync + 'static {
     /// Registers the target. Doing it twice is doing it once; during a drain it ends the drain.
-    fn join(&self, target: &Target) -> impl Future<Output = Result<(), Fault>> + Send;
+    async fn join(&self, target: &Target) -> Result<(), Fault>;
     /// Deregisters the target, which starts its drain. Doing it twice is doing it once. Returns how long the drain takes at the most from now,
     /// where the balancer says so.
-    fn leave(&self, target: &Target) -> impl Future<Output = Result<Option<Duration>, Fault>> + Send;
+    async fn leave(&self, target: &Target) -> Result<Option<Duration>, Fault>;
     /// Asks what the balancer says of the target now.
-    fn standing(&self, target: &Target) -> impl Future<Output = Result<TargetHealth, Fault>> + Send;
+    async fn standing(&self, target: &Target) -> Result<TargetHealth, Fault>;
     /// The same, where an answer that was given to somebody else will do, if it is no older than `age`. Returns how old it is.
-    fn standing_within(
+    async fn standing_within(
         &self,
         target: &Target,
         age: Duration,
-    ) -> impl Future<Output = Result<(TargetHealth, Duration), Fault>> + Send {
+    ) -> Result<(TargetHealth, Duration), Fault> {
         let _ = age;
-        async { Ok((self.standing(target).await?, Duration::ZERO)) }
+        Ok((self.standing(target).await?, Duration::ZERO))
     }
     /// Looks whether the target could be admitted and drained, and changes nothing: its group is there and gets requests, and this host may
     /// ask about it. Registered or not makes no difference, nor does the port.
-    fn check(&self, target: &Target) -> impl Future<Output = Result<(), Fault>> + Send;
+    async fn check(&self, target: &Target) -> Result<(), Fault>;
     /// Why it could not tell the health of two targets of one host apart, with the way out; none if it can.
-    fn objection_to_two(&self) -> impl Future<Output = Result<Option<String>, Fault>> + Send {
-        async { Ok(None) }
+    async fn objection_to_two(&self) -> Result<Option<String>, Fault> {
+        Ok(None)
     }
+}
+
+/// Calls about whole groups of targets, which the leader makes for all hosts because they share a rate limit.
+#[async_trait]
+pub trait BalancerGroups: Send + Sync + 'static {
+    /// A target's health in `group`, from an answer that is at most `age` old, and that answer's age. The target's port is the group's.
+    async fn health(
+        &self,
+        group: &str,
+        target: &Target,
+        age: Duration,
+    ) -> Result<(TargetHealth, Duration), Fault>;
+
+    /// Deregisters the unhealthy targets that `group` has at `port` of these addresses.
+    async fn sweep(&self, group: &str, port: u16, addresses: &BTreeSet<IpAddr>) -> Result<Swept, Fault>;
+}
+
+/// The result of [`BalancerGroups::sweep`]. Targets are written `address:port`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Swept {
+    /// The targets that were deregistered.
+    pub deregistered: Vec<String>,
+    /// The targets that stay, because they are not unhealthy.
+    pub remaining: Vec<String>,
 }
 
 /// What is said of several targets, or of one in several groups, as one: absent only if all are, in service only if all are, and never better

@@ -1,8 +1,9 @@
 //! Where CI leaves word of what it has released, to be read there.
 
-use std::{fmt, future::Future, path::PathBuf, str::FromStr};
+use std::{fmt, path::PathBuf, str::FromStr};
 
 use crate::Fault;
+use async_trait::async_trait;
 
 /// Most that is read of what a channel says, in bytes. Whoever reads hands on one byte more, so that it shows.
 pub const LIMIT_BYTES: usize = 16 << 10;
@@ -28,9 +29,10 @@ pub struct Said {
 }
 
 /// Reads what somebody left.
+#[async_trait]
 pub trait Channel: Send + Sync + 'static {
     /// Looks at it. `known` is the tag of what was seen last.
-    fn look(&self, known: Option<&str>) -> impl Future<Output = Result<Poll, Fault>> + Send;
+    async fn look(&self, known: Option<&str>) -> Result<Poll, Fault>;
 }
 
 /// Where a channel is.

@@ -1,7 +1,8 @@
 //! Who should be in the fleet.
 
-use std::{collections::BTreeSet, future::Future, net::SocketAddr};
+use std::{collections::BTreeSet, net::SocketAddr};
 
+use async_trait::async_trait;
 use model::HostId;
 
 use crate::Fault;
@@ -38,9 +39,20 @@ pub fn present(listed: &[Listed]) -> impl Iterator<Item = SocketAddr> + '_ {
 }
 
 /// Lists the fleet's hosts. An error, an empty or a partial answer never removes anybody.
+#[async_trait]
 pub trait Inventory: Send + Sync + 'static {
     /// All hosts that the inventory knows now.
-    fn list(&self) -> impl Future<Output = Result<Vec<Listed>, Fault>> + Send;
+    async fn list(&self) -> Result<Vec<Listed>, Fault>;
+    /// Whether all hosts share one rate limit, so that the leader should ask for them.
+    fn is_shared(&self) -> bool {
+        false
+    }
+
+    /// Whether [`Listed::launched`] is a time in seconds, and not only an order.
+    fn has_launch_times(&self) -> bool {
+        false
+    }
+
     /// Whether this agent asks for all hosts from now on, or for itself alone, as each of them does. Whoever pays for questions may answer the first more
     /// often.
     fn ask_for_all(&self, all: bool) {
@@ -48,11 +60,8 @@ pub trait Inventory: Send + Sync + 'static {
     }
     /// Those of `hosts`, none of which is listed, that are gone for good, as far as the inventory knows by now. It may find out behind this: ask
     /// again. Not to be named is no evidence of anything.
-    fn terminated(
-        &self,
-        hosts: &BTreeSet<HostId>,
-    ) -> impl Future<Output = Result<BTreeSet<HostId>, Fault>> + Send {
+    async fn terminated(&self, hosts: &BTreeSet<HostId>) -> Result<BTreeSet<HostId>, Fault> {
         let _ = hosts;
-        async { Ok(BTreeSet::new()) }
+        Ok(BTreeSet::new())
     }
 }

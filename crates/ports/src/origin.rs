@@ -1,7 +1,6 @@
 //! Where archives of releases lie, to be read from any byte on.
 
-use std::future::Future;
-
+use async_trait::async_trait;
 pub use bytes::Bytes;
 
 use crate::{Fault, FaultKind, channel::Address};
@@ -28,29 +27,33 @@ pub struct Head {
 
 /// An archive that is being read.
 #[derive(Debug)]
-pub struct Opened<B> {
+pub struct Opened<B = Box<dyn Body>> {
     /// What was said of it.
     pub head: Head,
     /// Its bytes.
     pub body: B,
 }
 
+impl<B: Body> Opened<B> {
+    /// Erases the type of the body.
+    #[must_use]
+    pub fn boxed(self) -> Opened {
+        Opened { head: self.head, body: Box::new(self.body) }
+    }
+}
+
 /// The bytes of an archive, as they arrive. Dropped, it is not read any further.
+#[async_trait]
 pub trait Body: Send + 'static {
     /// The next ones; nothing after the last.
-    fn next(&mut self) -> impl Future<Output = Result<Option<Bytes>, Fault>> + Send;
+    async fn next(&mut self) -> Result<Option<Bytes>, Fault>;
 }
 
 /// Reads archives.
+#[async_trait]
 pub trait Origin: Send + Sync + 'static {
-    /// What is read.
-    type Body: Body;
     /// Opens what lies at `address`, and goes on where it was cut off. Answers within seconds, or fails.
-    fn open(
-        &self,
-        address: &Address,
-        resume: Option<&Resume>,
-    ) -> impl Future<Output = Result<Opened<Self::Body>, Fault>> + Send;
+    async fn open(&self, address: &Address, resume: Option<&Resume>) -> Result<Opened, Fault>;
 }
 
 /// What a reader is told whose archive was replaced.

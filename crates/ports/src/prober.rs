@@ -1,7 +1,8 @@
 //! Whether a service answers as it should.
 
-use std::{collections::BTreeMap, fmt, future::Future, net::SocketAddr, time::Duration};
+use std::{collections::BTreeMap, fmt, net::SocketAddr, time::Duration};
 
+use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
 pub mod fake;
@@ -83,13 +84,10 @@ pub enum ProbeFailure {
 }
 
 /// Probes a service once. Never follows redirects, never retries.
+#[async_trait]
 pub trait Prober: Send + Sync + 'static {
     /// Asks once, within the probe's own time-out.
-    fn probe(
-        &self,
-        spec: &ProbeSpec,
-        address: SocketAddr,
-    ) -> impl Future<Output = Result<(), ProbeFailure>> + Send;
+    async fn probe(&self, spec: &ProbeSpec, address: SocketAddr) -> Result<(), ProbeFailure>;
 }
 
 #[cfg(test)]

@@ -2,6 +2,17 @@
 
 use std::{fmt, str::FromStr};
 
+use async_trait::async_trait;
+
+use crate::Fault;
+
+/// Reads secrets from where they are stored.
+#[async_trait]
+pub trait SecretSource: Send + Sync + 'static {
+    /// The whole current value. The caller picks a JSON key out of it.
+    async fn read(&self, secret: &Secret) -> Result<String, Fault>;
+}
+
 /// A secret's address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Secret {

@@ -1,7 +1,8 @@
 //! Where releases come from and where they are kept on a host.
 
-use std::{collections::BTreeSet, fmt, future::Future, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, fmt, path::PathBuf, sync::Arc, time::Duration};
 
+use async_trait::async_trait;
 use model::{Release, ReleaseId, StageProgress};
 
 use crate::Fault;
@@ -56,41 +57,38 @@ impl fmt::Debug for Progress {
 }
 
 /// Keeps releases on this host: fetched, verified and pinned.
+#[async_trait]
 pub trait ReleaseStore: Send + Sync + 'static {
     /// Finds out which release `source` is: its id, and whether it migrates.
-    fn resolve(&self, source: &str) -> impl Future<Output = Result<Release, NotARelease>> + Send;
+    async fn resolve(&self, source: &str) -> Result<Release, NotARelease>;
     /// Begins to fetch what [`Self::resolve`] has to read whole, such as an archive, and waits for it so long at most. Says how far it is, and
     /// nothing once there is nothing left to wait for. It goes on when the caller gives up, and asking again goes on with it.
-    fn prepare(
+    async fn prepare(
         &self,
         _source: &str,
         _patience: Duration,
-    ) -> impl Future<Output = Result<Option<StageProgress>, NotARelease>> + Send {
-        std::future::ready(Ok(None))
+    ) -> Result<Option<StageProgress>, NotARelease> {
+        Ok(None)
     }
     /// Fetches, verifies and pins the release. Doing it twice is doing it once; a half-done attempt is no harm.
     /// `progress` hears how far it is, as often as the store knows.
-    fn stage(&self, release: &Release, progress: &Progress)
-    -> impl Future<Output = Result<(), Fault>> + Send;
+    async fn stage(&self, release: &Release, progress: &Progress) -> Result<(), Fault>;
     /// Verifies a staged release again, and says where its root is. What [`Self::begin`] can put back is no trouble. Done before every use: right before, or while the host
     /// leaves the balancer for it.
-    fn verify(&self, release: &ReleaseId) -> impl Future<Output = Result<PathBuf, Fault>> + Send;
+    async fn verify(&self, release: &ReleaseId) -> Result<PathBuf, Fault>;
     /// A digest of everything that [`Self::verify`] checks, the same on every host: what people sign. It is the id where that is such a digest.
-    fn content(&self, release: &ReleaseId) -> impl Future<Output = Result<String, Fault>> + Send {
-        std::future::ready(Ok(release.to_string()))
+    async fn content(&self, release: &ReleaseId) -> Result<String, Fault> {
+        Ok(release.to_string())
     }
     /// Makes a release that was just verified ready to be run: nothing of it runs here for this service. What was changed in it and can be
     /// put back is put back now.
-    fn begin(&self, _release: &ReleaseId) -> impl Future<Output = Result<(), Fault>> + Send {
-        std::future::ready(Ok(()))
+    async fn begin(&self, _release: &ReleaseId) -> Result<(), Fault> {
+        Ok(())
     }
     /// The releases that are staged. One that [`Self::verify`] has found changed is none of them, until it is staged again: whoever needs it
     /// is to see that.
-    fn staged(&self) -> impl Future<Output = Result<BTreeSet<ReleaseId>, Fault>> + Send;
+    async fn staged(&self) -> Result<BTreeSet<ReleaseId>, Fault>;
     /// Unpins and removes old releases, the least recently staged first, until the store's own limit holds. Those
     /// in `keep` are never removed. Returns what was removed.
-    fn collect(
-        &self,
-        keep: &BTreeSet<ReleaseId>,
-    ) -> impl Future<Output = Result<Vec<ReleaseId>, Fault>> + Send;
+    async fn collect(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, Fault>;
 }

@@ -1,7 +1,8 @@
 //! What runs `bin/serve` and `bin/migrate` so that they outlive the agent.
 
-use std::{future::Future, path::PathBuf, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
+use async_trait::async_trait;
 use model::{Fence, ReleaseId};
 
 use crate::Fault;
@@ -52,47 +53,31 @@ pub enum SupervisorError {
 ///
 /// The service and its migrations are two locks, so each has its own newest fence. Whatever carries an older one is
 /// refused as [`SupervisorError::Stale`]; equal is welcome, so that a caller may ask again.
+#[async_trait]
 pub trait Supervisor: Send + Sync + 'static {
     /// What runs now. Starts the keeper when there is none, adopting what an earlier one left.
-    fn observe(&self) -> impl Future<Output = Result<Observation, SupervisorError>> + Send;
+    async fn observe(&self) -> Result<Observation, SupervisorError>;
     /// Waits until the count of changes is above `seen`, then observes.
-    fn changed(&self, seen: u64) -> impl Future<Output = Result<Observation, SupervisorError>> + Send;
+    async fn changed(&self, seen: u64) -> Result<Observation, SupervisorError>;
     /// Starts `bin/serve`. The same release and fence as what already runs: answers with that. Refused as
     /// [`SupervisorError::Occupied`] while another one runs. It is not kept running until the caller says so.
-    fn start(&self, launch: &Launch) -> impl Future<Output = Result<Observation, SupervisorError>> + Send;
+    async fn start(&self, launch: &Launch) -> Result<Observation, SupervisorError>;
     /// Whether the keeper starts the service again, after a pause, when it ends unasked: also when it has ended already.
     /// Nothing was started, or it was stopped: no effect.
-    fn keep_running(
-        &self,
-        fence: Fence,
-        keep: bool,
-    ) -> impl Future<Output = Result<Observation, SupervisorError>> + Send;
+    async fn keep_running(&self, fence: Fence, keep: bool) -> Result<Observation, SupervisorError>;
     /// The [signal](StopSignal) that it was started with, `grace`, then SIGKILL, each to all its processes; returns when it is
     /// gone. No process: done already.
-    fn stop(
-        &self,
-        fence: Fence,
-        grace: Duration,
-    ) -> impl Future<Output = Result<Observation, SupervisorError>> + Send;
+    async fn stop(&self, fence: Fence, grace: Duration) -> Result<Observation, SupervisorError>;
     /// Closes the held socket, if there is one. A running process keeps its own copy.
-    fn close_socket(&self) -> impl Future<Output = ()> + Send;
+    async fn close_socket(&self);
     /// Starts `bin/serve` and keeps it running, even if nothing can be written. It does nothing if there is a process already.
-    fn rescue(&self, launch: &Launch) -> impl Future<Output = Result<Observation, SupervisorError>> + Send;
+    async fn rescue(&self, launch: &Launch) -> Result<Observation, SupervisorError>;
     /// Starts `bin/migrate` unless this grant's record says that it was started before; then answers with what is
     /// known of it. A newer grant may start it again. Refused as [`SupervisorError::Occupied`] while another one runs.
-    fn migrate(&self, launch: &Launch) -> impl Future<Output = Result<Observation, SupervisorError>> + Send;
+    async fn migrate(&self, launch: &Launch) -> Result<Observation, SupervisorError>;
     /// SIGTERM, `grace`, then SIGKILL to a running migration; returns when it is gone.
-    fn stop_migration(
-        &self,
-        fence: Fence,
-        grace: Duration,
-    ) -> impl Future<Output = Result<Observation, SupervisorError>> + Send;
+    async fn stop_migration(&self, fence: Fence, grace: Duration) -> Result<Observation, SupervisorError>;
     /// The end of what the service (`migration` = false) or the migration wrote under `fence`, at most `limit` bytes,
     /// cut at the start of a line.
-    fn tail(
-        &self,
-        fence: Fence,
-        migration: bool,
-        limit: usize,
-    ) -> impl Future<Output = Result<String, SupervisorError>> + Send;
+    async fn tail(&self, fence: Fence, migration: bool, limit: usize) -> Result<String, SupervisorError>;
 }

@@ -40,6 +40,7 @@ impl ServiceProber {
     }
 }
 
+#[ports::async_trait]
 impl Prober for ServiceProber {
     async fn probe(&self, spec: &ProbeSpec, address: SocketAddr) -> Result<(), ProbeFailure> {
         match spec {

@@ -178,6 +178,7 @@ impl KeeperClient {
     }
 }
 
+#[ports::async_trait]
 impl Supervisor for KeeperClient {
     async fn observe(&self) -> Result<Observation, SupervisorError> {
         self.observed("observe", &Request::Observe, ANSWER_LIMIT).await

@@ -3,9 +3,7 @@
 //! Promise: the file is the old or the new one, never a mixture; one that is torn or altered is refused, never guessed at.
 
 use std::{
-    fs::{self, File, OpenOptions},
-    io::{self, Write},
-    os::unix::fs::OpenOptionsExt,
+    fs, io,
     path::{Path, PathBuf},
 };
 

@@ -19,7 +19,7 @@ use crate::{
     files::{self, FilesError},
     handshake,
     introduction::Notary,
-    key::{self, Key, Purpose},
+    key::{Key, Purpose},
     name::{Kind, Name, bare},
     trust::{Distrust, Signed},
 };

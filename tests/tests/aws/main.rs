@@ -312,12 +312,13 @@ async fn a_check_says_who_the_instance_is() -> Result<()> {
     let ended = daemon.checks().await?;
     let expected =
         format!("ok: host {} of cluster demo, at {} in eu-central-1a\n", agent.host, agent.address);
-    assert_eq!((ended.code, ended.said.as_str()), (0, expected.as_str()));
+    assert!(ended.code == 0 && ended.said.ends_with(&expected), "{ended:?}");
+    assert!(!ended.said.contains("Auto Scaling"), "{ended:?}");
     scaling::belongs_to_group(&cloud, &agent.host, &ScalingOptions::default()).await?;
     let ended = daemon.checks().await?;
     assert!(ended.code == 0 && ended.said.ends_with(&expected), "a warning is no failure: {ended:?}");
     let warning = "warning: Auto Scaling group web has no termination hook";
-    assert!(ended.said.starts_with(warning), "{ended:?}");
+    assert!(ended.said.contains(warning), "{ended:?}");
     cloud.control.add_fault(&Fault::of("imds:*", FaultKind::Denied)).await?;
     let ended = daemon.checks().await?;
     assert_eq!(ended.code, 1, "{ended:?}");

@@ -2,21 +2,21 @@
 
 use tokio::sync::mpsc;
 
-use super::pictures::Pictures;
+use super::public::status_cache::StatusCache;
 use crate::{
-    core::Cell,
-    forming::{Holds, request::FormingRequest},
+    cluster::forming::{Holds, request::FormingRequest},
+    context::AgentHandle,
 };
 
 /// What the services need.
 #[derive(Clone)]
-pub struct Backend {
+pub(crate) struct Backend {
     /// The core, once there is one.
-    pub cell: Cell,
+    pub(crate) handle: AgentHandle,
     /// The forming machine.
-    pub requests: mpsc::Sender<FormingRequest>,
+    pub(crate) requests: mpsc::Sender<FormingRequest>,
     /// What keeps the cluster from forming.
-    pub forming: Holds,
+    pub(crate) forming: Holds,
     /// What those who watch are shown.
-    pub pictures: Pictures,
+    pub(crate) status_cache: StatusCache,
 }

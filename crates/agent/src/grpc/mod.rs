@@ -1,37 +1,10 @@
 //! The agent's gRPC services: the public API, what agents say to each other, and the gate in front of Raft.
 
-pub mod agents;
-mod answers;
-mod audit;
+pub(crate) mod auth;
 mod backend;
-mod bans;
-mod caller;
-mod connection;
-pub mod door;
-mod followers;
-mod forwarded;
-pub mod gate;
-mod incoming;
-mod logs;
-mod pictures;
-mod preview;
-mod public;
-mod questions;
-mod recover;
-mod redirects;
-mod refusals;
-mod relay;
-mod releases;
-mod roll_call;
-mod route;
-mod shared;
-mod signatures;
-mod speakers;
-mod stale;
-mod strangers;
-mod streams;
-mod warrants;
-mod who;
+pub(crate) mod internal;
+pub(crate) mod listener;
+pub(crate) mod public;
 
 use std::net::SocketAddr;
 
@@ -41,12 +14,14 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, codegen::http::Extensions, service::interceptor::InterceptedService, transport::Server};
 
-pub use self::{
+pub(crate) use self::{
     backend::Backend,
-    connection::Reception,
-    incoming::{bind_local, lower_open_files, raise_open_files},
-    pictures::Pictures,
-    strangers::Strangers,
+    listener::{
+        accept::{bind_local, lower_open_files, raise_open_files},
+        connection::Reception,
+        handshake_limits::HandshakeLimits,
+    },
+    public::status_cache::StatusCache,
 };
 
 /// Longest request to the services that need no identity.
@@ -54,7 +29,7 @@ const OPEN_LIMIT_BYTES: usize = 16 << 10;
 
 /// Why the agent does not listen.
 #[derive(Debug, thiserror::Error)]
-pub enum ListenError {
+pub(crate) enum ListenError {
     /// The address is taken, or is not this machine's.
     #[error("listen on {address}; is another agent running there?")]
     Bind {
@@ -69,12 +44,12 @@ pub enum ListenError {
 ///
 /// # Errors
 /// It is taken, or is not this machine's.
-pub fn bind(address: SocketAddr) -> Result<TcpListener, ListenError> {
-    incoming::bind(address).map_err(|source| ListenError::Bind { address, source })
+pub(crate) fn bind(address: SocketAddr) -> Result<TcpListener, ListenError> {
+    listener::accept::bind(address).map_err(|source| ListenError::Bind { address, source })
 }
 
 fn note_oversized(call: api::Call, extensions: &Extensions, refusal: &Status) {
-    caller::of(extensions, None).note(
+    auth::recorded_caller::of(extensions, None).note(
         call.rules().name,
         None,
         None,
@@ -93,7 +68,7 @@ fn reflected() -> tonic_reflection::server::Builder<'static> {
 ///
 /// # Errors
 /// The listener failed.
-pub async fn serve(
+pub(crate) async fn serve(
     listener: TcpListener,
     local: Option<UnixListener>,
     backend: Backend,
@@ -101,17 +76,17 @@ pub async fn serve(
     stop: CancellationToken,
 ) -> Result<(), tonic::transport::Error> {
     let (health, health_service) = tonic_health::server::health_reporter();
-    health.set_serving::<DeployinatorServer<door::Door>>().await;
+    health.set_serving::<DeployinatorServer<public::service::dispatch::Dispatcher>>().await;
     // Python's `grpcio-reflection` and older tools ask the first version of the protocol, all others the last.
     let reflection = reflected().build_v1().expect("the descriptors were made by the compiler");
     let older_reflection = reflected().build_v1alpha().expect("the descriptors were made by the compiler");
-    let peer = PeerServer::new(gate::Gate::new(backend.clone()))
+    let peer = PeerServer::new(internal::raft::Gate::new(backend.clone()))
         .max_decoding_message_size(api::PEER_LIMIT_BYTES)
         .max_encoding_message_size(api::PEER_LIMIT_BYTES);
-    let agents = AgentServer::new(agents::Agents::new(backend.clone()))
+    let agents = AgentServer::new(internal::service::InternalService::new(backend.clone()))
         .max_decoding_message_size(api::MESSAGE_LIMIT_BYTES)
         .max_encoding_message_size(api::MESSAGE_LIMIT_BYTES);
-    let public = DeployinatorServer::new(door::Door::new(backend))
+    let public = DeployinatorServer::new(public::service::dispatch::Dispatcher::new(backend))
         .max_decoding_message_size(api::MESSAGE_LIMIT_BYTES)
         .max_encoding_message_size(api::MESSAGE_LIMIT_BYTES);
     Server::builder()
@@ -120,10 +95,13 @@ pub async fn serve(
         .add_service(health_service.max_decoding_message_size(OPEN_LIMIT_BYTES))
         .add_service(reflection.max_decoding_message_size(OPEN_LIMIT_BYTES))
         .add_service(older_reflection.max_decoding_message_size(OPEN_LIMIT_BYTES))
-        .add_service(InterceptedService::new(peer, who::hosts))
-        .add_service(InterceptedService::new(agents, who::hosts))
-        .add_service(InterceptedService::new(Limited::new(public, note_oversized), who::known))
-        .serve_with_incoming_shutdown(incoming::accept(listener, local, reception), stop.cancelled_owned())
+        .add_service(InterceptedService::new(peer, auth::principal::hosts))
+        .add_service(InterceptedService::new(agents, auth::principal::hosts))
+        .add_service(InterceptedService::new(Limited::new(public, note_oversized), auth::principal::known))
+        .serve_with_incoming_shutdown(
+            listener::accept::accept(listener, local, reception),
+            stop.cancelled_owned(),
+        )
         .await
 }
 

@@ -3,9 +3,9 @@
 //! Nothing here is trusted to be the only leader: the fleet machine checks every step again, and a plan names the revision it was made at.
 
 mod bans;
-mod channels;
-mod setups;
-mod sweep;
+mod host_drift;
+mod release_channels;
+mod target_sweep;
 mod voters;
 
 use std::{
@@ -14,25 +14,26 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::OptionFuture;
 use model::{
     HostId, Revision, ServiceName, Timestamp,
     fleet::{Act, Fleet, Reply},
     host::Sighting,
     planner::{self, Hold, Plan, Sightings, Successors, TimedHold},
 };
-use ports::Inventory;
 use raft::{RaftStatus, Role};
 use tls::Expiry;
 use tokio::sync::{Notify, watch};
-use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-pub(crate) use self::channels::followed;
-pub use self::{
-    channels::PollerDeps,
-    setups::{Setup, Setups},
+pub(crate) use self::host_drift::{HostProfile, HostProfiles};
+pub(crate) use self::release_channels::{TASK_PREFIX as CHANNEL_TASK_PREFIX, followed};
+use crate::{
+    cluster::{link::Link, recovery::announce::Announcement, throttle::Throttle},
+    context::Context,
+    tasks::Task,
 };
-use crate::{clock, link::Link, pace::Pace};
+use host::clock;
 
 /// Longest wait for one of the leader's own proposals.
 const PROPOSAL: Duration = Duration::from_secs(5);
@@ -43,11 +44,11 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 const LOST_PAUSE: Duration = Duration::from_millis(200);
 
 /// The services of a host as it sees them. Behind pointers, as a map of one has room for eleven.
-pub type Seen = BTreeMap<ServiceName, Arc<Sighting>>;
+pub(crate) type ServiceReports = BTreeMap<ServiceName, Arc<Sighting>>;
 
 /// What this agent knows while it leads. Clones share it.
 #[derive(Clone, Default)]
-pub struct Leadership {
+pub(crate) struct Leadership {
     inner: Arc<Mutex<Option<Now>>>,
     heard: Arc<Notify>,
 }
@@ -55,9 +56,9 @@ pub struct Leadership {
 struct Now {
     sightings: Sightings,
     holds: Vec<(Hold, Option<Duration>)>,
-    seen: BTreeMap<HostId, (Timestamp, Seen)>,
+    seen: BTreeMap<HostId, (Timestamp, ServiceReports)>,
     troubles: BTreeMap<ServiceName, String>,
-    setups: Setups,
+    setups: HostProfiles,
     /// Hosts that were refused because their certificates have expired.
     expired: BTreeMap<HostId, Expiry>,
 }
@@ -70,24 +71,24 @@ impl Now {
 }
 
 /// What the leader knows that is not replicated.
-pub struct View {
+pub(crate) struct View {
     /// Why whatever waits does.
-    pub holds: Vec<TimedHold>,
+    pub(crate) holds: Vec<TimedHold>,
     /// How long ago each host was heard of, and what it said.
-    pub hosts: BTreeMap<HostId, (Duration, Seen)>,
+    pub(crate) hosts: BTreeMap<HostId, (Duration, ServiceReports)>,
     /// The hosts that have said nothing for too long, and for how long.
-    pub silent: BTreeMap<HostId, Duration>,
+    pub(crate) silent: BTreeMap<HostId, Duration>,
     /// Why channels cannot be read, service by service.
-    pub troubles: BTreeMap<ServiceName, String>,
+    pub(crate) troubles: BTreeMap<ServiceName, String>,
     /// How each host is set up.
-    pub setups: Setups,
+    pub(crate) setups: HostProfiles,
     /// Hosts that were refused because their certificates have expired.
-    pub expired: BTreeMap<HostId, Expiry>,
+    pub(crate) expired: BTreeMap<HostId, Expiry>,
 }
 
 impl Leadership {
     /// A host said what it looks like. Returns whether this agent leads, so that it matters.
-    pub fn hear(&self, host: &HostId, seen: Seen, setup: Setup) -> bool {
+    pub(crate) fn hear(&self, host: &HostId, seen: ServiceReports, setup: HostProfile) -> bool {
         let now = clock::now();
         let mut inner = self.lock();
         let Some(leadership) = inner.as_mut() else { return false };
@@ -103,8 +104,7 @@ impl Leadership {
     }
 
     /// How the hosts are set up that are in the fleet now; none while another agent leads.
-    #[must_use]
-    pub fn setups(&self, fleet: &Fleet) -> Setups {
+    pub(crate) fn setups(&self, fleet: &Fleet) -> HostProfiles {
         self.lock().as_ref().map(|now| now.setups.present(fleet)).unwrap_or_default()
     }
 
@@ -119,14 +119,12 @@ impl Leadership {
     }
 
     /// Whether this agent leads.
-    #[must_use]
-    pub fn is_now(&self) -> bool {
+    pub(crate) fn is_now(&self) -> bool {
         self.lock().is_some()
     }
 
     /// What is known now; nothing while another one leads.
-    #[must_use]
-    pub fn view(&self) -> Option<View> {
+    pub(crate) fn view(&self) -> Option<View> {
         let now = clock::now();
         let mut inner = self.lock();
         let Now { sightings, holds, seen, troubles, setups, expired } = inner.as_mut()?;
@@ -154,8 +152,7 @@ impl Leadership {
     }
 
     /// What was heard, to look ahead from, and the time that it is now; nothing while another one leads.
-    #[must_use]
-    pub fn sightings(&self) -> Option<(Sightings, Timestamp)> {
+    pub(crate) fn sightings(&self) -> Option<(Sightings, Timestamp)> {
         let now = clock::now();
         self.lock().as_ref().map(|leadership| (leadership.sightings.clone(), now))
     }
@@ -166,14 +163,9 @@ impl Leadership {
 }
 
 /// Leads whenever this node is the leader, until it is stopped.
-pub async fn run<I: Inventory>(
-    link: Link,
-    leadership: Leadership,
-    inventory: Arc<I>,
-    deps: PollerDeps,
-    silent_after: Duration,
-    stop: CancellationToken,
-) {
+pub(crate) async fn run(context: Arc<Context>, link: Link) {
+    let Context { leadership, inventory, stop, tasks, .. } = &*context;
+    let silent_after = context.settings.timers.silent_after;
     let mut group = link.node().status();
     loop {
         tokio::select! {
@@ -188,12 +180,17 @@ pub async fn run<I: Inventory>(
         info!("this agent leads");
         *leadership.lock() = Some(Now::with(Sightings::new(silent_after, clock::now())));
         inventory.ask_for_all(true);
+        let sweep = context
+            .adapters
+            .balancer_groups()
+            .map(|groups| tasks.repeat(target_sweep::Sweep::new(link.clone(), groups)));
         tokio::select! {
             () = stop.cancelled() => return,
-            () = plan(&link, &leadership) => (),
-            () = voters::keep(&link, &*inventory, &leadership) => (),
-            () = sweep::keep(&link, deps.aws.as_ref()) => (),
-            () = channels::keep(&link, &leadership, &deps) => (),
+            () = tasks.run("planner".into(), |task| plan(task, &link, leadership)) => (),
+            () = tasks.repeat(voters::Voters::new(link.clone(), inventory.clone(), leadership.clone())) => (),
+            Some(()) = OptionFuture::from(sweep) => (),
+            () = tasks.repeat(Announcement { context: context.clone(), link: link.clone() }) => (),
+            () = tasks.run("channels".into(), |_| release_channels::keep(&link, leadership, &context)) => (),
         }
         *leadership.lock() = None;
         link.name(Successors::default());
@@ -203,7 +200,7 @@ pub async fn run<I: Inventory>(
 }
 
 /// Plans after every change, and proposes what was planned, while this node leads.
-async fn plan(link: &Link, leadership: &Leadership) {
+async fn plan(task: Task, link: &Link, leadership: &Leadership) {
     let mut group = link.node().status();
     let mut state = link.node().state();
     let mut refused = BTreeMap::new();
@@ -214,8 +211,9 @@ async fn plan(link: &Link, leadership: &Leadership) {
         let fleet = state.borrow_and_update().clone();
         let Plan { acts, mut wake, successors, .. } = decide(leadership, &fleet);
         link.name(successors);
-        let pace = Pace::of(&fleet);
+        let pace = Throttle::of(&fleet);
         drop(fleet);
+        let mut error = None;
         for act in acts {
             // After a stall hundreds are silent, and back before their turn. Each would cost two entries, and count as out in between.
             // The rest of the plan took this host for silent too, and hearing it has asked for a new one.
@@ -226,10 +224,12 @@ async fn plan(link: &Link, leadership: &Leadership) {
                 wake = wake.into_iter().chain([pause]).min();
                 continue;
             }
-            if !propose(link, act, &mut refused).await {
+            if let Err(why) = propose(link, act, &mut refused).await {
+                error = Some(why);
                 wake = wake.into_iter().chain([clock::now() + LOST_PAUSE]).min();
             }
         }
+        task.record(error);
         pace.wait().await;
         wait(&mut state, &mut group, &leadership.heard, wake).await;
     }
@@ -270,8 +270,8 @@ fn too_soon(refused: &RefusedPlans, act: &Act) -> Option<Timestamp> {
     (revision == planned_at && clock::now() < *until).then_some(*until)
 }
 
-/// Returns whether it was committed.
-async fn propose(link: &Link, act: Act, refused: &mut RefusedPlans) -> bool {
+/// Fails if the command was not committed.
+async fn propose(link: &Link, act: Act, refused: &mut RefusedPlans) -> Result<(), String> {
     let plan = match &act {
         Act::Plan { service, planned_at, steps } => Some((service.clone(), *planned_at, steps.clone())),
         _ => None,
@@ -279,7 +279,7 @@ async fn propose(link: &Link, act: Act, refused: &mut RefusedPlans) -> bool {
     let command = link.command(act);
     match link.offer_here(&command, PROPOSAL).await {
         Ok((_, Reply::Planned(results))) => {
-            let Some((service, planned_at, steps)) = plan else { return true };
+            let Some((service, planned_at, steps)) = plan else { return Ok(()) };
             for (step, refusal) in
                 steps.iter().zip(&results).filter_map(|(step, result)| Some((step, result.as_ref().err()?)))
             {
@@ -294,10 +294,10 @@ async fn propose(link: &Link, act: Act, refused: &mut RefusedPlans) -> bool {
         Ok(_) => (),
         Err(redirect) => {
             tracing::debug!(why = redirect.why, "plan not committed");
-            return false;
+            return Err(redirect.why);
         }
     }
-    true
+    Ok(())
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use model::fleet::{Availability, Declaration, Enrolment, SUPPORTED_LEVEL};
 use tokio::time::timeout;
 
 use super::*;
-use crate::pair::{PATIENCE, two};
+use crate::cluster::test_cluster::{PATIENCE, two};
 
 async fn enrol(link: &Link, host: &HostId) {
     let declared = Declaration { port: 8100, probe: None, balancer: None, channel: None };
@@ -42,7 +42,7 @@ async fn a_host_that_is_heard_before_its_silence_is_proposed_is_not_called_silen
     let planning = plan(&link, &leadership);
     tokio::pin!(planning);
     assert!((&mut planning).now_or_never().is_none(), "the plan is made, and its first act is on its way");
-    leadership.hear(&back, Seen::new(), Setup::new(String::new(), &[], None));
+    leadership.hear(&back, ServiceReports::new(), HostProfile::new(String::new(), &[], None));
     // Planned after all silences.
     let raised = timeout(PATIENCE, state.wait_for(|fleet| fleet.level == SUPPORTED_LEVEL));
     let fleet = tokio::select! {

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -16,10 +17,8 @@ use raft::{ChangeError, NodeId, RaftStatus};
 use tracing::{info, warn};
 
 use super::Leadership;
-use crate::{clock, link::Link, node_id};
+use crate::{cluster::link::Link, node_id, tasks::Periodic};
 
-/// Time between two looks.
-const INTERVAL: Duration = Duration::from_secs(1);
 /// Only who was heard of within this time becomes a voter.
 const RESPONSIVE: Duration = Duration::from_secs(3);
 /// How long a host that did not catch up is passed over, so that another one takes the place.
@@ -27,28 +26,43 @@ const PASSED_OVER: Duration = Duration::from_secs(120);
 /// Longest wait for one change of the group.
 const CHANGE: Duration = Duration::from_secs(20);
 
-/// Looks after the voters, for as long as this node leads.
-pub(super) async fn keep<I: Inventory>(link: &Link, inventory: &I, leadership: &Leadership) {
-    let mut behind = BTreeMap::new();
-    loop {
-        record_terminated_hosts(link, inventory).await;
+/// The leader's task that adjusts the voters.
+pub(super) struct Voters {
+    link: Link,
+    inventory: Arc<dyn Inventory>,
+    leadership: Leadership,
+    /// Nodes that did not catch up, and since when.
+    behind: BTreeMap<NodeId, Instant>,
+}
+
+impl Voters {
+    pub(super) fn new(link: Link, inventory: Arc<dyn Inventory>, leadership: Leadership) -> Self {
+        Self { link, inventory, leadership, behind: BTreeMap::new() }
+    }
+}
+
+impl Periodic for Voters {
+    const NAME: &'static str = "voters";
+    const INTERVAL: Duration = Duration::from_secs(1);
+
+    async fn run_once(&mut self) -> Result<(), String> {
+        let Self { link, inventory, leadership, behind } = self;
+        record_terminated_hosts(link, &**inventory).await;
         let fleet = link.node().state().borrow().clone();
         let group = link.node().status().borrow().clone();
-        link.members().are(group.members().into_values().collect());
-        behind.retain(|_, since: &mut Instant| since.elapsed() < PASSED_OVER);
-        if let Err(error) = adjust(link, &fleet, &group, leadership, &behind).await {
+        link.peers().are(group.members().into_values().collect());
+        behind.retain(|_, since| since.elapsed() < PASSED_OVER);
+        adjust(link, &fleet, &group, leadership, behind).await.map_err(|error| {
             if let ChangeError::NotCaughtUp { node, .. } = &error {
                 behind.insert(node.clone(), Instant::now());
             }
-            warn!(error = %Chain(&error), "the voters are not as they should be");
-        }
-        drop(fleet);
-        clock::tick(INTERVAL).await;
+            Chain(&error).to_string()
+        })
     }
 }
 
 /// Takes note of hosts that the inventory says are terminated. Whatever else it says, or does not say, removes nobody.
-async fn record_terminated_hosts<I: Inventory>(link: &Link, inventory: &I) {
+async fn record_terminated_hosts(link: &Link, inventory: &dyn Inventory) {
     let listed = match inventory.list().await {
         Ok(listed) => listed,
         Err(error) => {
@@ -57,7 +71,7 @@ async fn record_terminated_hosts<I: Inventory>(link: &Link, inventory: &I) {
         }
     };
     // While a fleet goes over to TLS, a new host without it is let in by its address.
-    link.members().listed(ports::inventory::present(&listed));
+    link.peers().listed(ports::inventory::present(&listed));
     let fleet = link.node().state().borrow().clone();
     let known: BTreeSet<&HostId> = listed.iter().map(|listed| &listed.host).collect();
     let with_keys = fleet.keyring.keys.values().filter_map(|key| key.owner.host());

@@ -2,8 +2,12 @@
 //!
 //! To the machine that is a restart of the agent: it goes on from its ledger, and no process is touched (P8).
 
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
+use host::ledger;
 use model::{
     ServiceName,
     host::{Host, Ledger, Sighting, ledger::MigrationProgress},
@@ -12,22 +16,21 @@ use ports::fault::Chain;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use super::{
-    Running, ServiceError, Services,
-    worlds::{self, Ground, TheseWorlds, Wiring},
-};
+use super::{Running, ServiceError, Services};
 use crate::{
-    clock,
     configuration::{
         Keys, Version,
         service::{Scope, Table},
     },
-    durable,
-    leaving::Exit,
-    order::{Order, Sights},
-    shell::{self, MachineDeps, Moment, Reconfigure},
+    services::termination::Drainable,
+};
+use host::wiring::{self, HostContext, Wiring};
+use host::{
+    clock,
+    driver::{self, MachineDeps, Moment, Reconfigure, Worlds},
     signatures::Guard,
-    state,
+    start_order::{Order, ServiceSightings},
+    state_file,
 };
 
 /// Keeps the keys with which the service's process was started, so that the next agent can name those that have changed since.
@@ -36,7 +39,7 @@ const STARTED: &str = "started.json";
 /// The machine of one service, ready to run.
 pub(super) struct Runner {
     settings: ServiceSettings,
-    machine: (Host, TheseWorlds),
+    machine: (Host, Worlds),
     order: Order,
 }
 
@@ -63,14 +66,14 @@ impl Runner {
         name: ServiceName,
         version: &Arc<Version>,
         sighting: watch::Sender<Option<Sighting>>,
-        sights: &Sights,
+        sights: &ServiceSightings,
     ) -> Result<Self, ServiceError> {
         let applied = Table::of(version, &name).expect("the name is of this version");
         let order = Order::new(&name, &applied.settings, sights);
-        let dir = services.parts.state.service(&name)?;
+        let dir = services.context.state.service(&name)?;
         let started =
-            durable::read(&dir.join(STARTED)).ok().flatten().unwrap_or_else(|| applied.keys.clone());
-        let mut reloads = services.parts.configuration.reloads();
+            state_file::read(&dir.join(STARTED)).ok().flatten().unwrap_or_else(|| applied.keys.clone());
+        let mut reloads = services.context.configuration.reloads();
         reloads.mark_changed();
         let (wanted, next, refused) = (Some(applied.clone()), None, None);
         let settings = ServiceSettings {
@@ -90,20 +93,20 @@ impl Runner {
 
     pub(super) async fn run(self) {
         let Self { mut settings, mut machine, order } = self;
-        let parts = settings.services.parts.clone();
+        let context = settings.services.context.clone();
         let say = |waits_for| {
             let seen = machine.0.sighting(clock::now());
             settings.sighting.send_replace(Some(Sighting { waits_for: Some(waits_for), ..seen }));
         };
         tokio::select! {
-            () = order.wait(machine.0.ledger(), &machine.1.first.supervisor, say) => (),
-            () = parts.stop.cancelled() => return,
+            () = order.wait(machine.0.ledger(), &*machine.1.first.supervisor, say) => (),
+            () = context.stop.cancelled() => return,
         }
         let failure = loop {
-            if let Err(error) = shell::run(machine.0, machine.1, settings.deps(), &mut settings).await {
+            if let Err(error) = driver::run(machine.0, machine.1, settings.deps(), &mut settings).await {
                 break ServiceError::from(error);
             }
-            if parts.stop.is_cancelled() {
+            if context.stop.is_cancelled() {
                 return;
             }
             let Some(next) = settings.next.take() else {
@@ -117,40 +120,51 @@ impl Runner {
         };
         // Without its ledger the machine must not act: the agent ends, and its services run on.
         let cause = std::error::Error::source(&failure).unwrap_or(&failure);
-        parts.failed.send_replace(Some(format!("service {}: {}", settings.name, Chain(cause))));
+        context.failed.send_replace(Some(format!("service {}: {}", settings.name, Chain(cause))));
     }
 }
 
 impl ServiceSettings {
     /// Makes a machine from the ledger on disk, and enters the service in the roster.
-    fn build(&self, table: &Table) -> Result<(Host, TheseWorlds), ServiceError> {
-        let Services { parts, link, assignments, roster, .. } = &self.services;
-        let ledger = shell::remembered(&state::ledger_of(&self.dir))?;
-        let mut settings = (*parts.configuration.settings()).clone();
+    fn build(&self, table: &Table) -> Result<(Host, Worlds), ServiceError> {
+        let Services { context, link, assignments, roster, .. } = &self.services;
+        let ledger = ledger::load(&self.dir)?;
+        let mut settings = (*context.configuration.settings()).clone();
         settings.services.insert(self.name.clone(), table.settings.clone());
         let guard = Guard::open(&settings, &self.name, &self.dir, &ledger, assignments.clone())?;
-        let ground = Ground {
+        let host_context = HostContext {
             settings: &settings,
-            store: &parts.store,
-            aws: parts.aws.as_ref(),
-            cgroups: &parts.cgroups,
-            open_files: parts.open_files,
-            masks: &parts.masks,
+            store: &context.store,
+            secrets: context.adapters.secrets(),
+            cgroups: &context.cgroups,
+            open_files: context.open_files,
+            masks: &context.masks,
         };
-        let wiring = Wiring { link: Some(link), assignments: assignments.clone() };
-        let (worlds, setup) =
-            worlds::build(&ground, (&self.name, &table.settings), (&self.dir, &ledger), guard, &wiring)?;
+        let balancer = |settings: &config::Balancer, port, dir: &Path| {
+            context.adapters.balancer(settings, port, dir, link)
+        };
+        let wiring = Wiring { balancer: Some(&balancer), assignments: assignments.clone() };
+        let (worlds, setup) = wiring::build(
+            &host_context,
+            (&self.name, &table.settings),
+            (&self.dir, &ledger),
+            guard,
+            &wiring,
+        )?;
         let places =
             std::iter::once(&worlds.first).chain(&worlds.second).filter_map(|it| it.balancer.clone());
-        let exit =
-            Exit { service: self.name.clone(), seen: self.sighting.subscribe(), places: places.collect() };
+        let exit = Drainable {
+            service: self.name.clone(),
+            seen: self.sighting.subscribe(),
+            places: places.collect(),
+        };
         let running = Running { exit, table: table.clone(), started: self.started.clone() };
         roster.send_modify(|roster| drop(roster.insert(self.name.clone(), running)));
         Ok((Host::new(setup, ledger), worlds))
     }
 
     /// A machine with new settings, or with the old ones if the new ones cannot be used.
-    fn replace(&mut self, next: Table) -> Result<(Host, TheseWorlds), ServiceError> {
+    fn replace(&mut self, next: Table) -> Result<(Host, Worlds), ServiceError> {
         match self.build(&next) {
             Ok(machine) => {
                 info!(service = %self.name, "new settings are in use");
@@ -169,15 +183,15 @@ impl ServiceSettings {
     }
 
     fn deps(&self) -> MachineDeps {
-        let Services { parts, link, assignments, moved, .. } = self.services.clone();
+        let Services { context, link, assignments, moved, .. } = self.services.clone();
         MachineDeps {
             service: self.name.clone(),
-            ledger: state::ledger_of(&self.dir),
-            link,
+            dir: self.dir.clone(),
+            reporter: Arc::new(link),
             assignments,
             sighting: self.sighting.clone(),
             moved,
-            stop: parts.stop.clone(),
+            stop: context.stop.clone(),
         }
     }
 
@@ -190,7 +204,7 @@ impl ServiceSettings {
         self.services.roster.send_modify(|roster| {
             roster.entry(self.name.clone()).and_modify(|running| running.started = self.started.clone());
         });
-        if let Err(error) = durable::write(&file, &self.started) {
+        if let Err(error) = state_file::write(&file, &self.started) {
             warn!(error = %Chain(&error), "record the settings of a start");
         }
     }
@@ -205,7 +219,7 @@ impl Reconfigure for ServiceSettings {
 
     fn ends_machine(&mut self, ledger: &Ledger, moment: Moment) -> bool {
         if moment != Moment::Between && self.wanted.is_some() {
-            let (disk, _) = self.services.parts.configuration.on_disk();
+            let (disk, _) = self.services.context.configuration.on_disk();
             self.wanted = Table::of(&disk, &self.name).or(self.wanted.take());
         }
         let scope = Scope::at(ledger, moment == Moment::Start);

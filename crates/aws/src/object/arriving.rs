@@ -19,6 +19,7 @@ impl Arriving {
     }
 }
 
+#[ports::async_trait]
 impl Body for Arriving {
     async fn next(&mut self) -> Result<Option<Bytes>, Fault> {
         let cut = |error| Fault::new(FaultKind::Transient, format!("read {}", self.address), error);

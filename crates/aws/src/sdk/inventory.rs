@@ -95,7 +95,16 @@ impl Ec2Inventory {
     }
 }
 
+#[ports::async_trait]
 impl Inventory for Ec2Inventory {
+    fn is_shared(&self) -> bool {
+        true
+    }
+
+    fn has_launch_times(&self) -> bool {
+        true
+    }
+
     async fn list(&self) -> Result<Vec<Listed>, Fault> {
         let inner = &self.inner;
         let mut rounds = inner.rounds.subscribe();

@@ -166,6 +166,7 @@ impl Object {
     }
 }
 
+#[ports::async_trait]
 impl Channel for Object {
     async fn look(&self, known: Option<&str>) -> Result<Poll, Fault> {
         match &self.inner.kind {

@@ -259,6 +259,7 @@ impl TargetGroups {
     }
 }
 
+#[ports::async_trait]
 impl Balancer for TargetGroups {
     async fn join(&self, target: &Target) -> Result<(), Fault> {
         self.is_let_or_leaves(target).await?;

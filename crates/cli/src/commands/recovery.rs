@@ -1,10 +1,9 @@
 //! `cluster backup` and `cluster recover`.
 
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::File,
     io::{self, IsTerminal as _, Read as _, Write as _},
-    os::unix::fs::OpenOptionsExt as _,
-    path::{Path, PathBuf},
+    path::Path,
     time::{Duration, Instant},
 };
 
@@ -135,7 +134,7 @@ mod tests {
 
     #[test]
     fn a_backup_replaces_the_one_before_and_is_for_its_owner_only() {
-        use std::os::unix::fs::PermissionsExt as _;
+        use std::{fs, os::unix::fs::PermissionsExt as _};
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("fleet.backup");
         write(&path, b"one").unwrap();

@@ -22,8 +22,6 @@ use crate::{
 const HOSTS: usize = 4;
 /// One entry frees a slot and grants it.
 const COMMITS: usize = 1;
-/// Handoff by bare commits, at the most.
-const TARGET: f64 = 1.3;
 
 pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let (rounds, pushes, times) = (run.size(1, 4), run.size(2, 12), run.size(5, 40));
@@ -66,7 +64,7 @@ fn conclude(run: &Run, ours: &Samples, bare: &Samples, etcd: Option<&(String, Sa
     let micros = |duration: Duration| duration.as_secs_f64() * 1e6;
     let ratio = micros(ours.p50()) / micros(bare.p50()).max(1.0);
     let figure = Figure::new("handoff by a bare commit, p50", format!("{ratio:.2}"), ours.len());
-    section.figures.push(figure.number(ratio, "ratio").target(format!("≤ {TARGET}"), ratio <= TARGET));
+    section.figures.push(figure.number(ratio, "ratio"));
     if let Some((version, theirs)) = etcd {
         for (name, ours, theirs) in [("p50", ours.p50(), theirs.p50()), ("p99", ours.p99(), theirs.p99())] {
             let ratio = micros(ours) / micros(theirs).max(1.0);

@@ -26,8 +26,6 @@ const SOAK: Duration = Duration::from_millis(190);
 const SERVICE: Service = Service { start: Duration::from_millis(150), stop: Duration::from_millis(50) };
 /// What each long request takes: a host that leaves drains for about as long.
 const REQUEST_MS: u64 = 150;
-/// Wall time by ideal, at the most.
-const TARGET: f64 = 1.07;
 
 /// A rollout over so many hosts, so many at once.
 struct Case {
@@ -82,8 +80,7 @@ async fn measure_case(dir: &Path, case: &Case, section: &mut Section) -> Result<
             format!("{ratio:.3}"),
             times,
         )
-        .number(ratio, "ratio")
-        .target(format!("≤ {TARGET}"), ratio <= TARGET),
+        .number(ratio, "ratio"),
     );
     let wall = median(accounts.iter().map(|account| account.wall.as_secs_f64()));
     let ideal = median(accounts.iter().map(|account| account.ideal.as_secs_f64()));

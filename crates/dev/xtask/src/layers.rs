@@ -31,6 +31,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("oidc", &["model", "ports"]),
     ("probe", &["model", "ports"]),
     ("supervisor", &["durable", "model", "ports"]),
+    ("host", &["config", "directory", "durable", "model", "nixstore", "ports", "probe", "supervisor"]),
     (
         "agent",
         &[
@@ -40,6 +41,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "config",
             "directory",
             "durable",
+            "host",
             "localbalancer",
             "model",
             "nixstore",

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ports::{
     Fault, FaultKind, Origin,
     fault::Chain,
-    origin::{Body as _, Bytes, Head, Resume},
+    origin::{Body, Bytes, Head, Resume},
 };
 use sha2::{Digest as _, Sha256};
 use tokio::{
@@ -28,11 +28,11 @@ const PAUSE: Duration = Duration::from_millis(200);
 const FEW_BYTES: u64 = 8 << 20;
 
 /// An archive that is being read.
-pub(super) struct Download<'a, O: Origin> {
-    origin: &'a O,
+pub(super) struct Download<'a> {
+    origin: &'a dyn Origin,
     archive: &'a Archive,
     head: Head,
-    body: O::Body,
+    body: Box<dyn Body>,
     read: u64,
     /// So many of the bytes that come next have been read: the server cannot begin further on.
     known: u64,
@@ -40,8 +40,8 @@ pub(super) struct Download<'a, O: Origin> {
     came: Instant,
 }
 
-impl<'a, O: Origin> Download<'a, O> {
-    pub(super) async fn begin(origin: &'a O, archive: &'a Archive) -> Result<Self, Trouble> {
+impl<'a> Download<'a> {
+    pub(super) async fn begin(origin: &'a dyn Origin, archive: &'a Archive) -> Result<Self, Trouble> {
         let opened = origin.open(&archive.address, None).await?;
         Ok(Self {
             origin,

@@ -33,18 +33,18 @@ const QUEUE: usize = 32;
 /// Time between two checks whether another fetch may begin.
 const ROOM_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A store whose releases are directories of this host, or archives that `O` reads.
-#[derive(Debug, Clone)]
-pub struct Archives<O> {
+/// A store whose releases are directories of this host, or archives that an [`Origin`] reads.
+#[derive(Clone)]
+pub struct Archives {
     directories: Store,
-    origin: Arc<O>,
+    origin: Arc<dyn Origin>,
     pub(super) fetches: Arc<Fetches>,
 }
 
-impl<O: Origin> Archives<O> {
+impl Archives {
     /// Around the store that keeps them.
-    pub fn new(directories: Store, origin: O) -> Self {
-        Self { directories, origin: Arc::new(origin), fetches: Arc::default() }
+    pub fn new(directories: Store, origin: Arc<dyn Origin>) -> Self {
+        Self { directories, origin, fetches: Arc::default() }
     }
 
     /// The store that keeps them: once a release is staged, it is a directory, wherever it came from.
@@ -131,8 +131,8 @@ fn so_far(bytes_done: u64, bytes: Option<u64>) -> StageProgress {
 }
 
 /// Downloads and unpacks at the same time. What comes of it is whole, or nothing.
-async fn fetched<O: Origin>(
-    origin: &O,
+async fn fetched(
+    origin: &dyn Origin,
     shelf: Arc<Shelf>,
     archive: &Archive,
     folder: Folder,
@@ -178,7 +178,8 @@ fn refusal(source: &str, trouble: Arc<Trouble>) -> NotARelease {
     }
 }
 
-impl<O: Origin> ReleaseStore for Archives<O> {
+#[ports::async_trait]
+impl ReleaseStore for Archives {
     async fn resolve(&self, source: &str) -> Result<Release, NotARelease> {
         if !Archive::is_named(source) {
             return self.directories.resolve(source).await;

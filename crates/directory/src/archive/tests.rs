@@ -74,6 +74,7 @@ impl Place {
 /// What is left of a connection, whether it ends before the archive does, and where it comes from.
 struct Sent(Bytes, bool, Place);
 
+#[ports::async_trait]
 impl Body for Sent {
     async fn next(&mut self) -> Result<Option<Bytes>, Fault> {
         while self.2.lock().holds {
@@ -88,10 +89,9 @@ impl Body for Sent {
     }
 }
 
+#[ports::async_trait]
 impl Origin for Place {
-    type Body = Sent;
-
-    async fn open(&self, address: &Address, resume: Option<&Resume>) -> Result<Opened<Sent>, Fault> {
+    async fn open(&self, address: &Address, resume: Option<&Resume>) -> Result<Opened, Fault> {
         let mut lying = self.lock();
         lying.asked.push(resume.map_or(0, |resume| resume.from));
         let gone = || Fault::new(FaultKind::Permanent, "read", "it answered 404");
@@ -105,14 +105,14 @@ impl Origin for Place {
         let rest = whole.slice(usize::try_from(from).unwrap()..);
         let cut = lying.cuts.pop_front().filter(|cut| *cut < rest.len());
         let body = Sent(rest.slice(..cut.unwrap_or(rest.len())), cut.is_some(), self.clone());
-        Ok(Opened { head: Head { from, length, tag }, body })
+        Ok(Opened { head: Head { from, length, tag }, body }.boxed())
     }
 }
 
 struct Around {
     folder: TempDir,
     place: Place,
-    store: Archives<Place>,
+    store: Archives,
     made: AtomicUsize,
 }
 
@@ -125,7 +125,7 @@ impl Around {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let store = Store::with_limits(folder.path().join("state/releases"), KEEP, limits);
         let place = Place::default();
-        let store = Archives::new(store.expect("a new state directory is opened"), place.clone());
+        let store = Archives::new(store.expect("a new state directory is opened"), Arc::new(place.clone()));
         Self { folder, place, store, made: AtomicUsize::new(0) }
     }
 
@@ -181,7 +181,7 @@ fn packed(root: &Path) -> Vec<u8> {
 }
 
 impl Surroundings for Around {
-    type Store = Archives<Place>;
+    type Store = Archives;
     fn store(&self) -> &Self::Store {
         &self.store
     }

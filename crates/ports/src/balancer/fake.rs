@@ -162,6 +162,7 @@ impl State {
     }
 }
 
+#[async_trait::async_trait]
 impl Balancer for FakeBalancer {
     async fn join(&self, target: &Target) -> Result<(), Fault> {
         self.call(format!("register {}", target.host), Call::Join(target.clone()), |state| {

@@ -71,6 +71,7 @@ impl FakeInventory {
     }
 }
 
+#[async_trait::async_trait]
 impl Inventory for FakeInventory {
     async fn list(&self) -> Result<Vec<Listed>, Fault> {
         let mut state = self.lock();

@@ -53,6 +53,7 @@ impl FakeProber {
     }
 }
 
+#[async_trait::async_trait]
 impl Prober for FakeProber {
     async fn probe(&self, spec: &ProbeSpec, address: SocketAddr) -> Result<(), ProbeFailure> {
         let mut state = self.lock();

@@ -110,6 +110,7 @@ impl State {
     }
 }
 
+#[async_trait::async_trait]
 impl ReleaseStore for FakeStore {
     async fn resolve(&self, source: &str) -> Result<Release, NotARelease> {
         let state = self.arrive(&format!("resolve {source}"), Some(Call::Resolve(source.to_owned())))?;

@@ -322,6 +322,7 @@ fn end_of(text: &str, limit: usize) -> &str {
 
 const SIGTERM: i32 = 15;
 
+#[async_trait::async_trait]
 impl Supervisor for FakeSupervisor {
     async fn close_socket(&self) {}
 

@@ -1,0 +1,34 @@
+//! The leader's calls about whole target groups.
+
+use std::{collections::BTreeSet, net::IpAddr, time::Duration};
+
+use aws::Group;
+use ports::{BalancerGroups, Fault, Target, TargetHealth, balancer::Swept};
+
+use super::Aws;
+
+#[ports::async_trait]
+impl BalancerGroups for Aws {
+    async fn health(
+        &self,
+        arn: &str,
+        target: &Target,
+        age: Duration,
+    ) -> Result<(TargetHealth, Duration), Fault> {
+        let (region, group) = group(arn, target.address.port());
+        self.standings.of(region, &group, target, age).await
+    }
+
+    async fn sweep(&self, arn: &str, port: u16, addresses: &BTreeSet<IpAddr>) -> Result<Swept, Fault> {
+        let (region, group) = group(arn, port);
+        let swept = self.session.sweep(region, &group, addresses).await?;
+        Ok(Swept { deregistered: swept.deregistered, remaining: swept.left })
+    }
+}
+
+/// A target group by its ARN, with the region that this names.
+fn group(arn: &str, port: u16) -> (&str, Group) {
+    let region = arn.split(':').nth(3).unwrap_or_default();
+    let name = arn.split('/').nth(1).unwrap_or(arn).to_owned();
+    (region, Group { arn: arn.to_owned(), name, port })
+}

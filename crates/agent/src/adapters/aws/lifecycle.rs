@@ -1,0 +1,47 @@
+//! Spot interruptions, and the termination hook of an Auto Scaling group.
+
+use std::time::Duration;
+
+use aws::{ScalingGroup, scaling::Hook};
+use model::notice::Notice;
+use ports::{Fault, FaultKind, Lifecycle, lifecycle::TerminationHook};
+
+use super::Aws;
+
+#[ports::async_trait]
+impl Lifecycle for Aws {
+    async fn notice(&self) -> Result<Option<Notice>, Fault> {
+        let attempted = "ask the metadata service for a termination notice";
+        self.session.notice().await.map_err(|error| Fault::new(FaultKind::Transient, attempted, error))
+    }
+
+    async fn hook(&self) -> Result<Option<Box<dyn TerminationHook>>, Fault> {
+        let Some(group) = self.session.scaling_group().await? else { return Ok(None) };
+        let Some(hook) = group.hook().await? else { return Ok(None) };
+        Ok(Some(Box::new(GroupHook { group, hook })))
+    }
+}
+
+struct GroupHook {
+    group: ScalingGroup,
+    hook: Hook,
+}
+
+#[ports::async_trait]
+impl TerminationHook for GroupHook {
+    fn name(&self) -> &str {
+        &self.hook.name
+    }
+
+    fn heartbeat_interval(&self) -> Duration {
+        self.hook.pause()
+    }
+
+    async fn heartbeat(&self) -> Result<bool, Fault> {
+        self.group.heartbeat(&self.hook).await
+    }
+
+    async fn complete(&self) -> Result<bool, Fault> {
+        self.group.complete(&self.hook).await
+    }
+}

@@ -1,0 +1,166 @@
+//! The AWS adapters: connects the crate `aws` to the ports.
+
+mod groups;
+mod identity;
+mod lifecycle;
+mod registrations;
+mod targets;
+
+use std::{collections::BTreeSet, path::Path, sync::Arc};
+
+use aws::{AddressKind, Before, Fleet, Group, Session, Standings, TargetGroups};
+use config::{Partial, Settings, TargetGroup};
+use futures_util::future::join_all;
+use ports::{
+    Balancer, BalancerGroups, Channel, Fault, FaultKind, Inventory, Lifecycle, Secret, SecretSource,
+    channel::Address,
+    fault::Chain,
+    origin::{Opened, Resume},
+};
+
+use self::{identity::AwsIdentity, targets::Targets};
+use super::{AdapterError, instance::Unknown};
+use crate::{cluster::link::Link, trust::keys::CloudIdentity};
+
+/// A session with AWS. Clones share it.
+#[derive(Debug, Clone)]
+pub(super) struct Aws {
+    session: Session,
+    /// Cached health of whole target groups.
+    standings: Standings,
+}
+
+impl Aws {
+    fn new(session: Session) -> Self {
+        Self { standings: session.standings(), session }
+    }
+
+    pub(super) async fn open(settings: &Settings, _: &'static str) -> Result<Self, AdapterError> {
+        let (region, lists) = match &settings.inventory {
+            config::Inventory::Ec2(ec2) => (ec2.region.as_deref(), true),
+            config::Inventory::Static { .. } => (None, false),
+        };
+        let session = Session::open(region).await;
+        // Only then it is known to be on an instance, and not on a machine without metadata.
+        let session = if lists { session.on_instance() } else { session };
+        match session.region() {
+            // The ARN of a target group names its region.
+            None if lists => Err(AdapterError::NoRegion),
+            _ => Ok(Self::new(session)),
+        }
+    }
+
+    /// A session from the environment alone.
+    pub(super) async fn discover(_: &'static str) -> Result<Self, AdapterError> {
+        Ok(Self::new(Session::open(None).await))
+    }
+
+    /// Asks the metadata service for this instance's id, address and zone.
+    pub(super) async fn instance(partial: &Partial) -> Result<config::Instance, Unknown> {
+        let identity = aws::identity(None).await.map_err(|error| Unknown::Unsaid(error.into()))?;
+        let kind = kind(partial.address);
+        let address = identity.addresses.of(kind);
+        let address =
+            address.ok_or_else(|| Unknown::NoAddress { host: identity.host.clone(), kind: kind.words() })?;
+        Ok(config::Instance { host: identity.host, address, zone: identity.zone })
+    }
+
+    pub(super) fn inventory(&self, ec2: &config::Ec2) -> Arc<dyn Inventory> {
+        let fleet =
+            Fleet { tags: ec2.tags.clone(), address: kind(ec2.address), port: ec2.port, poll: ec2.poll };
+        Arc::new(self.session.inventory(fleet))
+    }
+
+    pub(super) fn balancer(
+        &self,
+        groups: &[TargetGroup],
+        port: u16,
+        dir: &Path,
+        link: &Link,
+    ) -> Arc<dyn Balancer> {
+        Arc::new(Targets::new(self, groups, port, dir, link.clone()))
+    }
+
+    pub(super) fn balancer_groups(&self) -> Arc<dyn BalancerGroups> {
+        Arc::new(self.clone())
+    }
+
+    pub(super) fn secrets(&self) -> Arc<dyn SecretSource> {
+        Arc::new(Secrets(self.session.secrets()))
+    }
+
+    pub(super) fn lifecycle(&self) -> Arc<dyn Lifecycle> {
+        Arc::new(self.clone())
+    }
+
+    pub(super) fn identity(
+        &self,
+        settings: Arc<Settings>,
+        inventory: Arc<dyn Inventory>,
+    ) -> Box<dyn CloudIdentity> {
+        Box::new(AwsIdentity::new(self.session.clone(), settings, inventory))
+    }
+
+    pub(super) fn channel(&self, address: &Address) -> Result<Box<dyn Channel>, AdapterError> {
+        Ok(Box::new(self.session.object(address).ok_or(AdapterError::BucketRegion)?))
+    }
+
+    pub(super) async fn archive(&self, address: &Address, resume: Option<&Resume>) -> Result<Opened, Fault> {
+        let no_region =
+            || Fault::new(FaultKind::Permanent, format!("read {address}"), AdapterError::BucketRegion);
+        self.session.object(address).ok_or_else(no_region)?.open(resume).await.map(Opened::boxed)
+    }
+
+    pub(super) async fn warnings(&self, settings: &Settings, found: &mut Vec<String>) {
+        found.extend(self.session.scaling_warnings(settings.cluster.bootstrap_expect).await);
+        for (name, service) in &settings.services {
+            if let Some(config::Balancer::Aws { groups }) = &service.balancer {
+                let groups = self.target_groups(groups, service.address.port(), &Before::default());
+                found.extend(groups.warnings().await.iter().map(|text| format!("service {name}: {text}")));
+            }
+            let source = self.secrets();
+            let whole: BTreeSet<_> = service.secrets.values().map(Secret::whole).collect();
+            let read = join_all(whole.iter().map(|secret| source.read(secret))).await;
+            let faults = read.into_iter().filter_map(Result::err);
+            found.extend(faults.map(|fault| format!("service {name}: {}", Chain(&fault))));
+        }
+    }
+
+    fn target_groups(&self, groups: &[TargetGroup], first_port: u16, before: &Before) -> TargetGroups {
+        let region = groups.first().map_or("", |group| group.region.as_str());
+        let of = |TargetGroup { arn, name, port, .. }: &TargetGroup| Group {
+            arn: arn.clone(),
+            name: name.clone(),
+            port: *port,
+        };
+        let groups = groups.iter().map(of).collect();
+        let groups = self.session.target_groups(region, groups, first_port).recalling(before);
+        match nlb_drain_for_tests() {
+            Some(drain) => groups.with_network_drain(drain),
+            None => groups,
+        }
+    }
+}
+
+/// Shortens the two minutes that a target of an NLB drains. Release builds ignore the variable.
+fn nlb_drain_for_tests() -> Option<std::time::Duration> {
+    let secs = cfg!(debug_assertions).then(|| std::env::var("DEPLOYINATOR_NLB_DRAIN_SECS").ok())??;
+    secs.parse().ok().map(std::time::Duration::from_secs)
+}
+
+fn kind(kind: config::AddressKind) -> AddressKind {
+    match kind {
+        config::AddressKind::PrivateIpv4 => AddressKind::PrivateIpv4,
+        config::AddressKind::PublicIpv4 => AddressKind::PublicIpv4,
+        config::AddressKind::Ipv6 => AddressKind::Ipv6,
+    }
+}
+
+struct Secrets(aws::Secrets);
+
+#[ports::async_trait]
+impl SecretSource for Secrets {
+    async fn read(&self, secret: &Secret) -> Result<String, Fault> {
+        self.0.read(secret).await
+    }
+}

@@ -1,0 +1,71 @@
+//! The `balancer.kind` of a service: its adapter, and its declaration to the fleet.
+
+use std::{path::Path, sync::Arc};
+
+use config::Balancer as BalancerSettings;
+use ports::Balancer;
+
+use super::Adapters;
+use crate::cluster::link::Link;
+
+impl Adapters {
+    /// The balancer of a service whose first instance listens on `port`. The adapter may keep files in `dir`.
+    pub(crate) fn balancer(
+        &self,
+        settings: &BalancerSettings,
+        port: u16,
+        dir: &Path,
+        link: &Link,
+    ) -> Arc<dyn Balancer> {
+        match settings {
+            BalancerSettings::Local { url, group } => {
+                Arc::new(localbalancer::Client::new(url, group).expect("the configuration was checked"))
+            }
+            BalancerSettings::Aws { groups } => self.aws().balancer(groups, port, dir, link),
+        }
+    }
+}
+
+/// The target groups in a [`declared`] balancer, each with its port. Empty for other kinds.
+pub(crate) fn target_groups_in(words: &str) -> Vec<(String, u16)> {
+    let group = |part: &str| {
+        let (arn, port) = part.split_once(" at ")?;
+        Some((arn.to_owned(), port.parse().ok()?)).filter(|_| arn.starts_with("arn:"))
+    };
+    words.split(", ").filter_map(group).collect()
+}
+
+/// The balancer as it is declared to the fleet: the same text on all hosts behind it. The text is replicated, so it must not change.
+pub(crate) fn declared(balancer: &BalancerSettings) -> String {
+    match balancer {
+        BalancerSettings::Local { url, group } => format!("{group} at {url}"),
+        BalancerSettings::Aws { groups } => {
+            let named: Vec<String> =
+                groups.iter().map(|group| format!("{} at {}", group.arn, group.port)).collect();
+            named.join(", ")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_the_fleet_is_told_of_target_groups_can_be_read_back() {
+        let group = |arn: &str, port| config::TargetGroup {
+            arn: arn.to_owned(),
+            region: "eu-west-1".into(),
+            name: "web".into(),
+            port,
+        };
+        let groups = vec![
+            group("arn:aws:elasticloadbalancing:eu-west-1:1:targetgroup/web/1", 80),
+            group("arn:x", 8443),
+        ];
+        let expected: Vec<_> = groups.iter().map(|group| (group.arn.clone(), group.port)).collect();
+        assert_eq!(target_groups_in(&declared(&BalancerSettings::Aws { groups })), expected);
+        let local = BalancerSettings::Local { url: "http://127.0.0.1:7500".into(), group: "web".into() };
+        assert_eq!(target_groups_in(&declared(&local)), []);
+    }
+}

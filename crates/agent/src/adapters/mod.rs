@@ -1,0 +1,165 @@
+//! Builds the adapters behind the traits of `ports`, as the configuration says.
+//!
+//! The rest of the agent holds trait objects, and knows no vendor. A new balancer is one file that implements [`ports::Balancer`], and one
+//! arm in [`Adapters::balancer`].
+
+#[cfg(feature = "aws")]
+mod aws;
+mod balancer;
+mod channel;
+mod headers;
+mod instance;
+#[cfg(not(feature = "aws"))]
+mod no_aws;
+mod origin;
+pub(crate) mod static_inventory;
+
+use std::sync::Arc;
+
+use config::{Inventory as InventorySettings, Settings};
+use ports::{BalancerGroups, Inventory, Lifecycle, SecretSource, channel::Address};
+
+#[cfg(feature = "aws")]
+use self::aws::Aws;
+#[cfg(not(feature = "aws"))]
+use self::no_aws::Aws;
+pub(crate) use self::{
+    balancer::{declared, target_groups_in},
+    headers::headers_for,
+    instance::{AT_START, FOR_A_CHECK, SettingsError, settled},
+};
+use crate::{
+    adapters::static_inventory::StaticInventory, configuration::Configuration, trust::keys::CloudIdentity,
+};
+
+/// Why an adapter cannot be built.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AdapterError {
+    /// The clients are not in this build.
+    #[error("{0} needs AWS, and this build has no AWS in it; build with --features aws")]
+    NoAws(&'static str),
+    /// Nothing says which region to ask.
+    #[error(
+        "find the region to ask: set inventory.region, or AWS_REGION; on an instance its metadata service says it"
+    )]
+    #[cfg_attr(not(feature = "aws"), allow(dead_code, reason = "only a build with AWS asks for a region"))]
+    NoRegion,
+    /// Nothing says which region a bucket is in.
+    #[error(
+        "find the region of the bucket: add ?region=REGION to its address, or set AWS_REGION; on an instance its metadata service says it"
+    )]
+    #[cfg_attr(not(feature = "aws"), allow(dead_code, reason = "only a build with AWS asks for a region"))]
+    BucketRegion,
+}
+
+/// The factory of adapters. Clones share their connections and rate limits.
+#[derive(Clone, Default)]
+pub(crate) struct Adapters {
+    /// Present if the configuration needs AWS.
+    aws: Option<Aws>,
+}
+
+impl Adapters {
+    /// Connects to what the configuration needs.
+    pub(crate) async fn open(settings: &Settings) -> Result<Self, AdapterError> {
+        let Some(key) = key_needing_aws(settings) else { return Ok(Self::default()) };
+        Ok(Self { aws: Some(Aws::open(settings, key).await?) })
+    }
+
+    pub(crate) fn inventory(&self, configuration: &Configuration) -> Arc<dyn Inventory> {
+        match &configuration.settings().inventory {
+            InventorySettings::Static { .. } => Arc::new(StaticInventory(configuration.clone())),
+            InventorySettings::Ec2(ec2) => self.aws().inventory(ec2),
+        }
+    }
+
+    /// The source of `service.NAME.secrets`. Present if any service has some.
+    pub(crate) fn secrets(&self) -> Option<Arc<dyn SecretSource>> {
+        self.aws.as_ref().map(Aws::secrets)
+    }
+
+    /// Termination notices, if this host is a cloud instance.
+    pub(crate) fn lifecycle(&self, settings: &Settings) -> Option<Arc<dyn Lifecycle>> {
+        matches!(settings.inventory, InventorySettings::Ec2(_)).then(|| self.aws().lifecycle())
+    }
+
+    /// The calls that a leader makes about whole target groups.
+    pub(crate) fn balancer_groups(&self) -> Option<Arc<dyn BalancerGroups>> {
+        self.aws.as_ref().map(Aws::balancer_groups)
+    }
+
+    /// Proofs of identity, if `transport.tls` asks for the cloud's.
+    pub(crate) fn identity(
+        &self,
+        settings: &Arc<Settings>,
+        inventory: &Arc<dyn Inventory>,
+    ) -> Option<Box<dyn CloudIdentity>> {
+        let is_wanted = settings.transport.tls.as_ref().is_some_and(|tls| tls.aws);
+        self.aws.as_ref().filter(|_| is_wanted).map(|aws| aws.identity(settings.clone(), inventory.clone()))
+    }
+
+    /// Adds warnings about the cloud's setup to `found`, which keeps what was found if the caller gives up.
+    pub(crate) async fn warnings(&self, settings: &Settings, found: &mut Vec<String>) {
+        if let Some(aws) = &self.aws {
+            aws.warnings(settings, found).await;
+        }
+    }
+
+    fn aws(&self) -> &Aws {
+        self.aws.as_ref().expect("`open` connects to AWS for this setting, and no reload adds the first one")
+    }
+
+    /// For an `s3://` address, which a push or another host may name although this host's configuration needs no AWS.
+    async fn aws_for_buckets(&self, purpose: &'static str) -> Result<Aws, AdapterError> {
+        match &self.aws {
+            Some(aws) => Ok(aws.clone()),
+            None => Aws::discover(purpose).await,
+        }
+    }
+}
+
+/// The first key of the configuration that needs AWS.
+pub(crate) fn key_needing_aws(settings: &Settings) -> Option<&'static str> {
+    let of_service = |service: &config::Service| {
+        let groups = matches!(service.balancer, Some(config::Balancer::Aws { .. }))
+            .then_some("balancer.kind = \"aws\"");
+        let in_bucket =
+            service.channel.as_ref().is_some_and(|channel| matches!(channel.url, Address::S3 { .. }));
+        let secrets = (!service.secrets.is_empty()).then_some("service.NAME.secrets");
+        groups.or(in_bucket.then_some(channel::S3_KEY)).or(secrets)
+    };
+    match settings.inventory {
+        InventorySettings::Ec2(_) => Some("inventory.kind = \"ec2\""),
+        InventorySettings::Static { .. } => settings.services.values().find_map(of_service),
+    }
+}
+
+#[cfg(all(test, not(feature = "aws")))]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_build_without_aws_says_at_start_what_of_the_configuration_it_lacks() {
+        for (line, key) in [
+            ("channel.url = \"s3://releases/web\"", "channel.url = \"s3://…\""),
+            ("secrets.PASSWORD = \"ssm:/web\"", "service.NAME.secrets"),
+        ] {
+            let sources = [
+                ("10.toml".to_owned(), config::EXAMPLE.to_owned()),
+                ("20.toml".to_owned(), format!("[service.web]\n{line}\n")),
+            ];
+            let settings = config::parse("/etc/d", &sources).expect("it is right");
+            let said = Adapters::open(&settings).await.err().expect("it lacks AWS").to_string();
+            assert_eq!(
+                said,
+                format!("{key} needs AWS, and this build has no AWS in it; build with --features aws")
+            );
+        }
+        let plain = [
+            ("10.toml".to_owned(), config::EXAMPLE.to_owned()),
+            ("20.toml".to_owned(), "service.web.channel.url = \"https://releases.example/web\"".to_owned()),
+        ];
+        let settings = config::parse("/etc/d", &plain).expect("it is right");
+        assert!(Adapters::open(&settings).await.expect("it needs none").aws.is_none());
+    }
+}

@@ -1,0 +1,67 @@
+//! Takes the place of the AWS adapters in a build without the feature `aws`.
+
+use std::{path::Path, sync::Arc};
+
+use config::{Partial, Settings, TargetGroup};
+use ports::{
+    Balancer, BalancerGroups, Channel, Fault, Inventory, Lifecycle, SecretSource,
+    channel::Address,
+    origin::{Opened, Resume},
+};
+
+use super::{AdapterError, instance::Unknown};
+use crate::{cluster::link::Link, trust::keys::CloudIdentity};
+
+/// Has no values: each constructor fails with the key that needs AWS.
+#[derive(Clone)]
+pub(super) enum Aws {}
+
+impl Aws {
+    pub(super) async fn open(_: &Settings, key: &'static str) -> Result<Self, AdapterError> {
+        Err(AdapterError::NoAws(key))
+    }
+
+    pub(super) async fn discover(purpose: &'static str) -> Result<Self, AdapterError> {
+        Err(AdapterError::NoAws(purpose))
+    }
+
+    pub(super) async fn instance(_: &Partial) -> Result<config::Instance, Unknown> {
+        Err(AdapterError::NoAws("inventory.kind = \"ec2\"").into())
+    }
+
+    pub(super) fn inventory(&self, _: &config::Ec2) -> Arc<dyn Inventory> {
+        match *self {}
+    }
+
+    pub(super) fn balancer(&self, _: &[TargetGroup], _: u16, _: &Path, _: &Link) -> Arc<dyn Balancer> {
+        match *self {}
+    }
+
+    pub(super) fn balancer_groups(&self) -> Arc<dyn BalancerGroups> {
+        match *self {}
+    }
+
+    pub(super) fn secrets(&self) -> Arc<dyn SecretSource> {
+        match *self {}
+    }
+
+    pub(super) fn lifecycle(&self) -> Arc<dyn Lifecycle> {
+        match *self {}
+    }
+
+    pub(super) fn identity(&self, _: Arc<Settings>, _: Arc<dyn Inventory>) -> Box<dyn CloudIdentity> {
+        match *self {}
+    }
+
+    pub(super) fn channel(&self, _: &Address) -> Result<Box<dyn Channel>, AdapterError> {
+        match *self {}
+    }
+
+    pub(super) async fn archive(&self, _: &Address, _: Option<&Resume>) -> Result<Opened, Fault> {
+        match *self {}
+    }
+
+    pub(super) async fn warnings(&self, _: &Settings, _: &mut Vec<String>) {
+        match *self {}
+    }
+}

@@ -1,0 +1,114 @@
+//! Sends this host's status to the leader, which counts a host without recent reports as silent.
+
+use std::{sync::Arc, time::Duration};
+
+use model::ServiceName;
+use tokio::sync::{Notify, watch};
+use tracing::error;
+
+use crate::{
+    cluster::link::Link,
+    context::Context,
+    leader::{CHANNEL_TASK_PREFIX, HostProfile, ServiceReports},
+    services::{self, Running, RunningServices},
+    tasks::{Task, Tasks},
+    trust::roles,
+};
+use host::clock;
+
+/// Time between two comparisons of this host with its configuration files.
+const NOTICES_INTERVAL: Duration = Duration::from_secs(2);
+/// A task is named in `status` after it has failed for this long. Shorter failures are usual during elections and restarts.
+const FAILING_NOTICE_AFTER: Duration = Duration::from_secs(300);
+
+/// Notices about background tasks that keep failing. `status` shows the errors of channels elsewhere.
+fn task_notices(tasks: &Tasks) -> impl Iterator<Item = String> + use<> {
+    let failing = tasks.statuses().into_iter().filter(|task| {
+        FAILING_NOTICE_AFTER <= task.failing_for() && !task.name.starts_with(CHANNEL_TASK_PREFIX)
+    });
+    failing.filter_map(|task| {
+        Some(format!(
+            "has a failing background task, {}: {}",
+            task.name,
+            model::output::redact(&task.last_error?)
+        ))
+    })
+}
+
+fn own_setup(context: &Context, roster: &RunningServices) -> HostProfile {
+    let (settings, credentials) =
+        (context.configuration.settings(), context.trust.as_ref().map(|trust| &trust.credentials));
+    let signed = settings.services.iter().filter(|(_, service)| service.signatures.is_some());
+    HostProfile {
+        roles: credentials.map(|_| roles::digest(&settings)).unwrap_or_default(),
+        notices: services::notices(context, roster).into_iter().chain(task_notices(&context.tasks)).collect(),
+        ahead_ms: Some(0),
+        keys: credentials.map(tls::Credentials::keys).unwrap_or_default(),
+        expiries: credentials.map(tls::Credentials::expiries).unwrap_or_default(),
+        signed_services: signed.map(|(name, _)| name.to_string()).collect(),
+    }
+}
+
+pub(crate) async fn send(
+    task: Task,
+    context: Arc<Context>,
+    link: Link,
+    running: watch::Receiver<RunningServices>,
+    moved: Arc<Notify>,
+) {
+    let (interval, mut reloads) = (context.settings.timers.sighting, context.configuration.reloads());
+    let (mut setup, mut looked) = (HostProfile::default(), None);
+    loop {
+        let is_reloaded = reloads.borrow_and_update().has_changed();
+        if is_reloaded || looked.is_none_or(|at| NOTICES_INTERVAL <= clock::now().since(at)) {
+            looked = Some(clock::now());
+            setup = own_setup(&context, &running.borrow().clone());
+        }
+        let seen = |(service, it): (&ServiceName, &Running)| {
+            let mut seen = it.exit.seen.borrow().clone()?;
+            seen.health.status =
+                seen.health.status.map(|status| context.masks.of(service).known().excerpt(&status));
+            Some((service.clone(), seen.into()))
+        };
+        let now: ServiceReports = running.borrow().iter().filter_map(seen).collect();
+        // A leader needs no connection to itself.
+        if context.leadership.hear(link.host(), now.clone(), setup.clone()) {
+            task.record(None::<&str>);
+            link.connections().give_up_unused();
+        } else {
+            match serde_json::to_vec(&now) {
+                Ok(sightings) => {
+                    task.record(link.sight(&sightings, &setup).await.err().map(|redirect| redirect.why));
+                }
+                Err(error) => error!(%error, "write down a sighting"),
+            }
+        }
+        tokio::select! {
+            () = clock::tick(interval) => (),
+            () = moved.notified() => (),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_task_that_has_failed_for_long_is_a_notice() {
+        let (failed, failure) = watch::channel(None);
+        let tasks = Tasks::new(failed);
+        let notices = || task_notices(&tasks).collect::<Vec<_>>();
+        let body = |task: Task| async move {
+            task.record(Some("no leader"));
+            assert!(notices().is_empty());
+            tokio::time::sleep(FAILING_NOTICE_AFTER).await;
+            task.record(Some("no leader"));
+            assert_eq!(notices(), ["has a failing background task, enrolment: no leader"]);
+            task.record(None::<&str>);
+            assert!(notices().is_empty());
+        };
+        tasks.run("enrolment".into(), body).await;
+        assert_eq!(*failure.borrow(), None, "an assertion in the task failed");
+    }
+}

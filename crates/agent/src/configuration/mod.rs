@@ -1,0 +1,161 @@
+//! The configuration of a running agent: what it started with, what was reloaded, and what is on disk.
+//!
+//! Promise: files with a problem change nothing.
+
+pub(crate) mod service;
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use config::{Files, Instance, Inventory, Settings};
+use tokio::sync::watch;
+use tracing::{error, info};
+
+use crate::adapters;
+
+/// Keys that a reload takes up, by their beginnings. All others need a restart of the agent.
+const RELOADED: [&str; 4] = ["service.", "people.", "access.", "inventory.hosts"];
+
+/// Keys by their dotted names, with their values.
+pub(crate) type Keys = BTreeMap<String, String>;
+
+/// One valid state of the files.
+#[derive(Debug)]
+pub(crate) struct Version {
+    /// With what the agent started with, wherever a change needs a restart.
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) keys: Keys,
+}
+
+/// The configuration. Clones share it.
+#[derive(Debug, Clone)]
+pub(crate) struct Configuration(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    path: PathBuf,
+    started: Arc<Version>,
+    loaded: watch::Sender<Arc<Version>>,
+    disk: Mutex<Disk>,
+}
+
+/// The files as they were read last.
+#[derive(Debug)]
+struct Disk {
+    files: Files,
+    /// The last version without a problem.
+    valid: Arc<Version>,
+    problem: Option<String>,
+}
+
+impl Configuration {
+    /// `settings` were made from the files at `path`.
+    pub(crate) fn new(path: &Path, settings: Settings) -> Self {
+        let files = Files::read(path);
+        let started = Arc::new(Version { settings: Arc::new(settings), keys: files.keys() });
+        let disk = Mutex::new(Disk { files, valid: started.clone(), problem: None });
+        Self(Arc::new(Inner {
+            path: path.to_owned(),
+            loaded: watch::Sender::new(started.clone()),
+            started,
+            disk,
+        }))
+    }
+
+    /// The settings as of the last reload.
+    pub(crate) fn settings(&self) -> Arc<Settings> {
+        self.0.loaded.borrow().settings.clone()
+    }
+
+    /// Changes with each reload.
+    pub(crate) fn reloads(&self) -> watch::Receiver<Arc<Version>> {
+        self.0.loaded.subscribe()
+    }
+
+    /// Reads the files. Returns their last valid version, and the problem that they have now.
+    pub(crate) fn on_disk(&self) -> (Arc<Version>, Option<String>) {
+        let files = Files::read(&self.0.path);
+        let mut disk = self.0.disk.lock().unwrap_or_else(PoisonError::into_inner);
+        if disk.files != files {
+            match self.parse(&files) {
+                Ok(version) => (disk.valid, disk.problem) = (Arc::new(version), None),
+                Err(problem) => disk.problem = Some(problem),
+            }
+            disk.files = files;
+        }
+        (disk.valid.clone(), disk.problem.clone())
+    }
+
+    fn parse(&self, files: &Files) -> Result<Version, String> {
+        let started = &*self.0.started.settings;
+        let config::Agent { host, advertise, zone, .. } = started.agent.clone();
+        let new = files.settings(&Instance { host, address: advertise.ip(), zone }).map_err(|problems| {
+            // A problem's text may quote a value, and `status` is for every viewer.
+            let place = problems.first().map(|it| match (&it.line, it.key.as_str()) {
+                (Some(line), _) => format!("{}, line {line}", it.file),
+                (None, "") => it.file.clone(),
+                (None, key) => format!("{}: {key}", it.file),
+            });
+            format!("is invalid at {}; `deployinatord check` says why", place.unwrap_or_default())
+        })?;
+        if let Some(key) =
+            adapters::key_needing_aws(&new).filter(|_| adapters::key_needing_aws(started).is_none())
+        {
+            return Err(format!("uses AWS for the first time ({key}), which needs a restart of the agent"));
+        }
+        let inventory = match (&started.inventory, new.inventory) {
+            (Inventory::Static { .. }, hosts @ Inventory::Static { .. }) => hosts,
+            (inventory, _) => inventory.clone(),
+        };
+        let settings = Settings {
+            people: new.people,
+            access: new.access,
+            services: new.services,
+            inventory,
+            ..started.clone()
+        };
+        Ok(Version { settings: Arc::new(settings), keys: files.keys() })
+    }
+
+    /// Takes up services, people, access and the list of hosts.
+    pub(crate) fn reload(&self) {
+        match self.on_disk() {
+            (_, Some(problem)) => error!("the old settings stay: the configuration {problem}"),
+            (version, None) => {
+                self.0.loaded.send_replace(version);
+                info!("the configuration was reloaded");
+            }
+        }
+    }
+
+    /// Where the files differ from what the agent goes by, apart from the tables of services that it runs.
+    pub(crate) fn notices(&self) -> Vec<String> {
+        let (disk, problem) = self.on_disk();
+        let loaded = self.0.loaded.borrow().clone();
+        let is_reloaded = |key: &&str| RELOADED.iter().any(|start| key.starts_with(start));
+        let restart: Vec<&str> =
+            changed(&self.0.started.keys, &disk.keys).filter(|key| !is_reloaded(key)).collect();
+        let keys =
+            changed(&loaded.keys, &disk.keys).filter(|key| is_reloaded(key) && !key.starts_with("service."));
+        let mut reload: Vec<String> = keys.map(str::to_owned).collect();
+        let (old, new) = (&loaded.settings.services, &disk.settings.services);
+        let services =
+            old.keys().chain(new.keys()).filter(|name| old.contains_key(*name) != new.contains_key(*name));
+        reload.extend(services.map(|name| format!("service.{name}")));
+        let notices = [
+            problem.map(|problem| format!("keeps its old settings: its configuration {problem}")),
+            (!restart.is_empty()).then(|| format!("needs a restart of its agent for {}", restart.join(", "))),
+            (!reload.is_empty()).then(|| format!("needs a reload of its agent for {}", reload.join(", "))),
+        ];
+        notices.into_iter().flatten().collect()
+    }
+}
+
+/// The keys that were added, removed or changed.
+fn changed<'k>(old: &'k Keys, new: &'k Keys) -> impl Iterator<Item = &'k str> {
+    let added = new.keys().filter(|key| !old.contains_key(*key));
+    old.keys().filter(|key| old.get(*key) != new.get(*key)).chain(added).map(String::as_str)
+}

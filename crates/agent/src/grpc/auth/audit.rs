@@ -1,0 +1,120 @@
+//! The audit trail: one line of JSON for each call that needs more than a viewer, whatever the filter of the agent's log says.
+
+use std::{
+    io::Write as _,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use api::refusal;
+use config::LogFormat;
+use model::{
+    fleet::{Act, Caller},
+    key::KeyId,
+};
+use serde_json::json;
+use tonic::Status;
+
+use crate::startup::logging::Record;
+use host::clock;
+
+/// The caller, as a line names it.
+#[derive(Debug, Clone)]
+pub(crate) struct Subject {
+    pub(crate) caller: Caller,
+    pub(crate) identity: String,
+    pub(crate) key: Option<KeyId>,
+}
+
+impl Subject {
+    /// Writes one line.
+    pub(crate) fn note(&self, call: &str, act: Option<&Act>, source: Option<&str>, result: &str) {
+        let line = json!({
+            "audit": call,
+            "at_ms": clock::wall().0,
+            "name": self.caller.name,
+            "known_by": self.caller.known_by,
+            "identity": self.identity,
+            "key": self.key,
+            "source": source,
+            "act": act,
+            "result": result,
+        });
+        let _ = write!(Record::new(LogFormat::Json), "{line}");
+    }
+}
+
+/// The line of one call. Clones share it. It is written once, at the latest when the last clone is dropped, so no way out of a call avoids it.
+#[derive(Debug, Clone)]
+pub(crate) struct Audit(Arc<Mutex<Pending>>);
+
+#[derive(Debug)]
+struct Pending {
+    call: &'static str,
+    subject: Subject,
+    source: Option<String>,
+    state: State,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    Due,
+    /// Only a refusal is still worth a line.
+    Announced,
+    Closed,
+}
+
+impl Audit {
+    /// A call that is not `is_audited` gets no line.
+    pub(crate) fn new(call: &'static str, subject: Subject, is_audited: bool) -> Self {
+        let state = if is_audited { State::Due } else { State::Closed };
+        Self(Arc::new(Mutex::new(Pending { call, subject, source: None, state })))
+    }
+
+    /// Names the directory or address that the call has the agent read.
+    pub(crate) fn reads(&self, source: &str) {
+        self.lock().source = Some(source.to_owned());
+    }
+
+    /// Writes the line before the result is known, for a call that may outlast this process.
+    pub(crate) fn announce(&self) {
+        self.lock().write(None, "allowed", State::Announced);
+    }
+
+    /// The call repeats one that has its line.
+    pub(crate) fn repeats(&self) {
+        self.lock().state = State::Announced;
+    }
+
+    /// Writes the line with the call's result.
+    pub(crate) fn end<T>(&self, act: Option<&Act>, ended: &Result<T, Status>) {
+        let mut pending = self.lock();
+        let result = match ended {
+            Ok(_) if pending.state == State::Announced => return,
+            Ok(_) => "done".to_owned(),
+            Err(status) if refusal::is_unsure(status) => format!("unknown: {}", status.message()),
+            Err(status) => format!("refused: {}", status.message()),
+        };
+        pending.write(act, &result, State::Closed);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Pending> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Pending {
+    fn write(&mut self, act: Option<&Act>, result: &str, then: State) {
+        if self.state != State::Closed {
+            self.subject.note(self.call, act, self.source.as_deref(), result);
+            self.state = then;
+        }
+    }
+}
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        if self.state == State::Due {
+            self.write(None, "unknown: the caller hung up", State::Closed);
+        }
+    }
+}

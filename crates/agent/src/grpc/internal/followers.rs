@@ -1,0 +1,87 @@
+//! Streams of assignments to the hosts that have no replica.
+//!
+//! One task finds out whom a change concerns. If each stream looked for itself, a rollout's work would grow with the square of the fleet.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use crate::tasks::Tasks;
+use api::v1::FollowResponse;
+use futures_util::{Stream, stream};
+use model::{HostId, fleet::Fleet};
+use tokio::sync::watch;
+use tonic::Status;
+
+use super::relay::Relay;
+use crate::cluster::{assignments::QUIET, link::Link, throttle::Throttle};
+use host::clock;
+
+/// The hosts that follow this agent. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct Followers(Arc<Mutex<BTreeMap<HostId, watch::Sender<()>>>>);
+
+impl Followers {
+    pub(crate) fn of(mut state: watch::Receiver<Arc<Fleet>>, tasks: &Tasks) -> Self {
+        let followers = Self::default();
+        let waiting = followers.clone();
+        tasks.spawn("followers", async move {
+            let mut before: Option<Arc<Fleet>> = None;
+            while state.changed().await.is_ok() {
+                let now = state.borrow_and_update().clone();
+                let is_followed = waiting.tell(before.as_deref(), &now);
+                let pace = Throttle::of(&now);
+                // A state that is kept is copied at the next entry.
+                before = Some(now).filter(|_| is_followed);
+                pace.wait().await;
+            }
+            waiting.lock().clear();
+        });
+        followers
+    }
+
+    /// Wakes the streams that a change concerns. Returns whether there are any streams.
+    fn tell(&self, before: Option<&Fleet>, now: &Fleet) -> bool {
+        let all = self.lock();
+        let hosts = before.map_or_else(|| all.keys().collect(), |before| now.reassigned_since(before));
+        hosts.into_iter().filter_map(|host| all.get(host)).for_each(|follower| follower.send_replace(()));
+        all.values().any(|follower| !follower.is_closed())
+    }
+
+    /// A host's assignment: now, after each change, and often enough that silence means a broken stream.
+    pub(crate) fn stream(
+        &self,
+        link: Link,
+        relay: Relay,
+        host: HostId,
+    ) -> impl Stream<Item = Result<FollowResponse, Status>> + use<> {
+        let mut all = self.lock();
+        all.retain(|_, follower| !follower.is_closed());
+        let mut news = all.entry(host.clone()).or_default().subscribe();
+        news.mark_changed();
+        stream::unfold((link, relay, host, news), |(link, relay, host, mut news)| async move {
+            tokio::select! {
+                changed = news.changed() => changed.ok()?,
+                () = clock::tick(QUIET / 3) => (),
+            }
+            let response = link.is_member().then(|| response(&link, &relay, &host))?;
+            Some((response, (link, relay, host, news)))
+        })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<HostId, watch::Sender<()>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn response(link: &Link, relay: &Relay, host: &HostId) -> Result<FollowResponse, Status> {
+    let assignment = link.node().state().borrow().assignment(host);
+    Ok(FollowResponse {
+        assignment: serde_json::to_vec(&assignment).map_err(|error| Status::internal(error.to_string()))?,
+        members: link.group().iter().map(ToString::to_string).collect(),
+        member_hosts: link.member_hosts().into_iter().map(String::from).collect(),
+        relays: relay.is_on(),
+        is_large: relay.is_large(),
+    })
+}

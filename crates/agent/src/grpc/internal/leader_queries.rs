@@ -1,0 +1,97 @@
+//! What the leader found out outside, for hosts that would all ask the same.
+
+use std::{net::SocketAddr, time::Duration};
+
+use api::v1::{ListedResponse, StandingRequest, StandingResponse};
+use model::{HostId, fleet::Fleet};
+use ports::{FaultKind, Inventory as _, Target, fault::Chain};
+use tonic::Status;
+
+use crate::{
+    adapters::target_groups_in,
+    context::{Context, Membership},
+};
+
+/// What a target group says of the host that asks.
+pub(crate) async fn standing(
+    context: &Context,
+    membership: &Membership,
+    request: &StandingRequest,
+) -> Result<StandingResponse, Status> {
+    let host: HostId = request.host.parse().map_err(malformed)?;
+    let address: SocketAddr = request.address.parse().map_err(malformed)?;
+    let group = &request.group;
+    if !declares(&membership.link.node().state().borrow(), &host, group) {
+        return Err(Status::invalid_argument(format!("{host} declares no service behind {group}")));
+    }
+    let Some(groups) = context.adapters.balancer_groups() else {
+        return Err(Status::unavailable("this agent does not ask AWS"));
+    };
+    let target = Target { host, address };
+    let told = groups.health(group, &target, Duration::from_millis(request.age_ms)).await;
+    let (standing, age) = told.map_err(|fault| match fault.kind {
+        FaultKind::Throttled => Status::resource_exhausted(Chain(&fault).to_string()),
+        FaultKind::Transient | FaultKind::Permanent => Status::unavailable(Chain(&fault).to_string()),
+    })?;
+    let standing = serde_json::to_vec(&standing).map_err(|error| Status::internal(error.to_string()))?;
+    Ok(StandingResponse { standing, age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX) })
+}
+
+/// Which hosts the inventory lists.
+pub(crate) async fn listed(context: &Context) -> Result<ListedResponse, Status> {
+    let listed = context.inventory.list().await;
+    let listed = listed.map_err(|fault| Status::unavailable(Chain(&fault).to_string()))?;
+    let addresses = ports::inventory::present(&listed).map(|address| address.to_string());
+    Ok(ListedResponse { addresses: addresses.collect() })
+}
+
+fn malformed(error: impl std::error::Error) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+/// Whether a service of the host is behind this target group, as the fleet knows it. AWS is asked about no others.
+fn declares(fleet: &Fleet, host: &HostId, group: &str) -> bool {
+    let services = fleet.hosts.get(host).into_iter().flat_map(|host| host.services.values());
+    let balancers = services.filter_map(|service| service.declaration.balancer.as_deref());
+    balancers.flat_map(target_groups_in).any(|(arn, _)| arn == group)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use model::{
+        Revision,
+        fleet::{Act, Command, Declaration, Enrolment, SUPPORTED_LEVEL},
+        time::WallTime,
+    };
+
+    use super::*;
+
+    #[test]
+    fn aws_is_asked_about_the_groups_of_the_host_that_wants_to_know() {
+        let balancer = Some("arn:aws:web at 80, arn:aws:tls at 443".to_owned());
+        let declaration = Declaration { port: 80, probe: None, balancer, channel: None };
+        let act = Act::Enrol(Enrolment {
+            host: "h1".parse().unwrap(),
+            state: "1".into(),
+            address: "10.0.0.1:7400".parse().unwrap(),
+            zone: None,
+            declares: BTreeMap::from([("web".parse().unwrap(), declaration)]),
+            level: SUPPORTED_LEVEL,
+            obeyed: None,
+            migrated: BTreeMap::new(),
+            migrated_before: BTreeMap::new(),
+        });
+        let mut fleet = Fleet::default();
+        fleet.apply(Revision(1), &Command { proposer: "p".into(), sequence: 1, at: WallTime(0), act });
+        for (host, group, declared) in [
+            ("h1", "arn:aws:web", true),
+            ("h1", "arn:aws:tls", true),
+            ("h1", "arn:aws:other", false),
+            ("h2", "arn:aws:web", false),
+        ] {
+            assert_eq!(declares(&fleet, &host.parse().unwrap(), group), declared, "{host} {group}");
+        }
+    }
+}

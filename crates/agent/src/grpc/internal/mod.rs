@@ -1,0 +1,8 @@
+//! The calls that agents make of each other.
+
+pub(crate) mod followers;
+pub(crate) mod leader_queries;
+pub(crate) mod raft;
+pub(crate) mod redirects;
+pub(crate) mod relay;
+pub(crate) mod service;

@@ -1,0 +1,369 @@
+//! What other agents ask of this one.
+
+use std::{
+    pin::Pin,
+    sync::{Arc, OnceLock},
+    time::{Duration, UNIX_EPOCH},
+};
+
+use api::v1::{
+    FollowRequest, FollowResponse, FormRequest, FormResponse, HoldsRequest, HoldsResponse, HostLogsRequest,
+    KeysRequest, KeysResponse, ListedRequest, ListedResponse, LogsResponse, ProposeRequest, ProposeResponse,
+    RelaySightingsRequest, RelaySightingsResponse, SightRequest, SightResponse, StandingRequest,
+    StandingResponse, SucceedRequest, SucceedResponse, agent_server::Agent,
+};
+use model::{
+    HostId,
+    fleet::{Act, Command, Reply},
+    forming::Ask,
+    key::KeyId,
+};
+use ports::Inventory as _;
+use tls::{Expiries, Expiry};
+use tokio::sync::oneshot;
+use tokio_stream::Stream;
+use tonic::{Request, Response, Status};
+
+use super::{
+    followers::Followers,
+    redirects::{no_leader, no_member, not_here},
+    relay::{Relay, SIGHTING_BYTES},
+};
+use crate::grpc::{
+    Backend,
+    auth::{
+        principal::{Principal, RemoteEnd},
+        proposers::{check_speaker, is_members_own},
+        signed_calls,
+    },
+};
+use crate::{
+    cluster::{
+        forming::request::FormingRequest,
+        link::VERSION,
+        recovery::{successor::Successor, survey},
+    },
+    context::Membership,
+    leader::{HostProfile, ServiceReports},
+};
+use host::clock;
+
+/// Longest wait for a command to be committed here.
+const COMMIT: Duration = Duration::from_secs(3);
+/// Bounds what the leader keeps of a sighting.
+const SERVICES_KEPT: usize = 256;
+
+/// What other agents ask of this one.
+pub(crate) struct InternalService {
+    backend: Backend,
+    followers: OnceLock<Followers>,
+    relay: OnceLock<Relay>,
+}
+
+impl InternalService {
+    /// Of this agent.
+    pub(crate) fn new(backend: Backend) -> Self {
+        Self { backend, followers: OnceLock::new(), relay: OnceLock::new() }
+    }
+
+    /// The core, for a sender of the same cluster and version.
+    fn membership(&self, version: u32, cluster: &str) -> Result<Arc<Membership>, Status> {
+        check_version(version)?;
+        let membership = self
+            .backend
+            .handle
+            .get()
+            .ok_or_else(|| Status::unavailable("this agent is in no cluster yet"))?;
+        if membership.link.cluster().as_str() != cluster {
+            return Err(membership.refuse_other_cluster(cluster));
+        }
+        Ok(membership)
+    }
+
+    fn check_leads(&self, membership: &Membership) -> Result<(), Status> {
+        if self.backend.handle.context().leadership.is_now() { Ok(()) } else { Err(no_leader(membership)) }
+    }
+
+    fn relay(&self, membership: &Membership) -> &Relay {
+        let above = self.backend.handle.context().settings.cluster.relay_above;
+        self.relay.get_or_init(|| {
+            Relay::new(membership.link.clone(), above, self.backend.handle.context().tasks.clone())
+        })
+    }
+
+    /// The way to the leader, if a call is to be passed on.
+    fn relaying(&self, membership: &Membership, may_relay: bool) -> Option<&Relay> {
+        Some(self.relay(membership)).filter(|relay| may_relay && !membership.link.leads() && relay.is_on())
+    }
+
+    /// Takes note of a sighting. Returns whether this agent leads, so that it matters.
+    fn hear(&self, sighting: &SightRequest, key: Option<KeyId>) -> Result<bool, Status> {
+        let host: HostId = sighting
+            .host
+            .parse()
+            .map_err(|error: model::ids::InvalidId| Status::invalid_argument(error.to_string()))?;
+        let seen: ServiceReports = serde_json::from_slice(&sighting.sightings)
+            .map_err(|error| malformed("the sightings", &error))?;
+        let clock_ms = sighting.clock_ms;
+        let ahead_ms = clock_ms.checked_signed_diff(clock::wall().0).filter(|_| clock_ms != 0);
+        let expiry =
+            |ms| Some(Expiry(UNIX_EPOCH + Duration::from_millis(ms))).filter(|it| ms != 0 && it.is_near());
+        let setup = HostProfile {
+            keys: key.into_iter().collect(),
+            expiries: Expiries {
+                certificate: expiry(sighting.certificate_expires_ms),
+                ca: expiry(sighting.ca_expires_ms),
+            },
+            signed_services: sighting.signed_services.iter().take(SERVICES_KEPT).cloned().collect(),
+            ..HostProfile::new(sighting.roles.clone(), &sighting.notices, ahead_ms)
+        };
+        Ok(self.backend.handle.context().leadership.hear(&host, seen, setup))
+    }
+
+    fn check_name(&self, name: &str) -> Result<(), Status> {
+        let ours = &self.backend.handle.context().settings.cluster.name;
+        if ours.as_str() == name {
+            return Ok(());
+        }
+        Err(Status::permission_denied(format!(
+            "this agent is to form cluster {ours}, not {name}: list only hosts of one cluster, by inventory.tags or inventory.hosts"
+        )))
+    }
+
+    /// Whom this host's inventory lists, where that costs others nothing.
+    async fn listed_here(&self) -> Vec<String> {
+        let inventory = &self.backend.handle.context().inventory;
+        let listed = if inventory.is_shared() { None } else { inventory.list().await.ok() };
+        listed.into_iter().flatten().map(|host| host.host.to_string()).collect()
+    }
+}
+
+fn check_version(version: u32) -> Result<(), Status> {
+    if version == VERSION {
+        return Ok(());
+    }
+    Err(Status::failed_precondition(format!(
+        "envelope version {version} is not known here, only {VERSION} is"
+    )))
+}
+
+fn malformed(what: &str, error: &serde_json::Error) -> Status {
+    Status::invalid_argument(format!("{what}: {error}"))
+}
+
+#[tonic::async_trait]
+impl Agent for InternalService {
+    async fn propose(&self, request: Request<ProposeRequest>) -> Result<Response<ProposeResponse>, Status> {
+        let who = Principal::of(&request);
+        let request = request.into_inner();
+        let membership = self.membership(request.version, &request.cluster)?;
+        let mut command: Command =
+            serde_json::from_slice(&request.command).map_err(|error| malformed("the command", &error))?;
+        let reporter = if let Act::Report { host, .. } = &command.act { Some(host) } else { None };
+        // A member that passes a report on has checked whose it is.
+        let relayed = reporter.filter(|_| !request.may_relay && self.relay(&membership).is_one(&who));
+        check_speaker(&relayed.cloned().map_or_else(|| who.clone(), Principal::Host), &command, &membership)?;
+        if let Some(relay) = self.relaying(&membership, request.may_relay && reporter.is_some()) {
+            let request = ProposeRequest { may_relay: false, ..request };
+            return relay.report(request).await.map_err(not_here);
+        }
+        if !membership.link.is_member() {
+            return Err(no_member(&membership));
+        }
+        let fleet = membership.link.node().state().borrow().clone();
+        let (context, mut allowed) = (self.backend.handle.context(), fleet.check_proposer(&command));
+        if let Principal::Host(door) = &who
+            && allowed.is_ok()
+            && command.act.by().is_some()
+            && !is_members_own(&command.act, door, &membership)
+        {
+            // Roles are the leader's to check, and a new one has the whole keyring once a quorum has confirmed it.
+            self.check_leads(&membership)?;
+            let is_voter = membership.link.voter_hosts().contains(door);
+            allowed = signed_calls::apply(
+                context,
+                &fleet,
+                door,
+                is_voter,
+                &mut command.act,
+                request.warrant.as_ref(),
+            );
+        }
+        let (revision, reply) = match allowed {
+            Ok(()) => {
+                // Otherwise each call that waits keeps a copy of the fleet.
+                drop(fleet);
+                membership.link.offer_here(&command, COMMIT).await.map_err(not_here)?
+            }
+            Err(refused) => (fleet.revision, Reply::Refused(refused)),
+        };
+        let reply = serde_json::to_vec(&reply).map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(ProposeResponse { revision: revision.0, reply }))
+    }
+
+    type FollowStream = Pin<Box<dyn Stream<Item = Result<FollowResponse, Status>> + Send>>;
+
+    async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
+        Principal::of(&request).check_is(&request.get_ref().host)?;
+        let FollowRequest { version, cluster, host } = request.into_inner();
+        let membership = self.membership(version, &cluster)?;
+        if !membership.link.is_member() {
+            return Err(no_member(&membership));
+        }
+        let host: HostId = host
+            .parse()
+            .map_err(|error: model::ids::InvalidId| Status::invalid_argument(error.to_string()))?;
+        let followers = self.followers.get_or_init(|| {
+            Followers::of(membership.link.node().state(), &self.backend.handle.context().tasks)
+        });
+        Ok(Response::new(Box::pin(followers.stream(
+            membership.link.clone(),
+            self.relay(&membership).clone(),
+            host,
+        ))))
+    }
+
+    async fn sight(&self, request: Request<SightRequest>) -> Result<Response<SightResponse>, Status> {
+        Principal::of(&request).check_is(&request.get_ref().host)?;
+        let key = request.extensions().get::<RemoteEnd>().and_then(|end| end.presented.key());
+        let sighting = request.into_inner();
+        let membership = self.membership(sighting.version, &sighting.cluster)?;
+        let texts = sighting
+            .notices
+            .iter()
+            .chain(&sighting.signed_services)
+            .chain([&sighting.roles, &sighting.host])
+            .map(|text| text.len() + 2);
+        let fits = sighting.sightings.len() + texts.sum::<usize>() <= SIGHTING_BYTES;
+        if let Some(relay) = self.relaying(&membership, sighting.may_relay && fits) {
+            relay.sighting(sighting);
+            let leader = membership.link.leader().map(|leader| leader.to_string()).unwrap_or_default();
+            return Ok(Response::new(SightResponse { leader: Some(leader) }));
+        }
+        if self.hear(&sighting, key)? {
+            Ok(Response::new(SightResponse::default()))
+        } else {
+            Err(no_leader(&membership))
+        }
+    }
+
+    async fn relay_sightings(
+        &self,
+        request: Request<RelaySightingsRequest>,
+    ) -> Result<Response<RelaySightingsResponse>, Status> {
+        let who = Principal::of(&request);
+        let RelaySightingsRequest { version, cluster, sightings } = request.into_inner();
+        let membership = self.membership(version, &cluster)?;
+        if !self.relay(&membership).is_one(&who) {
+            return Err(Status::permission_denied(format!(
+                "{who} may not relay: only members do, in a fleet with more hosts than the leader's cluster.relay_above"
+            )));
+        }
+        self.check_leads(&membership)?;
+        for sighting in &sightings {
+            if let Err(unread) = self.hear(sighting, None) {
+                tracing::debug!(host = sighting.host, why = unread.message(), "a sighting is left out");
+            }
+        }
+        Ok(Response::new(RelaySightingsResponse {}))
+    }
+
+    async fn standing(
+        &self,
+        request: Request<StandingRequest>,
+    ) -> Result<Response<StandingResponse>, Status> {
+        let request = request.into_inner();
+        let membership = self.membership(request.version, &request.cluster)?;
+        if let Some(relay) = self.relaying(&membership, request.may_relay) {
+            let request = StandingRequest { may_relay: false, ..request };
+            return relay.ask(|mut leader| async move { leader.standing(request).await }).await;
+        }
+        self.check_leads(&membership)?;
+        super::leader_queries::standing(self.backend.handle.context(), &membership, &request)
+            .await
+            .map(Response::new)
+    }
+
+    async fn listed(&self, request: Request<ListedRequest>) -> Result<Response<ListedResponse>, Status> {
+        let request = request.into_inner();
+        let membership = self.membership(request.version, &request.cluster)?;
+        if let Some(relay) = self.relaying(&membership, request.may_relay) {
+            let request = ListedRequest { may_relay: false, ..request };
+            return relay.ask(|mut leader| async move { leader.listed(request).await }).await;
+        }
+        self.check_leads(&membership)?;
+        super::leader_queries::listed(self.backend.handle.context()).await.map(Response::new)
+    }
+
+    async fn keys(&self, request: Request<KeysRequest>) -> Result<Response<KeysResponse>, Status> {
+        let (Principal::Host(asker), Some(trust)) =
+            (Principal::of(&request), &self.backend.handle.context().trust)
+        else {
+            return Err(Status::permission_denied("keys are not spoken of in plaintext"));
+        };
+        let KeysRequest { version, cluster, question } = request.into_inner();
+        let membership = self.membership(version, &cluster)?;
+        let question =
+            serde_json::from_slice(&question).map_err(|error| malformed("the question", &error))?;
+        let answer = trust
+            .keys
+            .answer(&membership.link, &asker, &question)
+            .await
+            .ok_or_else(|| no_leader(&membership))?;
+        let answer = serde_json::to_vec(&answer).map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(KeysResponse { answer }))
+    }
+
+    type HostLogsStream = Pin<Box<dyn Stream<Item = Result<LogsResponse, Status>> + Send>>;
+
+    async fn host_logs(
+        &self,
+        request: Request<HostLogsRequest>,
+    ) -> Result<Response<Self::HostLogsStream>, Status> {
+        let HostLogsRequest { version, cluster, host, request } = request.into_inner();
+        let membership = self.membership(version, &cluster)?;
+        if membership.link.host().as_str() != host {
+            let ours = membership.link.host();
+            return Err(Status::failed_precondition(format!("this is the agent of {ours}, not of {host}")));
+        }
+        Ok(Response::new(crate::grpc::public::logs::this_host(&self.backend, request)?))
+    }
+
+    async fn form(&self, request: Request<FormRequest>) -> Result<Response<FormResponse>, Status> {
+        let who = Principal::of(&request);
+        let FormRequest { version, name, question, wants_list } = request.into_inner();
+        check_version(version)?;
+        self.check_name(&name)?;
+        let ask: Ask =
+            serde_json::from_slice(&question).map_err(|error| malformed("the question", &error))?;
+        who.check_is(ask.from.host.as_str())?;
+        let (reply, answer) = oneshot::channel();
+        let closed = || Status::unavailable("this agent is stopping");
+        self.backend.requests.send(FormingRequest::Asked(ask, reply)).await.map_err(|_| closed())?;
+        let answer = answer.await.map_err(|_| Status::unavailable("the question was not answered"))?;
+        let answer = serde_json::to_vec(&answer).map_err(|error| Status::internal(error.to_string()))?;
+        let listed = if wants_list { self.listed_here().await } else { Vec::new() };
+        Ok(Response::new(FormResponse { answer, listed }))
+    }
+
+    async fn holds(&self, request: Request<HoldsRequest>) -> Result<Response<HoldsResponse>, Status> {
+        let HoldsRequest { version, cluster, name } = request.into_inner();
+        check_version(version)?;
+        self.check_name(&name)?;
+        Ok(Response::new(survey::here(&*self.membership(version, &cluster)?)))
+    }
+
+    async fn succeed(&self, request: Request<SucceedRequest>) -> Result<Response<SucceedResponse>, Status> {
+        let SucceedRequest { version, name, succession, members } = request.into_inner();
+        check_version(version)?;
+        self.check_name(&name)?;
+        let succession =
+            serde_json::from_slice(&succession).map_err(|error| malformed("the succession", &error))?;
+        let members = members.iter().filter_map(|address| address.parse().ok()).collect();
+        let (reply, answer) = oneshot::channel();
+        let stopping = || Status::unavailable("this agent is stopping");
+        let request = FormingRequest::Succeeded(Successor { succession, members }, Some(reply));
+        self.backend.requests.send(request).await.map_err(|_| stopping())?;
+        Ok(Response::new(SucceedResponse { follows: answer.await.map_err(|_| stopping())? }))
+    }
+}

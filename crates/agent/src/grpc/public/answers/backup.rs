@@ -1,0 +1,91 @@
+//! `cluster backup`: what a recovery needs, as one file.
+
+use api::{
+    Stale, refusal,
+    v1::{self, ClusterBackupResponse, cluster_backup_response::Item},
+};
+use ports::fault::Chain;
+use tokio_stream::StreamExt as _;
+use tonic::{Status, Streaming};
+
+use super::cluster::member;
+use crate::{
+    cluster::recovery::backup::{self, About, Unwritable, Voter},
+    context::Membership,
+    grpc::public::routing::{Aged, Source, Streamed},
+};
+use host::clock;
+
+/// Size of the parts that it is sent in.
+const PART_BYTES: usize = 1 << 20;
+
+/// A backup on its way: what it is, and then the file.
+pub(in crate::grpc) struct Backup {
+    about: v1::Backup,
+    context: Streamed<ClusterBackupResponse>,
+}
+
+impl Aged for Backup {
+    fn is_stale(&self) -> bool {
+        self.about.stale
+    }
+
+    fn revision(&self) -> u64 {
+        self.about.revision
+    }
+}
+
+impl Backup {
+    /// Reads the beginning of another agent's.
+    pub(in crate::grpc) async fn read(mut context: Streaming<ClusterBackupResponse>) -> Result<Self, Status> {
+        match context.message().await?.and_then(|first| first.item) {
+            Some(Item::About(about)) => Ok(Self { about, context: Box::pin(context) }),
+            _ => Err(Status::unavailable("the answer does not say what it is")),
+        }
+    }
+
+    pub(in crate::grpc) fn into_stream(self) -> Streamed<ClusterBackupResponse> {
+        let first = ClusterBackupResponse { item: Some(Item::About(self.about)) };
+        Box::pin(tokio_stream::once(Ok(first)).chain(self.context))
+    }
+}
+
+pub(in crate::grpc) fn backup(name: &str, membership: &Membership, source: Source) -> Result<Backup, Status> {
+    let (_, stale) = source.into_parts();
+    let fleet = membership.link.node().state().borrow().clone();
+    let group = membership.link.node().status().borrow().clone();
+    let about = About {
+        format: 0,
+        name: name.to_string(),
+        cluster: membership.link.cluster().clone(),
+        revision: fleet.revision,
+        taken_at: clock::wall(),
+        taken_by: membership.link.host().clone(),
+        voters: group.voters.into_iter().map(|(node, address)| Voter { node, address }).collect(),
+        stale: stale.as_ref().map(|stale| stale.reason.clone()),
+        state_bytes: 0,
+        state_checksum: String::new(),
+    };
+    let file = backup::write(&about, &fleet).map_err(|error| unwritable(&error))?;
+    let (stale, stale_reason, missing) = Stale::fields(stale);
+    let first = v1::Backup {
+        cluster: about.cluster.to_string(),
+        revision: about.revision.0,
+        taken_at_ms: about.taken_at.0,
+        taken_by: about.taken_by.to_string(),
+        voters: about.voters.iter().filter_map(|voter| member(&voter.node, voter.address)).collect(),
+        bytes: u64::try_from(file.len()).unwrap_or(u64::MAX),
+        stale,
+        stale_reason,
+        missing,
+    };
+    let context: Vec<Vec<u8>> = file.chunks(PART_BYTES).map(<[u8]>::to_vec).collect();
+    let context =
+        context.into_iter().map(|part| Ok(ClusterBackupResponse { item: Some(Item::Content(part)) }));
+    Ok(Backup { about: first, context: Box::pin(tokio_stream::iter(context)) })
+}
+
+fn unwritable(error: &Unwritable) -> Status {
+    let next = "copy the state directory of a voter, while its agent is stopped";
+    refusal::rejected(Chain(error).to_string(), Some(next))
+}

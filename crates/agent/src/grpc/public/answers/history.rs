@@ -1,0 +1,29 @@
+//! The rollouts of a service.
+
+use api::{Stale, v1};
+use model::{ServiceName, fleet::Rollout};
+use tonic::Status;
+
+use super::known;
+use crate::{context::Membership, grpc::public::routing::Source};
+
+pub(in crate::grpc) fn history(
+    membership: &Membership,
+    service: &ServiceName,
+    limit: u32,
+    source: Source,
+) -> Result<v1::HistoryResponse, Status> {
+    let fleet = membership.link.node().state().borrow().clone();
+    let service = known(&fleet, service)?;
+    let limit = if limit == 0 { usize::MAX } else { limit as usize };
+    let rollouts = service.rollouts.values().rev().take(limit);
+    let (stale, stale_reason, missing) = Stale::fields(source.into_parts().1);
+    Ok(v1::HistoryResponse {
+        rollouts: rollouts.map(|rollout| Rollout::clone(rollout).into()).collect(),
+        stale,
+        stale_reason,
+        missing,
+        answered_by: membership.link.host().to_string(),
+        revision: fleet.revision.0,
+    })
+}

@@ -1,0 +1,231 @@
+//! How each service is, from the replica and from what the leader has heard.
+
+use std::time::Duration;
+
+use api::{Stale, failed, millis, v1};
+use model::{
+    Fence, HostId, ServiceName,
+    fleet::{Availability, Change, Fleet, HostService, MigrationState, PhaseKind, Purpose, Service},
+    host::{
+        Sighting,
+        health::{Health, Probe},
+    },
+};
+use tonic::Status;
+
+use super::known;
+use crate::{
+    context::Membership,
+    grpc::public::routing::Source,
+    host_of,
+    leader::{self, View},
+};
+
+pub(in crate::grpc) fn status(
+    membership: &Membership,
+    only: Option<&ServiceName>,
+    source: Source,
+) -> Result<v1::StatusResponse, Status> {
+    let fleet = membership.link.node().state().borrow().clone();
+    let group = membership.link.node().status().borrow().clone();
+    let (view, stale) = source.into_parts();
+    if let Some(service) = only.filter(|_| stale.is_none()) {
+        known(&fleet, service)?;
+    }
+    let services = fleet.services.iter().filter(|(name, _)| only.is_none_or(|only| only == *name));
+    let (stale, stale_reason, missing) = Stale::fields(stale);
+    let setups = view.as_ref().map(|view| view.setups.present(&fleet)).unwrap_or_default();
+    Ok(v1::StatusResponse {
+        cluster: membership.link.cluster().to_string(),
+        leader: group.leader.as_ref().and_then(|leader| host_of(leader.as_str())).map(Into::into),
+        revision: fleet.revision.0,
+        answered_by: membership.link.host().to_string(),
+        stale,
+        stale_reason,
+        missing,
+        services: services.map(|(name, service)| of_service(&fleet, name, service, view.as_ref())).collect(),
+        cursor: Some(v1::Cursor::end_of(fleet.revision)),
+        plaintext: setups.plaintext(),
+        other_roles: setups.other_roles(membership.link.host()),
+        wrong_clocks: setups.wrong_clocks(),
+        notices: view.iter().flat_map(|view| setups.notices(&fleet, &view.expired)).collect(),
+        fleet_level: fleet.level,
+    })
+}
+
+fn of_service(
+    fleet: &Fleet,
+    name: &ServiceName,
+    service: &Service,
+    view: Option<&View>,
+) -> v1::ServiceStatus {
+    let holds = view.iter().flat_map(|view| &view.holds).filter(|timed| timed.hold.service == *name);
+    let holders = fleet.declaring(name).filter(|(_, here)| here.change.is_some());
+    let quarantine = service.quarantine.iter().map(|(release, why)| v1::Quarantine {
+        release: release.to_string(),
+        reason: why.reason.clone(),
+        rollout: why.rollout.map(|rollout| rollout.0),
+    });
+    v1::ServiceStatus {
+        service: name.to_string(),
+        policy: Some(service.policy.clone().into()),
+        active: service.active().cloned().map(Into::into),
+        next: service.next().cloned().map(Into::into),
+        completed: service.last_completed().cloned().map(Into::into),
+        quarantine: quarantine.collect(),
+        migrations: migrations(service),
+        holds: holds.map(Into::into).collect(),
+        hosts: fleet
+            .declaring(name)
+            .map(|(host, here)| of_host(fleet, (name, service), (host, here), view))
+            .collect(),
+        slots: Some(v1::Slots {
+            limit: service.policy.max_unavailable.get(),
+            holders: holders.map(|(host, _)| host.to_string()).collect(),
+        }),
+        migration_lock: service.migration_lock.as_ref().map(|lock| v1::MigrationLock {
+            host: lock.host.to_string(),
+            fence: Some(lock.fence.into()),
+            release: Some(lock.release.clone().into()),
+            granted_at_ms: granted_at_ms(fleet, lock.fence),
+        }),
+        mixed: service.mixed,
+        stopped: service.stopped.clone().map(Into::into),
+        last_good_push: service
+            .rollouts
+            .values()
+            .rfind(|it| {
+                it.kind == model::fleet::RolloutKind::Push
+                    && it.outcome() == Some(&model::fleet::Outcome::Completed)
+            })
+            .map_or(0, |it| it.id.0),
+        channel: channel(fleet, name, service, view),
+    }
+}
+
+/// The channel that is followed: what the fleet remembers of it, and what the leader knows.
+fn channel(fleet: &Fleet, name: &ServiceName, service: &Service, view: Option<&View>) -> Option<v1::Channel> {
+    let url = leader::followed(fleet, name)?;
+    let heard = service.connections.get(&url);
+    Some(v1::Channel {
+        release: heard.and_then(|heard| heard.release.clone()).map(Into::into),
+        refused: heard.and_then(|heard| heard.refused.clone()),
+        trouble: view.and_then(|view| view.troubles.get(name)).cloned(),
+        url,
+    })
+}
+
+/// When the entry that a fence is named after was proposed, if its events are still kept.
+fn granted_at_ms(fleet: &Fleet, fence: Fence) -> Option<u64> {
+    if fence.incarnation != fleet.incarnation {
+        return None;
+    }
+    let at = fleet.events.partition_point(|event| event.revision < fence.revision);
+    fleet.events.get(at).filter(|event| event.revision == fence.revision).map(|event| event.at.0)
+}
+
+fn migrations(service: &Service) -> Vec<v1::Migration> {
+    let known = service
+        .migrations
+        .iter()
+        .flat_map(|(release, known)| known.states().map(move |(host, state)| (release, host, state)));
+    known
+        .filter(|(_, _, state)| **state != MigrationState::Never)
+        .map(|(release, host, state)| v1::Migration {
+            release: release.to_string(),
+            host: host.map(ToString::to_string),
+            state: Some(state.clone().into()),
+        })
+        .collect()
+}
+
+fn of_host(
+    fleet: &Fleet,
+    (name, service): (&ServiceName, &Service),
+    (host, here): (&HostId, &HostService),
+    view: Option<&View>,
+) -> v1::HostStatus {
+    let record = fleet.hosts.get(host);
+    let heard = view.and_then(|view| view.hosts.get(host));
+    let seen = heard.and_then(|(_, seen)| seen.get(name)).map(|seen| &**seen);
+    let quiet = heard.map_or(Duration::ZERO, |(quiet, _)| *quiet);
+    // The host's own word is worth something only while it speaks of the same phase.
+    let phase = here.change.as_ref().map_or(PhaseKind::Steady, |change| change.phase);
+    let same = seen.filter(|seen| seen.phase == phase);
+    let said = same.and_then(|seen| seen.trouble.clone());
+    // The fleet counts a host that overlaps as out, to be safe. Whether it is, only the host knows.
+    let overlaps = here.change.as_ref().is_some_and(|change| !change.order.replaces());
+    let own_word = seen.filter(|_| overlaps && view.is_some_and(|view| !view.silent.contains_key(host)));
+    // After a reboot the fleet has not been told yet, and a host that cannot write never tells it.
+    let is_down = same.is_some_and(|seen| {
+        seen.availability == Availability::Out || seen.health.up() == 0 && !seen.health.instances.is_empty()
+    });
+    let availability = match own_word {
+        Some(seen) => seen.availability,
+        None if here.availability == Availability::In && is_down => Availability::Out,
+        None => here.availability,
+    };
+    let active = service.active();
+    let target = active.and_then(|active| active.target.as_ref());
+    let last_failure = here.failed.as_ref();
+    v1::HostStatus {
+        host: host.to_string(),
+        address: record.map(|record| record.address.to_string()).unwrap_or_default(),
+        zone: record.and_then(|record| record.zone.clone()),
+        current: here.current.clone().map(Into::into),
+        change: here.change.as_ref().map(|change| of_change(fleet, change, same, quiet)),
+        availability: v1::Availability::from(availability).into(),
+        counted: here.counted,
+        excluded: here.excluded.clone().map(Into::into),
+        parked: here.parked.clone().map(Into::into),
+        staged: here.staged.iter().map(ToString::to_string).collect(),
+        stage_trouble: target.and_then(|target| here.stage_trouble.get(&target.id)).cloned(),
+        silent_ms: view.and_then(|view| view.silent.get(host)).copied().map(millis),
+        pid: seen.and_then(|seen| seen.pid),
+        restarts: seen.map(|seen| seen.restarts),
+        trouble: said
+            .or_else(|| here.out_reason.clone().filter(|_| here.change.is_none()))
+            .unwrap_or_default(),
+        waits_for: same.and_then(|seen| seen.waits_for.clone()).unwrap_or_default(),
+        health: seen.map(|seen| health(&seen.health, quiet).into()),
+        staging: seen.and_then(staging),
+        last_failure: last_failure.map(|(release, failure)| failed(host, Some(release), failure)),
+        part: active
+            .and_then(|active| active.context.get(host))
+            .map_or(v1::PartState::Unspecified, |part| part.state.into())
+            .into(),
+    }
+}
+
+fn of_change(fleet: &Fleet, change: &Change, same: Option<&Sighting>, quiet: Duration) -> v1::Change {
+    v1::Change {
+        fence: Some(change.fence.into()),
+        to: change.to.clone().map(Into::into),
+        from: change.from.clone().map(Into::into),
+        phase: v1::HostPhase::from(change.phase).into(),
+        // The host counted up to its last word; the leader counts on from there.
+        since_ms: same.map_or(0, |seen| millis(seen.since + quiet)),
+        revert: change.revert,
+        rollout: change.purpose.rollout().map(|rollout| rollout.0),
+        beside: !change.order.replaces(),
+        park: change.purpose == Purpose::Park,
+        granted_at_ms: granted_at_ms(fleet, change.fence),
+    }
+}
+
+fn staging(seen: &Sighting) -> Option<v1::Staging> {
+    let (release, so_far) = (seen.staging.as_ref()?, seen.staging_progress?);
+    Some(v1::Staging {
+        release: release.to_string(),
+        paths_done: so_far.paths_done,
+        paths: so_far.paths,
+        bytes_done: so_far.bytes_done,
+        bytes: so_far.bytes,
+    })
+}
+
+/// The host counted up to its last word; the leader counts on from there.
+fn health(seen: &Health, quiet: Duration) -> Health {
+    let probe = seen.probe.clone().map(|probe| Probe { ago: probe.ago + quiet, ..probe });
+    Health { probe, ..seen.clone() }
+}

@@ -1,0 +1,89 @@
+//! The calls about bans. They are enforced where a caller is identified: in `who`, `warrants` and the crate `tls`.
+
+use api::{Call, Stale, refusal, v1};
+use model::fleet::{Ban, Banned, Fleet};
+use tonic::Status;
+
+use super::{
+    dispatch::{Asked, Dispatcher},
+    routing::Client,
+};
+
+impl Dispatcher {
+    /// Refuses a ban that plaintext would get around.
+    pub(crate) async fn check_enforceable(&self, ban: &Ban) -> Result<(), Status> {
+        let refused = |why: String, next| {
+            Err(refusal::rejected(format!("the ban would have no effect: {why}"), Some(next)))
+        };
+        let Some(trust) = &self.context().trust else {
+            return refused(
+                "without TLS, agents do not know who calls".into(),
+                "set transport.tls on all hosts",
+            );
+        };
+        let plaintext =
+            self.ask_status(self.own(Call::Status, v1::StatusRequest::default())).await?.plaintext;
+        if !plaintext.is_empty() {
+            return refused(
+                format!("{} let anyone in without TLS", plaintext.join(", ")),
+                "set transport.tls there",
+            );
+        }
+        if matches!(ban, Ban::Host(_))
+            && self.context().settings.transport.insecure
+            && !trust.credentials.is_tls_only()
+        {
+            return refused(
+                "agents still take plaintext from hosts".into(),
+                "run `deployinator cluster require-tls` first",
+            );
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn ask_bans(
+        &self,
+        asked: Asked<v1::ListBansRequest>,
+    ) -> Result<v1::ListBansResponse, Status> {
+        let pass = async |mut agent: Client, request| Ok(agent.list_bans(request).await?.into_inner());
+        self.answer(&asked, pass, async |membership, source| {
+            let fleet = membership.link.node().state().borrow().clone();
+            let (stale, stale_reason, missing) = Stale::fields(source.into_parts().1);
+            let bans =
+                fleet.keyring.bans.iter().map(|(ban, record)| self.describe(&fleet, ban, record)).collect();
+            let answered_by = membership.link.host().to_string();
+            Ok(v1::ListBansResponse {
+                bans,
+                answered_by,
+                revision: fleet.revision.0,
+                stale,
+                stale_reason,
+                missing,
+            })
+        })
+        .await
+    }
+
+    fn describe(&self, fleet: &Fleet, ban: &Ban, record: &Banned) -> v1::Ban {
+        let (kind, name, note) = match ban {
+            Ban::Person(name) => {
+                let role =
+                    self.context().configuration.settings().people.get(name).map(|it| it.role.to_string());
+                ("person", name.clone(), role.unwrap_or_else(|| "not in `people`".into()))
+            }
+            Ban::Host(host) => {
+                let note = if fleet.present().any(|(id, _)| id == host) {
+                    "in the fleet"
+                } else {
+                    "not in the fleet"
+                };
+                ("host", host.to_string(), note.into())
+            }
+            Ban::Key(key) => {
+                let owner = fleet.keyring.keys.get(key).map(|known| known.owner.to_string());
+                ("key", key.to_string(), owner.unwrap_or_default())
+            }
+        };
+        v1::Ban { kind: kind.into(), name, by: Some(record.by.clone().into()), at_ms: record.at.0, note }
+    }
+}

@@ -1,0 +1,19 @@
+//! The API that the command line and other tools call.
+
+pub(crate) mod answers;
+pub(crate) mod bans;
+pub(crate) mod dispatch;
+pub(crate) mod dry_run;
+pub(crate) mod forming_status;
+pub(crate) mod forwarded;
+pub(crate) mod logs;
+pub(crate) mod queries;
+pub(crate) mod recover;
+pub(crate) mod refusals;
+pub(crate) mod resolve_release;
+pub(crate) mod routing;
+pub(crate) mod service;
+pub(crate) mod signatures;
+pub(crate) mod staleness;
+pub(crate) mod status_cache;
+pub(crate) mod streams;

@@ -1,0 +1,62 @@
+//! The calls that sign a release. No host relies on what is checked here: it tells the signer at once, and keeps junk out of the log.
+
+use api::{refusal, v1};
+use model::{
+    ReleaseId,
+    fleet::{Act, Request},
+    signature::Statement,
+};
+use ports::{ReleaseStore as _, fault::Chain};
+use tonic::Status;
+
+use super::dispatch::Dispatcher;
+use host::signatures::keygen;
+
+impl Dispatcher {
+    pub(crate) async fn what_to_sign(
+        &self,
+        asked: v1::StatementRequest,
+    ) -> Result<v1::StatementResponse, Status> {
+        let settings = &self.context().settings;
+        let release =
+            ReleaseId::try_from(asked.release).map_err(|error| refusal::rejected(error.to_string(), None))?;
+        let content = match asked.content {
+            Some(content) => content,
+            None => self.context().store.content(&release).await.map_err(|fault| {
+                let next =
+                    "give the digest with --content, or ask an agent whose host has fetched the release";
+                refusal::rejected(format!("{}: {}", settings.agent.host, Chain(&fault)), Some(next))
+            })?,
+        };
+        Ok(v1::StatementResponse { cluster: settings.cluster.name.to_string(), content })
+    }
+
+    /// Refuses a signature that this host's signers did not make.
+    pub(crate) async fn check_signature(&self, act: &Act) -> Result<(), Status> {
+        let Act::Ask { service, request: Request::Sign { release, signature }, .. } = act else {
+            return Ok(());
+        };
+        let settings = self.context().configuration.settings();
+        let Some(rule) = settings.services.get(service).and_then(|mine| mine.signatures.as_ref()) else {
+            return Ok(());
+        };
+        let statement = Statement {
+            cluster: settings.cluster.name.clone(),
+            service: service.clone(),
+            release: release.clone(),
+            content: signature.content.clone(),
+        };
+        let (host, dir) = (&settings.agent.host, self.context().state.place_of(service));
+        match keygen::verify(&rule.signers, &dir, &statement, &signature.armored).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(why)) => {
+                let next = format!("sign with a key that {} on {host} allows", rule.signers.display());
+                Err(refusal::rejected(format!("{host} does not accept the signature: {why}"), Some(&next)))
+            }
+            Err(fault) => {
+                let next = format!("run `deployinatord check` on {host}");
+                Err(refusal::rejected(format!("{host}: {}", Chain(&fault)), Some(&next)))
+            }
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Where a caller is in each host's output.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use api::{
+    LogPlaces,
+    v1::{LogPlace, logs_response::Item},
+};
+use model::HostId;
+
+/// Where a caller is, at each spot of one host. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Places(Arc<Mutex<LogPlaces>>);
+
+impl Places {
+    fn known(&self) -> MutexGuard<'_, LogPlaces> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn all(&self) -> Vec<LogPlace> {
+        self.known().all()
+    }
+
+    pub(super) fn note(&self, item: &Item) {
+        let mut known = self.known();
+        match item {
+            Item::Host(host) => host.places.iter().for_each(|place| known.go_to(place)),
+            Item::Lines(_) | Item::Gap(_) => known.pass(item),
+        }
+    }
+}
+
+/// Where a caller is, host by host. A host that leaves and returns goes on where it was.
+#[derive(Debug, Default)]
+pub(crate) struct AllPlaces(BTreeMap<String, Places>);
+
+impl AllPlaces {
+    /// As a caller says.
+    pub(crate) fn new(after: &[LogPlace]) -> Self {
+        let mut all = Self::default();
+        for place in after {
+            all.0.entry(place.host.clone()).or_default().known().go_to(place);
+        }
+        all
+    }
+
+    /// Those of one host.
+    pub(crate) fn of(&mut self, host: &HostId) -> Places {
+        self.0.entry(host.to_string()).or_default().clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api::{
+        LogSpot,
+        v1::{LogHost, LogStream},
+    };
+
+    use super::*;
+
+    fn place(host: &str, offset: u64) -> LogPlace {
+        LogPlace::at(&LogSpot { host: host.into(), instance: 0, stream: LogStream::Serve.into() }, 1, offset)
+    }
+
+    #[test]
+    fn a_host_that_leaves_and_returns_goes_on_where_it_was() {
+        let (h1, h2) = ("h1".parse().unwrap(), "h2".parse().unwrap());
+        let mut all = AllPlaces::new(&[place("h1", 10)]);
+        assert_eq!(all.of(&h1).all(), [place("h1", 10)]);
+        let places = vec![place("h1", 70)];
+        all.of(&h1).note(&Item::Host(LogHost { reached: true, places, ..LogHost::default() }));
+        // Whoever asked it has ended meanwhile.
+        assert_eq!(all.of(&h1).all(), [place("h1", 70)]);
+        assert!(all.of(&h2).all().is_empty(), "where nobody was, the last lines come first");
+    }
+}

@@ -1,0 +1,326 @@
+//! What programs wrote on this host, from its files.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::PathBuf,
+    time::Duration,
+};
+
+use api::{
+    LogSpot,
+    v1::{LogGap, LogHost, LogLine, LogLines, LogPlace, LogStream, LogsRequest, logs_response::Item},
+};
+use model::{HostId, ServiceName};
+use ports::supervisor::EnvironmentFile;
+use supervisor::logs::{Gap, Line, Place, Read, Reader, Wanted, Writer, last_lines};
+use tonic::Status;
+
+use super::{Gone, Sender, send};
+use crate::context::Context;
+use host::{
+    instances,
+    masking::{Mask, Masks},
+    secrets,
+};
+
+/// Time between two looks for something new.
+const LOOK: Duration = Duration::from_millis(200);
+
+/// The logs of a service on this host.
+#[derive(Debug, Clone)]
+pub(crate) struct Own {
+    /// This host.
+    pub(crate) host: HostId,
+    /// The service's directory, with those of its instances below.
+    pub(crate) service: PathBuf,
+    /// The secret values that are known.
+    pub(crate) masks: Masks,
+    /// The files with the service's present values.
+    pub(crate) environment_files: Vec<EnvironmentFile>,
+}
+
+/// The readers of all programs and instances.
+struct Readers {
+    own: Own,
+    writers: Vec<Writer>,
+    wanted: Wanted,
+    follow: bool,
+    instances: BTreeSet<u32>,
+    all: Vec<(u32, Reader)>,
+    /// Batches that wait for older ones of the other side, each with the place before it.
+    held: BTreeMap<LogSpot, (Place, Read)>,
+}
+
+/// Where a caller is, by instance and program.
+type After = BTreeMap<(u32, LogStream), Place>;
+
+impl Own {
+    /// Of one service of this agent.
+    pub(crate) fn of(context: &Context, service: &ServiceName) -> Self {
+        let settings = context.configuration.settings();
+        let files = settings
+            .services
+            .get(service)
+            .map(|mine| secrets::environment_files(&settings.agent.state_dir, service, mine));
+        Self {
+            host: settings.agent.host.clone(),
+            service: context.state.place_of(service),
+            // A caller may name any service, and only those of this host are worth remembering.
+            masks: files.as_ref().map(|_| context.masks.of(service)).unwrap_or_default(),
+            environment_files: files.unwrap_or_default(),
+        }
+    }
+
+    /// Sends what is asked for, until all is sent, or until the reader has gone. Files are read on threads that may block.
+    pub(crate) async fn send(self, request: LogsRequest, to: Sender) {
+        let opened = blocking(move || Readers::open(self, &request)).await;
+        let result = match opened {
+            Ok(readers) => readers.run(&to).await,
+            Err(error) => Ok(Err(error)),
+        };
+        if let Ok(Err(error)) = result {
+            // The reader may be gone by now.
+            let _ = to.send(Err(Status::internal(format!("read the logs: {error}")))).await;
+        }
+    }
+}
+
+/// Files may be slow, and the runtime's threads are few.
+async fn blocking<T: Send + 'static>(read: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    tokio::task::spawn_blocking(read).await.map_err(io::Error::other)?
+}
+
+impl Readers {
+    fn open(own: Own, request: &LogsRequest) -> io::Result<Self> {
+        let stream = request.stream();
+        let is_wanted = |writer: &Writer| stream == LogStream::Unspecified || stream == stream_of(*writer);
+        let here = request.after.iter().filter(|place| place.host == own.host.as_str());
+        let place = |place: &LogPlace| Place { attempt: place.attempt, offset: place.offset };
+        let after: After = here.map(|at| ((at.instance, at.stream()), place(at))).collect();
+        let mut readers = Self {
+            writers: Writer::ALL.into_iter().filter(is_wanted).collect(),
+            wanted: Wanted { release: request.release.clone(), attempt: request.attempt },
+            follow: request.follow,
+            instances: BTreeSet::new(),
+            all: Vec::new(),
+            held: BTreeMap::new(),
+            own,
+        };
+        let lines = after.is_empty().then_some(request.tail_lines);
+        readers.add(lines, &after)?;
+        Ok(readers)
+    }
+
+    /// Reads the instances that are there and were not: their last lines, or else all that the caller has not seen. Returns whether there
+    /// are any.
+    fn add(&mut self, lines: Option<u32>, after: &After) -> io::Result<bool> {
+        let mut keepers = instances::dirs_in(&self.own.service);
+        let beside = instances::beside_dir(&self.own.service);
+        if beside.is_dir() {
+            keepers.extend(
+                instances::dirs_in(&beside).into_iter().map(|(number, dir)| (LogSpot::BESIDE + number, dir)),
+            );
+        }
+        keepers.retain(|instance, _| !self.instances.contains(instance));
+        for (&instance, keeper) in &keepers {
+            let places = match lines {
+                Some(lines) => last_lines(keeper, &self.writers, &self.wanted, u64::from(lines))?,
+                None => {
+                    let known = |writer| after.get(&(instance, stream_of(writer))).copied();
+                    let place = |writer: &Writer| (*writer, known(*writer).unwrap_or(Place::START));
+                    self.writers.iter().map(place).collect()
+                }
+            };
+            for (writer, place) in places {
+                let reader = Reader::new(keeper, writer, self.wanted.clone(), place, self.follow)?;
+                self.all.push((instance, reader));
+            }
+            self.instances.insert(instance);
+        }
+        Ok(!keepers.is_empty())
+    }
+
+    async fn run(mut self, to: &Sender) -> Result<io::Result<()>, Gone> {
+        let mut current = false;
+        send(to, self.reached(current)).await?;
+        loop {
+            let round = blocking(move || {
+                // An instance that begins while it is followed is followed from its beginning.
+                // Where it begins is said before it is read: a caller that is told a later place takes what comes for seen.
+                let began = self.add(None, &After::new())?.then(|| self.reached(current));
+                let items = self.round(current)?;
+                Ok((self, items, began))
+            });
+            let (items, began);
+            (self, items, began) = match round.await {
+                Ok(done) => done,
+                Err(error) => return Ok(Err(error)),
+            };
+            let quiet = items.is_empty();
+            if let Some(began) = began {
+                send(to, began).await?;
+            }
+            for item in items {
+                send(to, item).await?;
+            }
+            if quiet && !current {
+                current = true;
+                send(to, self.reached(current)).await?;
+            }
+            if quiet && !self.follow {
+                return Ok(Ok(()));
+            }
+            if quiet {
+                tokio::select! {
+                    () = to.closed() => return Err(Gone),
+                    () = tokio::time::sleep(LOOK) => (),
+                }
+            }
+        }
+    }
+
+    fn reached(&self, current: bool) -> Item {
+        let (host, places) = (self.own.host.to_string(), self.places());
+        Item::Host(LogHost { host, reached: true, reason: String::new(), places, current })
+    }
+
+    /// One batch of each reader that has one; whoever is at an older attempt comes first.
+    fn round(&mut self, current: bool) -> io::Result<Vec<Item>> {
+        self.all.sort_by_key(|(_, reader)| reader.place().attempt);
+        let in_order = !current && self.instances.contains(&LogSpot::BESIDE);
+        let mut reads = Vec::new();
+        for at in 0..self.all.len() {
+            let spot = self.spot(at);
+            let reader = &mut self.all[at].1;
+            let (before, read) = match self.held.remove(&spot) {
+                Some(held) => held,
+                None => (reader.place(), reader.read()?),
+            };
+            reads.push((spot, before, read));
+        }
+        // Each side counts its own attempts, so only grants put them in order.
+        let grant = |read: &Read| if let Read::Lines { of, .. } = read { Some(of.fence) } else { None };
+        let oldest = reads.iter().filter_map(|(.., read)| grant(read)).min().filter(|_| in_order);
+        let mut items = Vec::new();
+        for (spot, before, read) in reads {
+            if oldest.is_some() && oldest < grant(&read) {
+                self.held.insert(spot, (before, read));
+                continue;
+            }
+            items.extend(match read {
+                Read::AtEnd => None,
+                Read::Gap(gap) => Some(Item::Gap(write_gap(&spot, gap))),
+                Read::Lines { of, lines } => Some(Item::Lines(LogLines {
+                    host: spot.host,
+                    instance: spot.instance,
+                    stream: spot.stream,
+                    attempt: of.number,
+                    fence: Some(of.fence.into()),
+                    release: of.release.map(Into::into),
+                    restored: of.restored,
+                    lines: write_lines(lines, &self.own.masks.with(&self.own.environment_files)),
+                })),
+            });
+        }
+        Ok(items)
+    }
+
+    fn spot(&self, at: usize) -> LogSpot {
+        let (instance, reader) = &self.all[at];
+        let stream = stream_of(reader.writer()).into();
+        LogSpot { host: self.own.host.to_string(), instance: *instance, stream }
+    }
+
+    fn places(&self) -> Vec<LogPlace> {
+        let place = |at: usize| {
+            let spot = self.spot(at);
+            write_place(&spot, self.held.get(&spot).map_or(self.all[at].1.place(), |(before, _)| *before))
+        };
+        (0..self.all.len()).map(place).collect()
+    }
+}
+
+fn stream_of(writer: Writer) -> LogStream {
+    match writer {
+        Writer::Service => LogStream::Serve,
+        Writer::Migration => LogStream::Migrate,
+    }
+}
+
+fn write_place(spot: &LogSpot, place: Place) -> LogPlace {
+    LogPlace::at(spot, place.attempt, place.offset)
+}
+
+fn write_gap(spot: &LogSpot, gap: Gap) -> LogGap {
+    let place = |place| Some(write_place(spot, place));
+    LogGap { from: place(gap.from), to: place(gap.to), lost_bytes: gap.lost_bytes }
+}
+
+fn write_lines(lines: Vec<Line>, mask: &Mask) -> Vec<LogLine> {
+    let write = |Line { offset, next, text, cut, continued }| {
+        let is_unfinished = next - offset <= text.len() as u64;
+        LogLine { offset, next, text: mask.apply(&text, cut || continued || is_unfinished), cut, continued }
+    };
+    lines.into_iter().map(write).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use tempfile::TempDir;
+    use tokio::{sync::mpsc, time::timeout};
+
+    use super::*;
+
+    /// As a keeper does.
+    fn writes(service: &TempDir, instance: usize, text: &str) {
+        let logs = instances::dir_of(service.path(), instance).join("logs");
+        std::fs::create_dir_all(&logs).unwrap();
+        std::fs::write(logs.join("serve-1.1-0000000001.log"), text).unwrap();
+    }
+
+    fn request() -> LogsRequest {
+        let stream = LogStream::Serve.into();
+        LogsRequest { service: "web".into(), stream, tail_lines: 10, follow: true, ..Default::default() }
+    }
+
+    #[tokio::test]
+    async fn an_instance_that_begins_while_it_is_followed_is_told_from_its_first_line() {
+        let service = tempfile::tempdir().unwrap();
+        writes(&service, 0, "one\n");
+        let own = Own {
+            host: "h1".parse().unwrap(),
+            service: service.path().to_owned(),
+            masks: Masks::default(),
+            environment_files: Vec::new(),
+        };
+        let (to, mut items) = mpsc::channel(1);
+        let sending = tokio::spawn(own.send(request(), to));
+        let mut places = BTreeMap::new();
+        let mut lines = Vec::new();
+        let all = async {
+            while lines.len() < 3 {
+                match items.recv().await.expect("it is followed").unwrap() {
+                    // As a caller does: a spot that it does not know begins where it is told.
+                    Item::Host(host) => {
+                        for place in host.places {
+                            places.entry(place.spot()).or_insert((place.attempt, place.offset));
+                        }
+                        if host.current && lines.len() == 1 {
+                            writes(&service, 1, "two\nthree\n");
+                        }
+                    }
+                    Item::Lines(of) => {
+                        let (known, attempt) = (places[&of.spot()], of.attempt);
+                        let new = of.lines.into_iter().filter(|line| known < (attempt, line.next));
+                        lines.extend(new.map(|line| line.text));
+                    }
+                    Item::Gap(gap) => panic!("{gap:?}"),
+                }
+            }
+        };
+        timeout(Duration::from_secs(30), all).await.expect("all three lines");
+        assert_eq!(lines, ["one", "two", "three"]);
+        sending.abort();
+    }
+}

@@ -1,0 +1,150 @@
+//! The services of this host: one runner for each, started and ended as the configuration is reloaded.
+
+pub(crate) mod logs;
+mod runner;
+pub(crate) mod termination;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use model::{
+    ServiceName,
+    fleet::{Assignment, Declaration},
+};
+use ports::fault::Chain;
+use tokio::{
+    sync::{Notify, watch},
+    task::JoinSet,
+};
+use tracing::error;
+
+use self::runner::Runner;
+use crate::{
+    cluster::link::Link,
+    configuration::{
+        Keys, Version,
+        service::{Scope, Table},
+    },
+    context::Context,
+    declaration,
+    services::termination::Drainable,
+    startup::state_dir::StateError,
+};
+use host::wiring::WiringError;
+use host::{orphans, start_order::ServiceSightings, state_file::FileError};
+
+/// Why the services could not be started.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ServiceError {
+    /// The state directory.
+    #[error("start the services")]
+    State(#[from] StateError),
+    /// A ledger.
+    #[error("start the services")]
+    Ledger(#[from] FileError),
+    /// A service's settings or files.
+    #[error(transparent)]
+    Wiring(#[from] WiringError),
+}
+
+/// A service that this agent runs, as the rest of the agent sees it.
+#[derive(Clone)]
+pub(crate) struct Running {
+    /// Its sighting, and its way out of service.
+    pub(crate) exit: Drainable,
+    /// The settings in use.
+    table: Table,
+    /// The keys with which its process was started.
+    started: Keys,
+}
+
+/// The services that this agent runs.
+pub(crate) type RunningServices = BTreeMap<ServiceName, Running>;
+
+/// The runners' shared dependencies.
+#[derive(Clone)]
+pub(crate) struct Services {
+    pub(crate) context: Arc<Context>,
+    pub(crate) link: Link,
+    pub(crate) assignments: watch::Receiver<Arc<Assignment>>,
+    /// Notified when the leader should get a sighting at once.
+    pub(crate) moved: Arc<Notify>,
+    pub(crate) roster: watch::Sender<RunningServices>,
+}
+
+impl Services {
+    /// Opens all services. The returned future runs them, and those that reloads add.
+    ///
+    /// # Errors
+    /// See [`ServiceError`].
+    pub(crate) fn start(self) -> Result<impl Future<Output = ()> + Send + 'static, ServiceError> {
+        let mut reloads = self.context.configuration.reloads();
+        let version = reloads.borrow_and_update().clone();
+        let first: Vec<Runner> = self.open_new(&version).into_iter().collect::<Result<_, _>>()?;
+        Ok(async move {
+            let mut runners: JoinSet<()> = first.into_iter().map(Runner::run).collect();
+            loop {
+                tokio::select! {
+                    Ok(()) = reloads.changed() => (),
+                    Some(ended) = runners.join_next() => if let Err(error) = ended && error.is_panic() {
+                        std::panic::resume_unwind(error.into_panic());
+                    },
+                    () = self.context.stop.cancelled() => return drop(runners.join_all().await),
+                }
+                let version = reloads.borrow_and_update().clone();
+                for opened in self.open_new(&version) {
+                    match opened {
+                        Ok(runner) => drop(runners.spawn(runner.run())),
+                        Err(error) => error!(error = %Chain(&error), "a new service is not taken up"),
+                    }
+                }
+            }
+        })
+    }
+
+    /// Opens the services that do not run yet.
+    fn open_new(&self, version: &Arc<Version>) -> Vec<Result<Runner, ServiceError>> {
+        let known: ServiceSightings =
+            self.roster.borrow().iter().map(|(name, it)| (name.clone(), it.exit.seen.clone())).collect();
+        let names = version.settings.services.keys().filter(|name| !known.contains_key(*name));
+        let new: Vec<_> = names.map(|name| (name.clone(), watch::Sender::new(None))).collect();
+        let sights =
+            new.iter().map(|(name, sighting)| (name.clone(), sighting.subscribe())).chain(known).collect();
+        new.into_iter()
+            .map(|(name, sighting)| Runner::open(self.clone(), name, version, sighting, &sights))
+            .collect()
+    }
+}
+
+/// These services' declarations to the fleet.
+pub(crate) fn declarations(roster: &RunningServices) -> BTreeMap<ServiceName, Declaration> {
+    roster.iter().map(|(name, running)| (name.clone(), declaration(&running.table.settings))).collect()
+}
+
+/// Where this host differs from its configuration files. Each sentence follows the host's name in `status`.
+pub(crate) fn notices(context: &Context, roster: &RunningServices) -> Vec<String> {
+    let mut notices = context.configuration.notices();
+    let (disk, _) = context.configuration.on_disk();
+    let loaded = context.configuration.settings();
+    for (name, running) in roster {
+        let Some(on_disk) = Table::of(&disk, name) else { continue };
+        let has_process = running.exit.seen.borrow().as_ref().is_some_and(|seen| seen.pid.is_some());
+        let started = if has_process { &running.started } else { &on_disk.keys };
+        let pending = running.table.pending(started, &on_disk);
+        let moves = pending.iter().any(|key| Scope::of(key) == Scope::Placement);
+        let which = if moves && running.table.settings.beside.is_some() {
+            " that stops first (policy: beside = false)"
+        } else {
+            ""
+        };
+        if !pending.is_empty() {
+            notices.push(format!(
+                "applies new settings of {name} at its next change{which}: {}",
+                pending.join(", ")
+            ));
+        }
+    }
+    let missing = loaded.services.keys().filter(|name| !roster.contains_key(*name));
+    notices.extend(missing.map(|name| format!("could not take up service {name}; its agent's log says why")));
+    notices.extend(orphans::notices(&loaded));
+    notices
+}

@@ -1,0 +1,97 @@
+//! Defaults that grant more than most fleets want. Each warning names the key that changes it; setting the key to its default silences it.
+
+use config::{Balancer, Inventory, Service, Settings, Store};
+use model::{Role, ServiceName, output::has_token};
+
+use crate::adapters::headers_for;
+
+/// `is_root`: the agent runs as root.
+pub(super) fn warnings(settings: &Settings, is_root: bool) -> Vec<String> {
+    let Settings { transport, access, .. } = settings;
+    let mut found = Vec::new();
+    if is_root && transport.tls.is_none() && !transport.insecure && access.all_local_accounts.is_none() {
+        found.push("every account of this machine is an admin of this agent, and can have root run a program: set access.local_accounts = \"root\"".to_owned());
+    }
+    if transport.tls.as_ref().is_some_and(|tls| tls.aws) && access.unlisted_may_view.is_none() {
+        found.push("every role and user of this AWS account can read status and logs: set access.unlisted = \"none\"".to_owned());
+    }
+    let headers = settings
+        .headers
+        .iter()
+        .filter_map(|entry| headers_for(std::slice::from_ref(entry), &entry.url).err());
+    found.extend(headers.map(|fault| fault.source.to_string()));
+    for (name, service) in &settings.services {
+        found.extend(
+            of_service(settings, name, service, is_root)
+                .into_iter()
+                .map(|text| format!("service {name}: {text}")),
+        );
+    }
+    found
+}
+
+fn of_service(settings: &Settings, name: &ServiceName, service: &Service, is_root: bool) -> Vec<String> {
+    let (programs, mut found) = (&service.programs, Vec::new());
+    if is_root && programs.user.is_none() {
+        found.push(format!(
+            "it runs as root, so each of its deployers controls this host: set service.{name}.user"
+        ));
+    }
+    let has_agents_rights = programs.user.as_deref().is_none_or(|user| ["root", "0"].contains(&user));
+    let signed = settings.services.iter().find(|(_, other)| other.signatures.is_some());
+    if let Some((other, _)) = signed.filter(|_| has_agents_rights && service.signatures.is_none()) {
+        found.push(format!("it runs unsigned code with the agent's rights, which can change the signers of {other}: give it a `user` or `signatures`"));
+    }
+    let uses_aws =
+        |any: &Service| !any.secrets.is_empty() || matches!(any.balancer, Some(Balancer::Aws { .. }));
+    let is_instance =
+        matches!(settings.inventory, Inventory::Ec2(_)) || settings.services.values().any(uses_aws);
+    if is_instance && programs.metadata.is_none() {
+        found.push(format!("it can get the instance's credentials, and so deregister targets or pose as this host: with a `user`, set service.{name}.metadata = false"));
+    }
+    let shares_store = 1 < settings.services.len() && matches!(settings.store, Store::Directory { .. });
+    let limited = settings
+        .people
+        .iter()
+        .find(|(_, person)| Role::Deployer <= person.role && person.services.contains(name));
+    if let Some((person, _)) = limited.filter(|_| shares_store && service.sources.is_empty()) {
+        found.push(format!("{person} may push any directory or address that the agent can read, also another service's: set service.{name}.sources"));
+    }
+    if service.channel.as_ref().is_some_and(|channel| has_token(&channel.url.to_string())) {
+        found.push("channel.url has a token in its query, which every voter stores: put it into a file of store.headers".to_owned());
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LOOPBACK: &str = "agent.listen = '127.0.0.1:1'\ninventory = { kind = 'static', hosts = [{ host = 'h1', address = '127.0.0.1:1' }] }";
+    const EC2: &str = "agent.listen = '10.0.0.1:1'\nagent.advertise = '10.0.0.1:1'\nagent.zone = 'a'\ntransport.tls = 'aws'\ninventory = { kind = 'ec2', tags = { a = 'b' } }";
+
+    fn warns(base: &str, more: &str, words: &str) -> bool {
+        let common = "agent.host = 'h1'\ncluster.name = 'c'\nstore.kind = 'directory'\nservice.web.port = 80";
+        let files = [common, base, more].map(|text| ("file".to_owned(), text.to_owned()));
+        warnings(&config::parse("files", &files).unwrap(), true).iter().any(|warning| warning.contains(words))
+    }
+
+    #[test]
+    fn each_warning_ends_with_its_key() {
+        let signed = format!("{LOOPBACK}\nservice.api.signatures = {{ people = 1, signers = '/s' }}");
+        let limited =
+            format!("{EC2}\nservice.api.port = 81\npeople.ci = {{ role = 'deployer', services = ['web'] }}");
+        let token = format!("{LOOPBACK}\nservice.web.channel.url = 'https://h/a?token=1'");
+        for (base, key, words) in [
+            (LOOPBACK, "access.local_accounts = 'root'", "every account"),
+            (LOOPBACK, "service.web.user = 'web'", "runs as root"),
+            (EC2, "access.unlisted = 'none'", "AWS account"),
+            (EC2, "service.web = { user = 'web', metadata = false }", "credentials"),
+            (&signed, "service.web.user = 'web'", "signers of api"),
+            (&limited, "service.web.sources = ['/srv/web']", "ci may push"),
+            (&token, "service.web.channel.url = 'https://h/a'", "token"),
+        ] {
+            assert!(warns(base, "", words) && !warns(base, key, words), "{key}");
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Settings that are valid, and almost surely not what was meant.
+
+use std::fs;
+
+use config::Settings;
+
+/// The names that may stand alone in `agent.log`: the crates that log.
+const LOGGING: [&str; 18] = [
+    "agent",
+    "api",
+    "aws",
+    "channel",
+    "directory",
+    "h2",
+    "host",
+    "hyper",
+    "nixstore",
+    "oidc",
+    "openraft",
+    "probe",
+    "raft",
+    "rustls",
+    "supervisor",
+    "tls",
+    "tonic",
+    "web",
+];
+
+pub(super) fn warnings(settings: &Settings) -> Vec<String> {
+    let levels = config::unknown_levels(&settings.agent.log, &LOGGING).into_iter();
+    let mut warnings: Vec<String> = levels
+        .map(|word| format!("agent.log: {word:?} is no level: use error, warn, info, debug, trace or off"))
+        .collect();
+    for (name, service) in &settings.services {
+        for file in &service.programs.environment_files {
+            let text = fs::read(&file.path).ok().and_then(|bytes| model::text::decode(&bytes).ok());
+            let found = environment_file(&text.unwrap_or_default()).into_iter();
+            warnings.extend(found.map(|text| format!("service {name}: {}{text}", file.path.display())));
+        }
+    }
+    warnings
+}
+
+/// Warns of lines that systemd's rules read differently from those of `.env` files. No value is quoted: it may be a secret.
+fn environment_file(text: &str) -> Vec<String> {
+    let comment = |(number, line): (usize, &str)| {
+        let (name, value) = line.split_once('=').filter(|_| !line.trim_start().starts_with(['#', ';']))?;
+        has_comment(value).then(|| {
+            format!(", line {number}: the # and all after it are part of the value of {}; put the comment on a line of its own", name.trim())
+        })
+    };
+    let mut warnings: Vec<String> = (1..).zip(text.lines()).filter_map(comment).collect();
+    if text.trim_end().replace("\r\n", "").contains('\r') {
+        warnings.push(" has lines that end with a carriage return alone, which ends no comment; save it with line feeds".into());
+    }
+    warnings
+}
+
+/// Whether a `#` follows a blank, outside of quotes.
+fn has_comment(value: &str) -> bool {
+    let value = value.trim_start();
+    let unquoted = match value.chars().next() {
+        Some(quote @ ('"' | '\'')) => value[1..].rsplit_once(quote).map_or("", |(_, after)| after),
+        _ => value,
+    };
+    unquoted.contains(" #") || unquoted.contains("\t#")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_comment_behind_a_value_is_named_without_the_value() {
+        let text =
+            "# A=b # c\nURL=postgres://secret  # checked\nCOLOUR=#fff\nQUOTED='a # b'\nAFTER=\"a\" # b\n";
+        let found = environment_file(text);
+        assert_eq!(found.len(), 2, "{found:?}");
+        assert!(
+            found[0].starts_with(", line 2: ") && found[0].contains("URL") && !found[0].contains("secret")
+        );
+        assert!(found[1].starts_with(", line 5: "), "{found:?}");
+        assert_eq!(
+            [environment_file("# top\rA=1\r").len(), environment_file("A=1\r\nB=2\r\n").len()],
+            [1, 0]
+        );
+    }
+}

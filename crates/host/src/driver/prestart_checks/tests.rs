@@ -1,0 +1,103 @@
+use std::{collections::BTreeMap, net::TcpListener, sync::Arc};
+
+use config::Programs;
+use model::{
+    Fence, Incarnation, Revision,
+    host::{Effect, Event, Ticket},
+};
+use ports::{
+    ReleaseStore as _,
+    prober::fake::FakeProber,
+    store::{Progress, fake::FakeStore},
+    supervisor::{FakeSupervisor, Readiness},
+};
+use supervisor::cgroup::NoCgroups;
+
+use super::*;
+use crate::driver::Site;
+use crate::driver::{PreVerification, StagingProgress};
+
+fn release() -> Release {
+    Release { id: "a".parse().unwrap(), source: "a".into(), migrates: false }
+}
+
+/// A service that is probed at this address, and has its release staged.
+async fn world(address: SocketAddr) -> World {
+    let prober = FakeProber::new();
+    prober.pass(address);
+    let store = FakeStore::new(3);
+    store.offer(&release());
+    store.stage(&release(), &Progress::new(|_| ())).await.unwrap();
+    World {
+        address,
+        balancer: None,
+        store: Arc::new(store),
+        supervisor: Box::new(FakeSupervisor::new()),
+        prober: Some((Box::new(prober), ProbeSpec::Tcp { timeout: Duration::from_secs(1) })),
+        environment: BTreeMap::new(),
+        readiness: Readiness::Up,
+        secrets: None,
+        masks: crate::masking::Masks::default(),
+        metadata: None,
+        programs: Programs::default(),
+        stages: StagingProgress::default(),
+        ahead: PreVerification::default(),
+        site: Site::new("/".into(), "/".into(), vec![address]),
+        cgroups: Err(NoCgroups::Missing),
+    }
+}
+
+async fn start(world: &World) -> Result<(), Denied> {
+    let fence = Fence { incarnation: Incarnation(1), revision: Revision(1) };
+    let event = world.perform(Effect::VerifyAndStart { ticket: Ticket(1), fence, release: release() }).await;
+    let Some(Event::Started { result, .. }) = event else { panic!("another answer: {event:?}") };
+    result.map(drop)
+}
+
+#[tokio::test]
+async fn a_service_does_not_begin_where_somebody_else_listens() {
+    let stranger = TcpListener::bind("127.0.0.1:0").unwrap();
+    let world = world(stranger.local_addr().unwrap()).await;
+    let found = world.look_ahead(vec![], true).await.host.expect("an obstacle");
+    assert!(found.contains(&format!("(pid {})", std::process::id())), "{found}");
+    let Err(Denied::Fault(fault)) = start(&world).await else { panic!("it was started, or blamed") };
+    assert_eq!((fault.kind, fault.text), (FaultKind::Permanent, found));
+    drop(stranger);
+    assert_eq!(world.look_ahead(vec![], true).await, Outlook::default());
+    assert_eq!(start(&world).await, Ok(()));
+    assert_eq!(world.check_answerer(), Ok(()));
+}
+
+#[tokio::test]
+async fn what_listens_from_the_start_on_belongs_to_the_service_whoever_has_the_socket() {
+    let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let world = world(free).await;
+    assert_eq!(world.look_ahead(vec![], true).await, Outlook::default());
+    assert_eq!(start(&world).await, Ok(()));
+    let _proxy = TcpListener::bind(free).unwrap();
+    assert_eq!(world.check_answerer(), Ok(()));
+    assert_eq!(world.look_ahead(vec![], false).await, Outlook::default());
+}
+
+#[tokio::test]
+async fn an_answer_does_not_count_while_it_may_be_that_of_another_program() {
+    let stranger = TcpListener::bind("127.0.0.1:0").unwrap();
+    let world = world(stranger.local_addr().unwrap()).await;
+    // As after the service's port was changed to one that is taken.
+    world.site.lock().untried = vec![world.address];
+    assert_eq!(start(&world).await, Ok(()), "a way back is tried whatever was found");
+    let Err(Miss::Unasked(why)) = world.check_answerer() else { panic!("its answer counts") };
+    assert!(why.contains("is taken by"), "{why}");
+    drop(stranger);
+    assert_eq!(world.check_answerer(), Ok(()));
+}
+
+#[tokio::test]
+async fn a_look_that_hangs_is_not_joined_by_others() {
+    let stranger = TcpListener::bind("127.0.0.1:0").unwrap();
+    let world = world(stranger.local_addr().unwrap()).await;
+    let hangs = Arc::clone(&world.site.looking).lock_owned().await;
+    assert_eq!(world.look_ahead(vec![], true).await, Outlook::default());
+    drop(hangs);
+    assert!(world.look_ahead(vec![], true).await.host.is_some());
+}

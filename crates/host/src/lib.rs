@@ -1,0 +1,24 @@
+//! Everything that changes a service on one host: stages, verifies, starts, probes and stops it.
+//!
+//! [`driver`] runs the host machine of `model`, and carries out its effects through the ports that [`wiring`] puts together.
+//!
+//! Absent on purpose: the network between agents, and decisions. Assignments come in through a channel, reports leave through
+//! [`driver::Reporter`], and `model` chooses each step.
+
+pub mod checks;
+pub mod clock;
+pub mod driver;
+mod environment;
+pub mod instances;
+pub mod ledger;
+pub mod masking;
+mod metadata_firewall;
+pub mod orphans;
+pub mod own_program;
+pub mod rescue;
+pub mod secrets;
+pub mod signatures;
+pub mod start_order;
+pub mod state_file;
+pub mod store;
+pub mod wiring;

@@ -1,0 +1,113 @@
+//! Keeps a service's user from EC2's metadata service, and so from the instance's credentials, by a rule of nftables.
+//!
+//! The rule is in a table of its own, which other firewalls leave alone unless they flush everything. For that case it is installed again regularly.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    process::Stdio,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use model::ServiceName;
+use ports::{Fault, FaultKind, fault::Chain};
+use supervisor::account;
+use tokio::{process::Command, sync::Mutex, time::timeout};
+
+/// How long the rule may be missing after a firewall has flushed it.
+pub(crate) const RENEW_INTERVAL: Duration = Duration::from_secs(30);
+const NFT_TIMEOUT: Duration = Duration::from_secs(10);
+/// In the service's directory. It also records that a rule has to be removed when the setting changes.
+const SCRIPT: &str = "metadata.nft";
+
+/// The rule of one service.
+#[derive(Debug)]
+pub struct MetadataRule {
+    table: String,
+    script: PathBuf,
+    /// The user to block; none if a rule is only to be removed.
+    user: Option<String>,
+    installed: Mutex<Option<Instant>>,
+}
+
+impl MetadataRule {
+    /// None if the service has no rule and needs none.
+    pub(crate) fn of(service: &ServiceName, programs: &config::Programs, dir: &Path) -> Option<Self> {
+        let user = programs.user.clone().filter(|_| programs.metadata == Some(false));
+        let (table, script) = (format!("inet deployinator-{service}"), dir.join(SCRIPT));
+        (user.is_some() || script.exists()).then(|| Self { table, script, user, installed: Mutex::default() })
+    }
+
+    /// Renews the rule until the future is dropped.
+    pub(crate) async fn keep_installed(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(RENEW_INTERVAL).await;
+            if let Err(fault) = self.renew(Duration::ZERO).await {
+                tracing::error!(error = %Chain(&fault), "the metadata service may be reachable");
+            }
+        }
+    }
+
+    /// Installs or removes the rule, unless that was done within `age`.
+    pub(crate) async fn renew(&self, age: Duration) -> Result<(), Fault> {
+        let mut installed = self.installed.lock().await;
+        if installed.is_some_and(|at| at.elapsed() < age) {
+            return Ok(());
+        }
+        let table = &self.table;
+        let Some(user) = self.user.clone() else {
+            // A rule that stays is no reason to keep the service down.
+            if self.script.exists() && nft(&format!("add table {table}; delete table {table}")).await.is_ok()
+            {
+                let _ = fs::remove_file(&self.script);
+            }
+            *installed = Some(Instant::now());
+            return Ok(());
+        };
+        self.install(user).await.map_err(|error| {
+            let why = format!("{error}; it needs root and the program nft, of the package nftables");
+            Fault::new(FaultKind::Permanent, "block the metadata service, as metadata = false asks", why)
+        })?;
+        *installed = Some(Instant::now());
+        Ok(())
+    }
+
+    async fn install(&self, user: String) -> io::Result<()> {
+        let login = tokio::task::spawn_blocking(move || account::resolve(Some(&user), None)).await?;
+        let uid = login.map_err(io::Error::other)?.map_or(0, |login| login.account.uid);
+        if uid == 0 {
+            return Err(io::Error::other("the service's user is root, and the agent would be blocked too"));
+        }
+        let table = &self.table;
+        // The set only grows: after a change of `user`, the old process runs on under the old one.
+        let script = format!(
+            "add table {table}\n\
+             add set {table} users {{ type uid; }}\n\
+             add element {table} users {{ {uid} }}\n\
+             add chain {table} metadata {{ type filter hook output priority 0; }}\n\
+             flush chain {table} metadata\n\
+             add rule {table} metadata ip daddr 169.254.169.254 meta skuid @users reject\n\
+             add rule {table} metadata ip6 daddr fd00:ec2::254 meta skuid @users reject\n"
+        );
+        nft(&script).await?;
+        if !self.script.exists() {
+            // A full disk must not keep the service down.
+            let _ = fs::write(&self.script, script);
+        }
+        Ok(())
+    }
+}
+
+/// Runs the commands as one transaction.
+async fn nft(commands: &str) -> io::Result<()> {
+    let output = Command::new("nft").arg(commands).stdin(Stdio::null()).kill_on_drop(true).output();
+    let output =
+        timeout(NFT_TIMEOUT, output).await?.map_err(|error| io::Error::other(format!("run nft: {error}")))?;
+    let said = String::from_utf8_lossy(&output.stderr);
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(io::Error::other(format!("nft: {}", said.lines().next().unwrap_or_default())))
+    }
+}

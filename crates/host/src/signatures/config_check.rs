@@ -1,0 +1,76 @@
+//! What `deployinatord check` says of a service that requires signatures.
+
+use std::{
+    io::{self, Write as _},
+    process::{Command, Stdio},
+};
+
+use crate::ledger;
+use config::{Settings, Signatures};
+use model::{ServiceName, signature::NAMESPACE};
+use ports::fault::Chain;
+
+use super::{
+    guard::{Admitted, FILE},
+    keygen::{PROGRAM, read_signers},
+    signers,
+};
+use crate::state_file;
+
+pub(crate) fn warnings(settings: &Settings, service: &ServiceName) -> Vec<String> {
+    let Some(rule) = settings.services.get(service).and_then(|mine| mine.signatures.as_ref()) else {
+        return Vec::new();
+    };
+    let mut found = match read_signers(&rule.signers) {
+        Ok(text) => about_signers(rule, &text).unwrap_or_else(|error| {
+            vec![format!("no signature can be checked: run {PROGRAM}: {error}; install OpenSSH's client, and put it on the agent's PATH")]
+        }),
+        Err(fault) => vec![format!("no signature can be checked: {}", Chain(&fault))],
+    };
+    found.extend(about_what_runs(settings, service));
+    found
+}
+
+fn about_what_runs(settings: &Settings, service: &ServiceName) -> Option<String> {
+    let dir = ledger::service_dir(&settings.agent.state_dir, service);
+    let release = ledger::load(&dir).ok()?.serving?.id;
+    let admitted: Vec<Admitted> = state_file::read(&dir.join(FILE)).ok()?.unwrap_or_default();
+    let is_signed = admitted.iter().any(|one| one.release == release && !one.people.is_empty());
+    (!is_signed).then(|| {
+        format!(
+            "{release} was started before signatures were required, and goes on here; a new host needs signatures for it. Unless that is done: `deployinator sign {release} --service {service} --key FILE`"
+        )
+    })
+}
+
+/// Finds the usual mistakes. Which signature counts is for `ssh-keygen` alone to say.
+fn about_signers(rule: &Signatures, text: &str) -> io::Result<Vec<String>> {
+    let file = rule.signers.display();
+    let (mut found, mut able) = (Vec::new(), Vec::new());
+    for line in signers::lines(text) {
+        let namespaces = line.rest.split_once("namespaces=\"").and_then(|(_, list)| list.split('"').next());
+        if !is_key(line.rest)? {
+            found.push(format!("{file}, line {}: must be a name and a public key", line.number));
+        } else if namespaces.is_none_or(|list| list.contains(NAMESPACE) || list.contains(['*', '?'])) {
+            able.push(line);
+        }
+    }
+    let has_authority = able.iter().any(signers::Line::is_authority);
+    let people = signers::people(able.into_iter());
+    if people.len() < rule.people && !has_authority {
+        let (wanted, able) = (rule.people, people.len());
+        found.push(format!(
+            "signatures.people is {wanted}, but {file} lets only {able} sign in the namespace {NAMESPACE}"
+        ));
+    }
+    Ok(found)
+}
+
+/// Whether this is a public key, with or without options before it.
+fn is_key(text: &str) -> io::Result<bool> {
+    let mut command = Command::new(PROGRAM);
+    command.args(["-l", "-f", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+    let mut child = command.spawn()?;
+    let written = child.stdin.take().is_some_and(|mut stdin| writeln!(stdin, "{text}").is_ok());
+    Ok(child.wait()?.success() && written)
+}

@@ -1,0 +1,190 @@
+//! Checks a release's signatures once, and writes the result down: a reboot or a key that has expired since must not keep a service down (P8).
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    io::ErrorKind,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use config::{Settings, Signatures};
+use model::{
+    ClusterId, ReleaseId, ServiceName,
+    fleet::{Assignment, signatures::SIGNATURES_KEPT},
+    host::Ledger,
+    signature::{Signature, Statement, UNSIGNED},
+};
+use ports::{Fault, FaultKind, ReleaseStore};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Mutex, watch};
+use tracing::{info, warn};
+
+use super::{
+    keygen::{self, Signer},
+    signers,
+};
+use crate::state_file::{self, FileError};
+
+/// The list of [`Admitted`] releases in a service's directory, oldest first.
+pub(super) const FILE: &str = "signed.json";
+/// Releases that are remembered, besides older ones that are still staged.
+const KEPT: usize = 64;
+
+/// A release that this host may run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Admitted {
+    pub(super) release: ReleaseId,
+    /// Its digest. None for a release that ran before signatures were required, until the store has been asked.
+    content: Option<String>,
+    /// Who signed it; empty if it ran before.
+    pub(super) people: Vec<String>,
+}
+
+/// Decides which releases of one service this host may run.
+pub struct Guard {
+    rule: Signatures,
+    cluster: ClusterId,
+    service: ServiceName,
+    dir: PathBuf,
+    assignments: watch::Receiver<Arc<Assignment>>,
+    admitted: Mutex<Vec<Admitted>>,
+}
+
+impl Guard {
+    /// None where the service requires no signatures.
+    pub fn open(
+        settings: &Settings,
+        service: &ServiceName,
+        dir: &Path,
+        ledger: &Ledger,
+        assignments: watch::Receiver<Arc<Assignment>>,
+    ) -> Result<Option<Self>, FileError> {
+        let file = dir.join(FILE);
+        let Some(rule) = settings.services.get(service).and_then(|mine| mine.signatures.clone()) else {
+            // What runs from now on is to count when the setting is switched on again.
+            if let Err(error) = fs::remove_file(&file)
+                && error.kind() != ErrorKind::NotFound
+            {
+                warn!(%error, file = %file.display(), "remove the list of signed releases");
+            }
+            return Ok(None);
+        };
+        let admitted = match state_file::read(&file)? {
+            Some(admitted) => admitted,
+            // Only this once: later on a forged grant could put any release into the ledger.
+            None => {
+                let ran: BTreeSet<ReleaseId> = ledger.ran().cloned().collect();
+                let ran: Vec<_> = ran
+                    .into_iter()
+                    .map(|release| Admitted { release, content: None, people: Vec::new() })
+                    .collect();
+                state_file::write(&file, &ran)?;
+                ran
+            }
+        };
+        let (cluster, service) = (settings.cluster.name.clone(), service.clone());
+        Ok(Some(Self {
+            rule,
+            cluster,
+            service,
+            dir: dir.to_owned(),
+            assignments,
+            admitted: Mutex::new(admitted),
+        }))
+    }
+
+    /// The staged releases that may run. Also brings the list up to date with the store.
+    pub(super) async fn admitted(&self, store: &impl ReleaseStore) -> Result<BTreeSet<ReleaseId>, Fault> {
+        let mut admitted = self.admitted.lock().await;
+        let staged = store.staged().await?;
+        let mut kept = Vec::new();
+        for (at, mut one) in admitted.clone().into_iter().enumerate() {
+            if one.content.is_none() {
+                one.content = store.content(&one.release).await.ok();
+            }
+            // A store path that is gone without a known digest could come back with any content.
+            if staged.contains(&one.release) || one.content.is_some() && admitted.len() <= at + KEPT {
+                kept.push(one);
+            }
+        }
+        self.save(&mut admitted, kept)?;
+        Ok(admitted.iter().map(|one| one.release.clone()).filter(|id| staged.contains(id)).collect())
+    }
+
+    /// Whether the release may run with this content.
+    pub(super) async fn admit(&self, release: &ReleaseId, content: String) -> Result<(), Fault> {
+        let mut admitted = self.admitted.lock().await;
+        let is_it = |one: &Admitted| {
+            one.release == *release && one.content.as_ref().is_none_or(|known| *known == content)
+        };
+        if admitted.iter().any(is_it) {
+            return Ok(());
+        }
+        // If it was admitted with other content, it must stop counting as staged.
+        let mut kept: Vec<_> = admitted.iter().filter(|one| one.release != *release).cloned().collect();
+        self.save(&mut admitted, kept.clone())?;
+        let people = self.check(release, &content).await?;
+        info!(service = %self.service, %release, content, people = people.join(", "), "the release is signed");
+        kept.push(Admitted { release: release.clone(), content: Some(content), people });
+        self.save(&mut admitted, kept)
+    }
+
+    /// Who has signed, if they are enough.
+    async fn check(&self, release: &ReleaseId, content: &str) -> Result<Vec<String>, Fault> {
+        let (cluster, service) = (self.cluster.clone(), self.service.clone());
+        let statement = Statement { cluster, service, release: release.clone(), content: content.to_owned() };
+        let (mut valid, mut reasons) = (Vec::<Signer>::new(), BTreeSet::new());
+        for signature in self.signatures(release).iter().take(SIGNATURES_KEPT) {
+            if signature.content != content {
+                reasons.insert(format!("it is for other content than {content}"));
+                continue;
+            }
+            match keygen::verify(&self.rule.signers, &self.dir, &statement, &signature.armored).await? {
+                Ok(signer) => valid.push(signer),
+                Err(why) => drop(reasons.insert(why.to_owned())),
+            }
+        }
+        let mut people = Vec::new();
+        for person in signers::merged(valid.iter().map(|signer| signer.aliases.clone())) {
+            let mut names = valid
+                .iter()
+                .filter(|signer| signer.aliases.is_subset(&person))
+                .map(|signer| signer.names.join("/"));
+            let Some(first) = names.next() else { continue };
+            reasons.extend(
+                names
+                    .filter(|name| *name != first)
+                    .map(|name| format!("{name} is the same person as {first}, by a shared name or key")),
+            );
+            people.push(first);
+        }
+        if self.rule.people <= people.len() {
+            return Ok(people);
+        }
+        let who = if people.is_empty() { String::new() } else { format!(" ({})", people.join(", ")) };
+        let reasons: String =
+            reasons.iter().map(|why| format!("; a signature does not count: {why}")).collect();
+        let text = format!("{} of {} people signed{who}{reasons}", people.len(), self.rule.people);
+        Err(Fault::new(FaultKind::Permanent, UNSIGNED, text))
+    }
+
+    fn signatures(&self, release: &ReleaseId) -> Vec<Signature> {
+        let assigned = self.assignments.borrow();
+        assigned
+            .services
+            .get(&self.service)
+            .and_then(|mine| mine.signatures.get(release))
+            .cloned()
+            .unwrap_or_default()
+    }
+
+    fn save(&self, admitted: &mut Vec<Admitted>, new: Vec<Admitted>) -> Result<(), Fault> {
+        if *admitted != new {
+            state_file::write(&self.dir.join(FILE), &new)
+                .map_err(|error| Fault::new(FaultKind::Transient, "note which releases are signed", error))?;
+            *admitted = new;
+        }
+        Ok(())
+    }
+}

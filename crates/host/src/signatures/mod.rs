@@ -1,0 +1,76 @@
+//! Keeps a host from running a release that too few people have signed.
+//!
+//! Such a release does not count as staged, so the host machine stops nothing for it and the fleet blames nothing on it. Every start of
+//! `bin/serve` or `bin/migrate` passes [`ReleaseStore::begin`], which refuses it too.
+//!
+//! Promise: only the signatures come from the fleet. The rule, the signers, the cluster's name and the content's digest are this host's own.
+
+mod config_check;
+mod guard;
+pub mod keygen;
+mod signers;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeSet, path::PathBuf, sync::Arc};
+
+use model::{Release, ReleaseId};
+use ports::{
+    Fault, ReleaseStore,
+    store::{NotARelease, Progress},
+};
+
+pub(crate) use self::config_check::warnings;
+pub use self::guard::Guard;
+
+/// A store as one service uses it.
+pub(crate) struct Guarded<R> {
+    pub(crate) store: Arc<R>,
+    /// None where the service requires no signatures.
+    pub(crate) guard: Option<Guard>,
+}
+
+#[ports::async_trait]
+impl<R: ReleaseStore> ReleaseStore for Guarded<R> {
+    async fn resolve(&self, source: &str) -> Result<Release, NotARelease> {
+        self.store.resolve(source).await
+    }
+
+    async fn stage(&self, release: &Release, progress: &Progress) -> Result<(), Fault> {
+        let Some(guard) = &self.guard else { return self.store.stage(release, progress).await };
+        // Staging reads the whole release, which is too much for each attempt of a wait that may take days.
+        if self.store.staged().await?.contains(&release.id)
+            && let Ok(content) = self.content(&release.id).await
+        {
+            guard.admit(&release.id, content).await?;
+        }
+        self.store.stage(release, progress).await?;
+        guard.admit(&release.id, self.content(&release.id).await?).await
+    }
+
+    async fn verify(&self, release: &ReleaseId) -> Result<PathBuf, Fault> {
+        self.store.verify(release).await
+    }
+
+    async fn content(&self, release: &ReleaseId) -> Result<String, Fault> {
+        self.store.content(release).await
+    }
+
+    async fn begin(&self, release: &ReleaseId) -> Result<(), Fault> {
+        if let Some(guard) = &self.guard {
+            guard.admit(release, self.content(release).await?).await?;
+        }
+        self.store.begin(release).await
+    }
+
+    async fn staged(&self) -> Result<BTreeSet<ReleaseId>, Fault> {
+        match &self.guard {
+            Some(guard) => guard.admitted(&*self.store).await,
+            None => self.store.staged().await,
+        }
+    }
+
+    async fn collect(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, Fault> {
+        self.store.collect(keep).await
+    }
+}

@@ -1,0 +1,199 @@
+//! The release store that the configuration asks for, as one service uses it.
+
+pub mod sources;
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use config::{NixStore, Settings, Store};
+use model::{Release, ReleaseId, ServiceName, StageProgress, fleet::Assignment, host::Ledger};
+use ports::{
+    Fault, FaultKind, Origin, ReleaseStore,
+    store::{NotARelease, Progress},
+};
+use supervisor::account;
+use tokio::sync::watch;
+
+/// One of the stores there are, and who uses it.
+#[derive(Clone)]
+pub struct HostStore {
+    kind: Kind,
+    user: Option<User>,
+}
+
+#[derive(Clone)]
+enum Kind {
+    /// Releases are directories, or archives of them.
+    Directory(directory::Archives),
+    /// Releases are Nix store paths.
+    Nix(nixstore::Store),
+}
+
+/// A service, the names of the account that its programs run as, and what the fleet says of this host.
+#[derive(Debug, Clone)]
+struct User {
+    service: ServiceName,
+    assignments: watch::Receiver<Arc<Assignment>>,
+    user: Option<String>,
+    group: Option<String>,
+    sources: Vec<String>,
+    /// The releases that it has run, or staged from one of its sources. Others in the store are other services'.
+    own: Arc<Mutex<BTreeSet<ReleaseId>>>,
+}
+
+impl User {
+    fn own(&self) -> MutexGuard<'_, BTreeSet<ReleaseId>> {
+        self.own.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The agent that took the push may not have this service, and so not know its sources.
+    fn admit(&self, release: &Release) -> Result<(), Fault> {
+        let mut own = self.own();
+        match sources::outside(&self.sources, &self.service, &release.source) {
+            Some(why) if !own.contains(&release.id) => {
+                Err(Fault::new(FaultKind::Permanent, format!("stage {}", release.source), why))
+            }
+            _ => {
+                own.extend((!self.sources.is_empty()).then(|| release.id.clone()));
+                Ok(())
+            }
+        }
+    }
+
+    /// The number of the user; none is the agent's own. Looked up each time: it may be made while the agent runs.
+    async fn number(&self) -> Result<Option<u32>, Fault> {
+        let (user, group) = (self.user.clone(), self.group.clone());
+        let attempted = "find the service's account";
+        let found = tokio::task::spawn_blocking(move || account::resolve(user.as_deref(), group.as_deref()));
+        match found.await {
+            Ok(Ok(login)) => Ok(login.map(|login| login.account.uid)),
+            Ok(Err(error)) => Err(Fault::new(FaultKind::Permanent, attempted, error)),
+            Err(ended) => Err(Fault::new(FaultKind::Transient, attempted, ended)),
+        }
+    }
+}
+
+impl HostStore {
+    /// Opens the one that is configured, with directories in `releases` or Nix's roots in `nix`.
+    ///
+    /// # Errors
+    /// Its folders cannot be used.
+    pub fn open(
+        settings: &Settings,
+        releases: PathBuf,
+        nix: &Path,
+        origin: Arc<dyn Origin>,
+    ) -> Result<Self, Fault> {
+        let kind = match &settings.store {
+            Store::Directory { keep_releases } => {
+                let directories = directory::Store::open(releases, *keep_releases);
+                directories.map(|store| Kind::Directory(directory::Archives::new(store, origin)))
+            }
+            Store::Nix(settings) => nixstore::Store::open(options(settings, nix)).map(Kind::Nix),
+        };
+        Ok(Self { kind: kind?, user: None })
+    }
+
+    fn port(&self) -> &dyn ReleaseStore {
+        match &self.kind {
+            Kind::Directory(store) => store,
+            Kind::Nix(store) => store,
+        }
+    }
+
+    /// The same store, as this service uses it.
+    #[must_use]
+    pub fn used_by(
+        &self,
+        service: &ServiceName,
+        mine: &config::Service,
+        ledger: &Ledger,
+        assignments: watch::Receiver<Arc<Assignment>>,
+    ) -> Arc<Self> {
+        let (user, group) = (mine.programs.user.clone(), mine.programs.group.clone());
+        let own = Arc::new(Mutex::new(ledger.ran().cloned().collect()));
+        let user =
+            User { service: service.clone(), assignments, user, group, sources: mine.sources.clone(), own };
+        Arc::new(Self { kind: self.kind.clone(), user: Some(user) })
+    }
+}
+
+fn options(settings: &NixStore, dir: &Path) -> nixstore::Options {
+    nixstore::Options {
+        store_dir: settings.store_dir.clone(),
+        keep_releases: settings.keep_releases,
+        substituters: settings.substituters.clone(),
+        trusted_public_keys: settings.trusted_public_keys.clone(),
+        nix_bin: settings.nix_bin.clone(),
+        ..nixstore::Options::of(dir)
+    }
+}
+
+#[ports::async_trait]
+impl ReleaseStore for HostStore {
+    async fn resolve(&self, source: &str) -> Result<Release, NotARelease> {
+        self.port().resolve(source).await
+    }
+
+    async fn prepare(&self, source: &str, patience: Duration) -> Result<Option<StageProgress>, NotARelease> {
+        self.port().prepare(source, patience).await
+    }
+
+    async fn stage(&self, release: &Release, progress: &Progress) -> Result<(), Fault> {
+        self.user.as_ref().map_or(Ok(()), |user| user.admit(release))?;
+        match &self.kind {
+            Kind::Directory(store) => {
+                store.stage(release, progress).await?;
+                store.directories().check_migrates(release)?;
+                let Some(user) = &self.user else { return Ok(()) };
+                match user.number().await {
+                    Ok(number) => store.directories().lend(&release.id, &user.service, number).await,
+                    // Said by whoever starts the service, and looked up again then.
+                    Err(_) => Ok(()),
+                }
+            }
+            Kind::Nix(store) => store.stage(release, progress).await,
+        }
+    }
+
+    async fn verify(&self, release: &ReleaseId) -> Result<PathBuf, Fault> {
+        self.port().verify(release).await
+    }
+
+    async fn content(&self, release: &ReleaseId) -> Result<String, Fault> {
+        match &self.kind {
+            Kind::Directory(store) => store.content(release).await,
+            Kind::Nix(store) => Ok(directory::digest(store.hashes(release).await?.as_bytes())),
+        }
+    }
+
+    async fn begin(&self, release: &ReleaseId) -> Result<(), Fault> {
+        match (&self.kind, &self.user) {
+            (Kind::Directory(store), Some(user)) => {
+                store.directories().begin(release, &user.service, user.number().await?).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn staged(&self) -> Result<BTreeSet<ReleaseId>, Fault> {
+        let staged = self.port().staged().await?;
+        Ok(match self.user.as_ref().filter(|user| !user.sources.is_empty()) {
+            Some(user) => &staged & &user.own(),
+            None => staged,
+        })
+    }
+
+    /// First what has failed or was never finished, and only then what has completed: an operator may want to go back to it.
+    async fn collect(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, Fault> {
+        let completed = self.user.as_ref().map(|user| user.assignments.borrow().completed.clone());
+        let mut removed = Vec::new();
+        for keep in [&(keep | &completed.unwrap_or_default()), keep] {
+            removed.extend(self.port().collect(keep).await?);
+        }
+        Ok(removed)
+    }
+}

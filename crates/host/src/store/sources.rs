@@ -1,0 +1,76 @@
+//! Where the releases of a service may come from. The agent reads a source with its own rights, and lends the result to the service's user.
+
+use std::path::{Component, Path, PathBuf};
+
+use config::Settings;
+use model::ServiceName;
+use ports::{channel::is_below, store::NotARelease};
+
+/// Checks a source before it is read. `is_limited`: the caller has no rights for other services, so it may not name their staged releases.
+pub fn check(
+    settings: &Settings,
+    service: &ServiceName,
+    source: &str,
+    is_limited: bool,
+) -> Result<(), NotARelease> {
+    let refused = |problem: String, next: String| {
+        Err(NotARelease::Invalid { source_name: source.to_owned(), problem, next })
+    };
+    if is_limited
+        && source.starts_with('/')
+        && real(source).starts_with(real(settings.agent.state_dir.join("releases")))
+    {
+        let problem = "it is a staged release, which may be another service's".to_owned();
+        return refused(problem, "push the original, or an earlier release of this service by its id".into());
+    }
+    let allowed = settings.services.get(service).map_or(&[][..], |mine| &mine.sources);
+    match outside(allowed, service, source) {
+        Some(problem) => refused(
+            problem,
+            format!("push from there, or add the place to service.{service}.sources on the hosts"),
+        ),
+        None => Ok(()),
+    }
+}
+
+/// Why a source is not allowed, if it is not.
+pub(crate) fn outside(allowed: &[String], service: &ServiceName, source: &str) -> Option<String> {
+    let contains = |prefix: &String| {
+        if !source.starts_with('/') {
+            return is_below(source, prefix);
+        }
+        let path = real(source);
+        path.starts_with(real(prefix)) && !path.components().any(|part| part == Component::ParentDir)
+    };
+    let is_allowed = allowed.is_empty() || allowed.iter().any(contains);
+    (!is_allowed).then(|| format!("it is outside service.{service}.sources ({})", allowed.join(", ")))
+}
+
+/// With links resolved, as far as the path exists.
+fn real(path: impl AsRef<Path>) -> PathBuf {
+    let path = path.as_ref();
+    let resolved = |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
+    path.ancestors().filter(|_| path.is_absolute()).find_map(resolved).unwrap_or_else(|| path.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn links_and_dots_do_not_lead_out_of_a_source() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |path: &str| dir.path().join(path).display().to_string();
+        ["api/1", "api2", "web"].into_iter().for_each(|path| std::fs::create_dir_all(at(path)).unwrap());
+        std::os::unix::fs::symlink(at("web"), at("api/link")).unwrap();
+        let is_allowed = |source: &str| {
+            outside(&[at("api"), "s3://b/api".into()], &"api".parse().unwrap(), source).is_none()
+        };
+        assert!([at("api/1"), at("api/gone"), "s3://b/api/1.tar.zst".into()].iter().all(|it| is_allowed(it)));
+        for source in
+            [at("api2"), at("api/link"), at("api/../web"), at("api/gone/../../web"), "s3://b/web/1".into()]
+        {
+            assert!(!is_allowed(&source), "{source}");
+        }
+    }
+}

@@ -1,0 +1,250 @@
+//! Puts the adapters of one service together.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use config::Settings;
+use model::{
+    ServiceName,
+    fleet::Assignment,
+    host::{Ledger, Setup, Side},
+};
+use ports::{Balancer, SecretSource, Target, supervisor::Readiness};
+use supervisor::{
+    KeeperClient,
+    cgroup::{Delegation, NoCgroups},
+};
+use tokio::sync::watch;
+
+use crate::{
+    checks::service as checks,
+    driver::{self, PreVerification, Site, StagingProgress, World, Worlds},
+    environment,
+    instances::{self, Balancers, Count, OnSide, Probers, Supervisors},
+    masking::ServiceMasks,
+    metadata_firewall::MetadataRule,
+    own_program,
+    secrets::{self, Secrets},
+    signatures::{Guard, Guarded},
+    state_file::FileError,
+    store::HostStore,
+};
+
+/// The keeper's own program, which is smaller than the agent's.
+const KEEPER: &str = "deployinatord-keeper";
+
+/// The dependencies of all services of a host. None of them needs a cluster.
+pub struct HostContext<'a> {
+    /// The host's settings.
+    pub settings: &'a Settings,
+    /// The release store.
+    pub store: &'a Arc<HostStore>,
+    /// Present if any service has secrets.
+    pub secrets: Option<Arc<dyn SecretSource>>,
+    /// Where cgroups are made, or why there are none.
+    pub cgroups: &'a Result<Delegation, NoCgroups>,
+    /// The limit of open files for keepers, if the agent has raised its own.
+    pub open_files: Option<u64>,
+    /// The secret values to mask in output.
+    pub masks: &'a ServiceMasks,
+}
+
+/// Builds the balancer of one side, from its settings, its first port and its directory.
+pub type MakeBalancer<'a> = &'a (dyn Fn(&config::Balancer, u16, &Path) -> Arc<dyn Balancer> + Sync);
+
+/// A service's connection to the fleet.
+pub struct Wiring<'a> {
+    /// Without it the service is run without its balancer.
+    pub balancer: Option<MakeBalancer<'a>>,
+    /// This host's assignment.
+    pub assignments: watch::Receiver<Arc<Assignment>>,
+}
+
+/// Why a service's adapters cannot be put together.
+#[derive(Debug, thiserror::Error)]
+pub enum WiringError {
+    /// A file in the service's directory is damaged or unreadable.
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// Both sides would have one target, and the side that leaves would deregister the one that serves.
+    #[error(
+        "service.{service} is still using its second port, {port}, which its new `port` and `instances` overlap: set the old values again, and change them when this host runs one release, at its first port. `deployinator restart --service {service}` takes it there"
+    )]
+    SharedPort {
+        /// The service.
+        service: ServiceName,
+        /// The port of its side B.
+        port: u16,
+    },
+}
+
+/// The adapters of a service whose directory is `dir`, and the setup of its host machine.
+pub fn build(
+    host_context: &HostContext,
+    (service, mine): (&ServiceName, &config::Service),
+    (dir, ledger): (&Path, &Ledger),
+    guard: Option<Guard>,
+    wiring: &Wiring,
+) -> Result<(Worlds, Setup), WiringError> {
+    let first = SideSettings::open(Side::A, mine.clone(), dir.to_owned())?;
+    let port = second_port(service, mine, ledger);
+    if let Some(port) = port
+        && port.abs_diff(mine.address.port()) < mine.instances
+        && (ledger.other().is_some() || mine.beside.is_some())
+    {
+        return Err(WiringError::SharedPort { service: service.clone(), port });
+    }
+    let second =
+        port.map(|port| SideSettings::open(Side::B, at_port(mine, port), instances::beside_dir(dir)));
+    let worlds = worlds(host_context, service, &first, second.transpose()?.as_ref(), (guard, ledger), wiring);
+    let setup = Setup {
+        headful: worlds.first.balancer.is_some(),
+        probe: worlds.first.is_probed(),
+        asks_ready: worlds.first.readiness == Readiness::Notify,
+        instances: u32::from(mine.instances),
+        beside: mine.beside.and(port),
+        seed: rand::random(),
+    };
+    Ok((worlds, setup))
+}
+
+/// The first port of side B, if the service has one. What runs there keeps its port, whatever the configuration says by now.
+fn second_port(service: &ServiceName, mine: &config::Service, remembered: &Ledger) -> Option<u16> {
+    let used = remembered.sides.as_ref().map(|sides| sides.port);
+    if let Some((used, wanted)) = used.zip(mine.beside).filter(|(used, wanted)| used != wanted) {
+        tracing::warn!(%service, "beside = {wanted} has to wait, as port {used} is in use: restart the agent when the service is at its first port");
+    }
+    used.or(mine.beside)
+}
+
+/// The same service at another port.
+fn at_port(mine: &config::Service, port: u16) -> config::Service {
+    let mut moved = mine.clone();
+    moved.address.set_port(port);
+    if let Some(config::Balancer::Aws { groups }) = &mut moved.balancer {
+        groups.iter_mut().for_each(|group| group.port = port);
+    }
+    moved
+}
+
+/// The parts of one side.
+struct SideSettings {
+    side: Side,
+    mine: config::Service,
+    dir: PathBuf,
+    count: Arc<Count>,
+}
+
+impl SideSettings {
+    /// All that it may register or deregister.
+    fn ports(&self) -> std::ops::Range<usize> {
+        let first = usize::from(self.mine.address.port());
+        first..first + self.count.reach()
+    }
+
+    fn open(side: Side, mine: config::Service, dir: PathBuf) -> Result<Self, FileError> {
+        Ok(Self { count: Count::open(&dir, usize::from(mine.instances))?, side, mine, dir })
+    }
+}
+
+fn worlds(
+    host_context: &HostContext,
+    service: &ServiceName,
+    first: &SideSettings,
+    second: Option<&SideSettings>,
+    (guard, ledger): (Option<Guard>, &Ledger),
+    wiring: &Wiring,
+) -> Worlds {
+    let (host, mine) = (&host_context.settings.agent.host, &first.mine);
+    let secrets = (!mine.secrets.is_empty()).then(|| {
+        let source = host_context.secrets.clone().expect("a service has secrets");
+        Arc::new(Secrets::new(mine.secrets.clone(), source, &host_context.settings.agent.state_dir, service))
+    });
+    let environment_files = secrets::environment_files(&host_context.settings.agent.state_dir, service, mine);
+    let masks = host_context.masks.of(service);
+    masks.with(&environment_files);
+    let programs = config::Programs { environment_files, ..mine.programs.clone() };
+    let metadata = MetadataRule::of(service, &programs, &first.dir).map(Arc::new);
+    let store = host_context.store.used_by(service, mine, ledger, wiring.assignments.clone());
+    let store = Arc::new(Guarded { store, guard });
+    let keepers = |SideSettings { mine, dir, count, .. }: &SideSettings| {
+        let keeper =
+            |instance| keeper(service, mine, instances::dir_of(dir, instance), host_context.open_files);
+        Supervisors::new(keeper, count.clone(), mine.address.port())
+    };
+    let supervisor = OnSide::new(keepers(first), second.map(keepers));
+    let world = |SideSettings { side, mine, dir, count }: &SideSettings| {
+        let balancer = mine.balancer.as_ref().zip(wiring.balancer).map(|(settings, make)| {
+            let all: Arc<dyn Balancer> =
+                Arc::new(Balancers::new(make(settings, mine.address.port(), dir), count.clone()));
+            (all, Target { host: host.clone(), address: mine.address })
+        });
+        let mut environment = environment::of(host, service, mine);
+        if second.is_some() {
+            environment.insert("DEPLOYINATOR_SIDE".into(), if *side == Side::A { "a" } else { "b" }.into());
+        }
+        let probers = Probers::new(|instance| prober(mine, instance, &environment, &programs), count.clone());
+        let places = checks::places(host_context.settings);
+        let mut site = Site::new(places.releases, places.state, checks::addresses(mine));
+        (site.side, site.keepers) = (*side, mine.programs.holds_socket.then(|| dir.clone()));
+        Arc::new(World {
+            address: mine.address,
+            balancer,
+            store: store.clone(),
+            supervisor: Box::new(supervisor.on(*side)),
+            prober: mine.probe.clone().map(|spec| (Box::new(probers) as _, spec)),
+            environment,
+            readiness: mine.readiness,
+            secrets: secrets.clone(),
+            masks: masks.clone(),
+            metadata: metadata.clone(),
+            programs: programs.clone(),
+            stages: StagingProgress::default(),
+            ahead: PreVerification::default(),
+            site,
+            cgroups: host_context.cgroups.clone(),
+        })
+    };
+    let collides = second.is_some_and(|second| first.ports().any(|port| second.ports().contains(&port)));
+    Worlds::new(world(first), second.map(world), mine.beside.is_none(), collides)
+}
+
+/// The prober of one instance.
+fn prober(
+    mine: &config::Service,
+    instance: usize,
+    environment: &BTreeMap<String, String>,
+    programs: &config::Programs,
+) -> probe::ServiceProber {
+    let (mut environment, programs) = (environment.clone(), programs.clone());
+    if mine.port().is_some() {
+        environment.insert("PORT".into(), instances::address_of(mine.address, instance).port().to_string());
+    }
+    environment.insert(instances::INSTANCE_VARIABLE.into(), instance.to_string());
+    probe::ServiceProber::new(move || driver::surroundings(&environment, &programs))
+}
+
+/// The keeper of one instance.
+fn keeper(
+    service: &ServiceName,
+    mine: &config::Service,
+    dir: PathBuf,
+    open_files: Option<u64>,
+) -> KeeperClient {
+    // The small program where it is installed beside this one; this one can do the same.
+    let program = own_program::beside(KEEPER).unwrap_or_else(own_program::this);
+    let command =
+        [program.clone().into_os_string(), "keeper".into(), "--dir".into(), dir.clone().into_os_string()];
+    KeeperClient::new(supervisor::Options {
+        dir,
+        keeper_command: command.into(),
+        otherwise: Some(own_program::RUNNING.into()),
+        program: Some(program),
+        service: service.clone(),
+        log_limit_bytes: mine.log_limit_bytes,
+        open_files,
+    })
+}
