@@ -1,4 +1,4 @@
-//! What an instance's metadata says of its future: what an Auto Scaling group wants of it, and whether EC2 wants its capacity back.
+//! What an instance's metadata says of its future: the target lifecycle state, and whether EC2 wants its capacity back.
 //!
 //! The words are those of "Retrieve the target lifecycle state through instance metadata" in the user guide of Amazon EC2 Auto Scaling, and of
 //! "Spot Instance interruption notices" in that of Amazon EC2.

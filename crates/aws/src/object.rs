@@ -110,8 +110,8 @@ pub fn words(trouble: &Trouble, region: Option<&str>) -> String {
             )
         }
         (Trouble::Refused { code, .. }, _) if code == "AccessDenied" => format!(
-            "{}; or there is no such object, which S3 says only to a role that may s3:ListBucket; or it is encrypted \
-             with a key of KMS, for which the role needs {DECRYPT}",
+            "{}; or there is no such object, which S3 reports only to a role that may s3:ListBucket; or it is encrypted \
+             with a KMS key, for which the role needs {DECRYPT}",
             trouble.words(Action::GetObject)
         ),
         (Trouble::Refused { code, .. }, _) if code == "NoSuchBucket" => {
@@ -169,13 +169,9 @@ mod tests {
         for (code, region, expected) in [
             ("AccessDenied", None, "this host's role may not s3:GetObject: allow it"),
             ("AccessDenied", None, "or there is no such object"),
-            (
-                "AccessDenied",
-                None,
-                "or it is encrypted with a key of KMS, for which the role needs kms:Decrypt",
-            ),
+            ("AccessDenied", None, "or it is encrypted with a KMS key, for which the role needs kms:Decrypt"),
             ("ExpiredToken", None, "the credentials have expired"),
-            ("InvalidAccessKeyId", None, "the credentials are not good"),
+            ("InvalidAccessKeyId", None, "the credentials are invalid"),
             ("NoSuchBucket", None, "there is no such bucket"),
             ("NoSuchKey", None, "there is no such object: upload it"),
             ("PermanentRedirect", Some("eu-west-1"), "add ?region=eu-west-1 to its address"),

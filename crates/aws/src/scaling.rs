@@ -76,7 +76,7 @@ pub fn about_size(group: &str, size: usize, expected: usize) -> Option<String> {
     let least = size / 2 + 1;
     (expected < least).then(|| {
         format!(
-            "cluster.bootstrap_expect is {expected}, and Auto Scaling group {group} has {size} hosts: two clusters can form out of them; before they form the first \
+            "cluster.bootstrap_expect is {expected}, and Auto Scaling group {group} has {size} hosts: they could form two clusters; before they form the first \
              one, set it to {least} to {size}, which is more than half of them"
         )
     })

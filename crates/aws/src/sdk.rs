@@ -144,7 +144,7 @@ impl Session {
         TargetGroups::new(client, self.api.clone(), self.instance.clone(), groups, first_port)
     }
 
-    /// Where CI leaves word of its releases, in S3 or on a web server; none where it is in S3 and nothing says in which region.
+    /// A channel or an archive in S3. `None` if the address is not in S3, or if its region is unknown.
     #[must_use]
     pub fn object(&self, address: &Address) -> Option<Object> {
         Object::new(&self.config, self.api.clone(), address)

@@ -153,12 +153,12 @@ impl Trouble {
             ),
             Self::Refused { code, message, .. } if EXPIRED.contains(&code.as_str()) => format!(
                 "the credentials have expired: those of an instance's role renew themselves, others must be \
-                 renewed; or this host's clock is wrong, which `timedatectl set-ntp true` mends ({code}: {})",
+                 renewed; or this host's clock is wrong, which `timedatectl set-ntp true` fixes ({code}: {})",
                 tidy(message)
             ),
             Self::Refused { code, message, .. } if NOT_GOOD.contains(&code.as_str()) => format!(
-                "the credentials are not good: look at the instance's role, at AWS_* in the agent's environment, \
-                 and at this host's clock ({code}: {})",
+                "the credentials are invalid: check the instance's role, AWS_* in the agent's environment, \
+                 and this host's clock ({code}: {})",
                 tidy(message)
             ),
             trouble => trouble.plain(),
@@ -171,14 +171,14 @@ impl Trouble {
         match self {
             Self::Refused { code, message, .. } if message.is_empty() => code.clone(),
             Self::Refused { code, message, .. } => format!("{code}: {}", tidy(message)),
-            Self::Unreadable { status } => format!("answered {status}, not as AWS does"),
+            Self::Unreadable { status } => format!("answered {status}, which is not an AWS response"),
             Self::Late => "no answer in time".to_owned(),
             Self::Cut { words } => words.clone(),
             Self::NoCredentials { words } => format!(
                 "there are no credentials: give the instance a role that may do what the agent needs ({words})"
             ),
             Self::Paced => format!(
-                "this agent makes at most {} calls a second to AWS, and has made them",
+                "this agent makes at most {} calls a second to AWS, and has reached that limit",
                 crate::pace::CALLS_PER_SECOND
             ),
         }

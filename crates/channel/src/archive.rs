@@ -1,60 +1,44 @@
-//! An archive on a web server, in plaintext: its digest is known, so that a network that changes it is noticed.
+//! An archive on a web server. Its digest is known, so a change on the network is noticed even without TLS.
 
-use bytes::Bytes;
-use http_body_util::BodyExt as _;
-use hyper::{
-    body::Incoming,
-    header::{IF_RANGE, RANGE},
-};
 use ports::{
     Fault, FaultKind,
-    origin::{Body, Head, Opened, Resume},
+    origin::{Body, Bytes, Head, Opened, Resume},
 };
-use tokio::time::timeout;
+use web::{Limits, Response};
 
-use crate::http::{Failed, Http, LIMIT};
+use crate::http::Http;
 
 /// The bytes of an archive.
 #[derive(Debug)]
 pub struct Arriving {
-    body: Incoming,
-    url: String,
+    response: Box<Response>,
+    attempted: String,
 }
 
 impl Http {
-    /// Opens the archive that is there, from its beginning or where it was cut off.
+    /// Opens the archive, from its start or from where a download was interrupted. The reader limits the body's size and time.
     ///
     /// # Errors
-    /// Nobody answers in time, or the answer is no archive.
+    /// The server does not answer in time, or does not return the archive.
     pub async fn open(&self, resume: Option<&Resume>) -> Result<Opened<Arriving>, Fault> {
-        let range = resume.map(Resume::range);
-        // Of something else the server is to send all, by which it shows.
-        let tag = resume.and_then(|resume| resume.tag.as_deref());
-        let headers: Vec<_> = range
-            .as_deref()
-            .map(|range| (RANGE, range))
-            .into_iter()
-            .chain(tag.map(|tag| (IF_RANGE, tag)))
-            .collect();
-        let answered = timeout(LIMIT, self.ask(&headers)).await.unwrap_or(Err(Failed::Late));
-        let response = answered.map_err(|error| error.into_fault(self))?;
-        let header = |name| response.headers().get(name).and_then(|value| value.to_str().ok());
-        let head = Head::read(response.status().as_u16(), header);
-        let head = head.map_err(|(kind, words)| Fault::new(kind, format!("read {}", self.url()), words))?;
-        Ok(Opened { head, body: Arriving { body: response.into_body(), url: self.url() } })
+        let mut request = self.request();
+        if let Some(resume) = resume {
+            // If the archive was replaced, the server sends all of it with a new tag, which the reader notices.
+            let condition = resume.tag.as_deref().map(|tag| ("if-range", tag));
+            request = request.header("range", &resume.range()).headers(condition);
+        }
+        let limits = Limits { first_byte: Some(self.timeout), ..Limits::default() };
+        let response = self.client.send(request, limits).await.map_err(|error| self.request_fault(error))?;
+        let head = Head::read(response.status().as_u16(), |name| response.header(name));
+        let head = head.map_err(|(kind, cause)| self.fault(kind, cause))?;
+        Ok(Opened { head, body: Arriving { response: Box::new(response), attempted: self.attempted() } })
     }
 }
 
 impl Body for Arriving {
     async fn next(&mut self) -> Result<Option<Bytes>, Fault> {
-        while let Some(frame) = self.body.frame().await {
-            let frame = frame
-                .map_err(|error| Fault::new(FaultKind::Transient, format!("read {}", self.url), error))?;
-            if let Ok(bytes) = frame.into_data() {
-                return Ok(Some(bytes));
-            }
-        }
-        Ok(None)
+        let chunk = self.response.chunk().await;
+        chunk.map_err(|error| Fault::new(FaultKind::Transient, self.attempted.clone(), error))
     }
 }
 
@@ -82,7 +66,7 @@ mod tests {
             stream.write_all(answer.as_bytes()).await.unwrap();
             String::from_utf8(request).unwrap()
         });
-        (Http::new(&Web { authority, path: "/a.tar.zst".into() }), served)
+        (Http::plain(&Web { authority, path: "/a.tar.zst".into() }), served)
     }
 
     async fn read(mut body: Arriving) -> Result<Vec<u8>, Fault> {

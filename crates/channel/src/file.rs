@@ -44,7 +44,7 @@ impl Channel for File {
         let path = self.path.clone();
         let attempted = format!("read {}", path.display());
         if self.reading.swap(true, Ordering::AcqRel) {
-            let why = std::io::Error::other("the last read of it has not ended");
+            let why = std::io::Error::other("the previous read has not finished");
             return Err(Fault::new(FaultKind::Transient, attempted, why));
         }
         let ends = Ends(self.reading.clone());
@@ -52,7 +52,7 @@ impl Channel for File {
             let _ends = ends;
             // A pipe or a device has no end, and its opening may have none either.
             if !path.metadata()?.is_file() {
-                return Err(std::io::Error::other("it is no file"));
+                return Err(std::io::Error::other("it is not a regular file"));
             }
             let mut bytes = Vec::new();
             std::fs::File::open(path)?.take(LIMIT_BYTES as u64 + 1).read_to_end(&mut bytes)?;
@@ -91,7 +91,7 @@ mod tests {
         let channel = File::new(Path::new("/nonexistent"));
         channel.reading.store(true, Ordering::Release);
         let fault = channel.look(None).await.unwrap_err();
-        assert!(ports::fault::Chain(&fault).to_string().contains("has not ended"));
+        assert!(ports::fault::Chain(&fault).to_string().contains("has not finished"));
         channel.reading.store(false, Ordering::Release);
         assert_eq!(channel.look(None).await.unwrap(), Poll::NotFound);
         assert_eq!(

@@ -1,132 +1,93 @@
-//! Something on a web server, in plaintext: for tests, and for networks that are trusted.
+//! A channel on a web server.
 
 use std::{error::Error, time::Duration};
 
-use bytes::Bytes;
-use http_body_util::{BodyExt, Empty};
-use hyper::{
-    Request, Response, StatusCode,
-    body::Incoming,
-    header::{self, HeaderName},
-};
-use hyper_util::rt::TokioIo;
+use model::output::redact;
 use ports::{
     Channel, Fault, FaultKind,
     channel::{Headers, LIMIT_BYTES, Poll, Said, Web},
 };
-use tokio::{net::TcpStream, time::timeout};
+use web::{Client, Limits, Request};
 
-/// Longest wait, from the connection to the last byte of a pointer, or to the first of an archive.
-pub(crate) const LIMIT: Duration = Duration::from_secs(5);
+/// The time to the last byte of a pointer, or to the first byte of an archive.
+const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same, with time for the handshake.
+const HTTPS_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Something on a web server. Each look is a connection of its own: there is one every ten seconds.
+/// A channel or an archive at an `http://` or `https://` address. Redirects are not followed.
 #[derive(Debug, Clone)]
 pub struct Http {
-    web: Web,
+    pub(crate) client: Client,
+    pub(crate) timeout: Duration,
+    url: String,
     headers: Headers,
 }
 
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Failed {
-    #[error("no answer within {} s", LIMIT.as_secs())]
-    Late,
-    #[error("connect to {0}")]
-    Connect(String, #[source] std::io::Error),
-    #[error("ask {0}")]
-    Ask(String, #[source] Box<dyn Error + Send + Sync>),
-    #[error("it answered {0}: name the address that it sends others to")]
-    Moved(u16),
-    #[error("it answered {0}")]
-    Status(u16),
-}
-
-impl Failed {
-    fn kind(&self) -> FaultKind {
-        match self {
-            Self::Status(429) => FaultKind::Throttled,
-            Self::Moved(_) | Self::Status(400..=499) => FaultKind::Permanent,
-            _ => FaultKind::Transient,
-        }
-    }
-
-    pub(crate) fn into_fault(self, of: &Http) -> Fault {
-        Fault::new(self.kind(), format!("read {}", of.url()), self)
-    }
-}
-
 impl Http {
-    /// At this address.
+    /// At an `http://` address.
     #[must_use]
-    pub fn new(web: &Web) -> Self {
-        Self { web: web.clone(), headers: Headers::default() }
+    pub fn plain(address: &Web) -> Self {
+        Self::new("http", address, HTTP_TIMEOUT)
     }
 
-    /// The same, with these headers in each request.
+    /// At an `https://` address.
+    #[must_use]
+    pub fn tls(address: &Web) -> Self {
+        Self::new("https", address, HTTPS_TIMEOUT)
+    }
+
+    fn new(scheme: &str, Web { authority, path }: &Web, timeout: Duration) -> Self {
+        let url = format!("{scheme}://{authority}{path}");
+        Self { client: Client::new(), timeout, url, headers: Headers::default() }
+    }
+
+    /// Sends these headers with each request.
     #[must_use]
     pub fn with_headers(self, headers: Headers) -> Self {
         Self { headers, ..self }
     }
 
-    async fn get(&self, known: Option<&str>) -> Result<Poll, Failed> {
-        let known = known.map(|tag| (header::IF_NONE_MATCH, tag));
-        read(self.ask(known.as_slice()).await?, &self.web.authority).await
+    pub(crate) fn request(&self) -> Request {
+        Request::get(&self.url).headers(self.headers.0.iter().map(|(name, value)| (&**name, &**value)))
     }
 
-    /// Sends a request with these headers too, on a connection that ends with the answer.
-    pub(crate) async fn ask(&self, headers: &[(HeaderName, &str)]) -> Result<Response<Incoming>, Failed> {
-        let Web { authority, path } = &self.web;
-        let to = (self.web.host(), self.web.port().unwrap_or(80));
-        let stream = TcpStream::connect(to).await;
-        let stream = stream.map_err(|error| Failed::Connect(authority.clone(), error))?;
-        let broken = |error: hyper::Error| Failed::Ask(authority.clone(), error.into());
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-        // It ends when nobody wants the answer any more. Its errors are the answer's, too.
-        tokio::spawn(connection);
-        let request = Request::get(path.as_str())
-            .header(header::HOST, authority)
-            .header(header::USER_AGENT, "deployinator")
-            .header(header::CONNECTION, "close");
-        let request = headers.iter().fold(request, |request, (name, value)| request.header(name, *value));
-        let request =
-            self.headers.0.iter().fold(request, |request, (name, value)| request.header(name, value));
-        let request = request.body(Empty::<Bytes>::new());
-        let request = request.map_err(|error| Failed::Ask(authority.clone(), error.into()))?;
-        sender.send_request(request).await.map_err(broken)
+    pub(crate) fn attempted(&self) -> String {
+        format!("read {}", redact(&self.url))
     }
 
-    pub(crate) fn url(&self) -> String {
-        format!("http://{}{}", self.web.authority, self.web.path)
+    pub(crate) fn fault(&self, kind: FaultKind, cause: impl Into<Box<dyn Error + Send + Sync>>) -> Fault {
+        Fault::new(kind, self.attempted(), cause)
     }
-}
 
-/// What an answer comes to.
-async fn read(response: Response<Incoming>, authority: &str) -> Result<Poll, Failed> {
-    match response.status() {
-        StatusCode::OK => (),
-        StatusCode::NOT_MODIFIED => return Ok(Poll::NotModified),
-        StatusCode::NOT_FOUND | StatusCode::GONE => return Ok(Poll::NotFound),
-        status if status.is_redirection() => return Err(Failed::Moved(status.as_u16())),
-        status => return Err(Failed::Status(status.as_u16())),
-    }
-    let tag = response.headers().get(header::ETAG).and_then(|tag| tag.to_str().ok()).map(str::to_owned);
-    let mut body = response.into_body();
-    let mut bytes = Vec::new();
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| Failed::Ask(authority.to_owned(), error.into()))?;
-        bytes.extend(frame.into_data().unwrap_or_default());
-        if LIMIT_BYTES < bytes.len() {
-            bytes.truncate(LIMIT_BYTES + 1);
-            break;
+    pub(crate) fn request_fault(&self, error: web::Error) -> Fault {
+        match error {
+            web::Error::Invalid(_) => self.fault(FaultKind::Permanent, error),
+            _ => self.fault(FaultKind::Transient, error),
         }
     }
-    Ok(Poll::Content(Said { bytes, tag }))
 }
 
 impl Channel for Http {
     async fn look(&self, known: Option<&str>) -> Result<Poll, Fault> {
-        let answered = timeout(LIMIT, self.get(known)).await.unwrap_or(Err(Failed::Late));
-        answered.map_err(|error| error.into_fault(self))
+        let request = self.request().headers(known.map(|tag| ("if-none-match", tag)));
+        let limits = Limits { total: Some(self.timeout), ..Limits::default() };
+        let mut response =
+            self.client.send(request, limits).await.map_err(|error| self.request_fault(error))?;
+        let status = response.status().as_u16();
+        let (kind, advice) = match status {
+            200 => {
+                let bytes =
+                    response.prefix(LIMIT_BYTES + 1).await.map_err(|error| self.request_fault(error))?;
+                return Ok(Poll::Content(Said { bytes, tag: response.header("etag").map(str::to_owned) }));
+            }
+            304 => return Ok(Poll::NotModified),
+            404 | 410 => return Ok(Poll::NotFound),
+            429 => (FaultKind::Throttled, ""),
+            300..400 => (FaultKind::Permanent, ": redirects are not followed; use the final URL"),
+            400..500 => (FaultKind::Permanent, ""),
+            _ => (FaultKind::Transient, ""),
+        };
+        Err(self.fault(kind, format!("it answered {status}{advice}")))
     }
 }
 
@@ -157,7 +118,7 @@ mod tests {
             }
             asked
         });
-        (Http::new(&Web { authority, path: "/web?a=b".into() }), served)
+        (Http::plain(&Web { authority, path: "/web?a=b".into() }), served)
     }
 
     fn answer(status: &str, headers: &str, body: &str) -> String {
@@ -188,15 +149,17 @@ mod tests {
         let (channel, _served) = serve(vec![
             answer("301 Moved Permanently", "location: /x\r\n", ""),
             answer("403 Forbidden", "", "no"),
+            answer("429 Too Many Requests", "", ""),
             answer("503 Unavailable", "", ""),
             "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\n/a".into(),
         ])
         .await;
         for (kind, words) in [
-            (FaultKind::Permanent, "it answered 301: name the address"),
+            (FaultKind::Permanent, "it answered 301: redirects are not followed"),
             (FaultKind::Permanent, "it answered 403"),
+            (FaultKind::Throttled, "it answered 429"),
             (FaultKind::Transient, "it answered 503"),
-            (FaultKind::Transient, "ask 127.0.0.1"),
+            (FaultKind::Transient, "request to 127.0.0.1"),
         ] {
             let fault = channel.look(None).await.unwrap_err();
             assert_eq!(fault.kind, kind, "{}", Chain(&fault));
@@ -213,11 +176,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_there_is_a_fault() {
+    async fn a_refused_connection_is_transient_and_shows_no_token() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let authority = listener.local_addr().unwrap().to_string();
         drop(listener);
-        let fault = Http::new(&Web { authority, path: "/".into() }).look(None).await.unwrap_err();
+        let fault =
+            Http::plain(&Web { authority, path: "/?token=secret".into() }).look(None).await.unwrap_err();
         assert_eq!(fault.kind, FaultKind::Transient);
+        let text = Chain(&fault).to_string();
+        assert!(text.contains("/?redacted: connect to ") && !text.contains("secret"), "{text}");
     }
 }

@@ -25,7 +25,7 @@ pub struct Pointer {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unfit {
     /// Too long.
-    #[error("it is longer than {LIMIT_BYTES} bytes, and names one release only")]
+    #[error("it is longer than {LIMIT_BYTES} bytes; it must name only one release")]
     TooLong,
     /// There is nothing in it.
     #[error("it is empty; put a store path in it, or JSON with \"path\"")]
@@ -34,13 +34,15 @@ pub enum Unfit {
     #[error("it {0}")]
     NoText(NotText),
     /// More than one line, and no JSON.
-    #[error("it has more than one line and is no JSON; put one store path in it, or JSON with \"path\"")]
+    #[error("it has more than one line and is not JSON; put one store path in it, or JSON with \"path\"")]
     ManyLines,
     /// JSON, but not ours.
     #[error("its JSON cannot be read: {0}")]
     Json(String),
     /// Other than one package with an output `out`.
-    #[error("it is what `nix build --json` prints, and not of one package with an output \"out\"")]
+    #[error(
+        "it looks like the output of `nix build --json`, but does not list exactly one package with an output \"out\""
+    )]
     NotOneBuilt,
     /// The path is too long, or has more than one line.
     #[error("its path must be one line of at most {SOURCE_LIMIT_BYTES} bytes")]

@@ -2,27 +2,25 @@
 
 use std::{error::Error, time::Duration};
 
-use bytes::Bytes;
-use http_body_util::{BodyExt, Full};
-use hyper::{Method, Request, StatusCode};
 use ports::{Balancer, Fault, FaultKind, Target, TargetHealth};
 use serde::{Serialize, de::DeserializeOwned};
+use web::{Limits, Method, Request, StatusCode};
 
 use crate::{
     admin::is_group_name,
-    http::{self, Unanswered},
     wire::{Counters, Faults, GroupOptions, Refusal, TargetName, TargetState, TargetView},
 };
 
 /// Longest wait for a call, from its start to the end of its answer.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Speaks with the balancer about one target group.
+/// A client of the admin API, for one target group.
 #[derive(Debug, Clone)]
 pub struct Client {
     /// Host and port of the admin API.
     authority: String,
     group: String,
+    http: web::Client,
 }
 
 /// Why a client cannot be made.
@@ -32,17 +30,15 @@ pub enum Unusable {
     #[error("balancer url {0:?}: must be http://HOST:PORT")]
     Url(String),
     /// Not a name.
-    #[error("target group {0:?}: may hold only letters, digits, `-`, `_` and `.`")]
+    #[error("target group {0:?}: may contain only letters, digits, `-`, `_` and `.`")]
     Group(String),
 }
 
 /// Why a call did not work.
 #[derive(Debug, thiserror::Error)]
 enum Failed {
-    #[error("no answer within {} s", CALL_TIMEOUT.as_secs())]
-    TimedOut,
     #[error(transparent)]
-    Unanswered(#[from] Unanswered),
+    Http(#[from] web::Error),
     #[error("read the answer")]
     Answer(#[source] Box<dyn Error + Send + Sync>),
     #[error("make the request")]
@@ -56,10 +52,8 @@ impl Failed {
         match self {
             Self::Status { status: StatusCode::TOO_MANY_REQUESTS, .. } => FaultKind::Throttled,
             Self::Status { status, .. } if status.is_client_error() => FaultKind::Permanent,
-            Self::Request(_) => FaultKind::Permanent,
-            Self::TimedOut | Self::Unanswered(_) | Self::Answer(_) | Self::Status { .. } => {
-                FaultKind::Transient
-            }
+            Self::Request(_) | Self::Http(web::Error::Invalid(_)) => FaultKind::Permanent,
+            Self::Http(_) | Self::Answer(_) | Self::Status { .. } => FaultKind::Transient,
         }
     }
 }
@@ -74,13 +68,15 @@ impl Client {
         let authority = url
             .strip_prefix("http://")
             .map(|rest| rest.strip_suffix('/').unwrap_or(rest))
-            .filter(|rest| rest.parse::<::http::uri::Authority>().is_ok_and(|a| a.port_u16().is_some()))
+            .filter(|rest| rest.parse::<http::uri::Authority>().is_ok_and(|a| a.port_u16().is_some()))
             .filter(|rest| !rest.contains('@'))
             .ok_or_else(|| Unusable::Url(url.to_owned()))?;
         if !is_group_name(group) {
             return Err(Unusable::Group(group.to_owned()));
         }
-        Ok(Self { authority: authority.to_owned(), group: group.to_owned() })
+        // The balancer is on the fleet's own network, and is polled often.
+        let http = web::Client::new().direct().reset_on_close();
+        Ok(Self { authority: authority.to_owned(), group: group.to_owned(), http })
     }
 
     /// Makes the group with these options, or changes its options.
@@ -143,11 +139,7 @@ impl Client {
         path: &str,
         body: &impl Serialize,
     ) -> Result<T, Fault> {
-        let exchange = async {
-            let body = serde_json::to_vec(body).map_err(|error| Failed::Request(error.into()))?;
-            self.exchange(method, path, body).await
-        };
-        let done = tokio::time::timeout(CALL_TIMEOUT, exchange).await.unwrap_or(Err(Failed::TimedOut));
+        let done = self.exchange(method, path, body).await;
         done.map_err(|error| Fault::new(error.kind(), format!("{verb} target group {}", self.group), error))
     }
 
@@ -155,22 +147,18 @@ impl Client {
         &self,
         method: Method,
         path: &str,
-        body: Vec<u8>,
+        body: &impl Serialize,
     ) -> Result<T, Failed> {
-        let request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header("host", &self.authority)
+        let request = Request::new(method, &format!("http://{}{path}", self.authority))
             .header("content-type", "application/json")
-            .body(Full::new(Bytes::from(body)))
-            .map_err(|error| Failed::Request(error.into()))?;
-        let answer = http::send(&self.authority, request).await?;
-        let (head, body) = answer.response.into_parts();
-        let body = body.collect().await.map_err(|error| Failed::Answer(error.into()))?.to_bytes();
-        if head.status != StatusCode::OK {
+            .body(serde_json::to_vec(body).map_err(|error| Failed::Request(error.into()))?);
+        let limits = Limits { total: Some(CALL_TIMEOUT), ..Limits::default() };
+        let mut response = self.http.send(request, limits).await?;
+        let (status, body) = (response.status(), response.bytes().await?);
+        if status != StatusCode::OK {
             let text = serde_json::from_slice(&body)
                 .map_or_else(|_| String::from_utf8_lossy(&body).trim().to_owned(), |Refusal { error }| error);
-            return Err(Failed::Status { status: head.status, text });
+            return Err(Failed::Status { status, text });
         }
         serde_json::from_slice(&body).map_err(|error| Failed::Answer(error.into()))
     }
@@ -239,6 +227,7 @@ mod tests {
         for (status, kind) in table {
             assert_eq!(Failed::Status { status, text: String::new() }.kind(), kind, "{status}");
         }
-        assert_eq!(Failed::TimedOut.kind(), FaultKind::Transient);
+        let timeout = web::Error::Timeout { awaited: "answer", limit: CALL_TIMEOUT };
+        assert_eq!(Failed::Http(timeout).kind(), FaultKind::Transient);
     }
 }

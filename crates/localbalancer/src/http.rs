@@ -1,4 +1,6 @@
-//! One request over one new connection: how the balancer reaches targets and the client reaches the admin API.
+//! How the balancer reaches its targets: one request over one new connection.
+//!
+//! This is not the `web` client, because a forwarded request keeps its headers and streams its body.
 
 use std::{io, time::Duration};
 

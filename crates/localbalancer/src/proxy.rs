@@ -138,7 +138,7 @@ where
         tracing::debug!(target = %address, error = %ports::fault::Chain(&error), "no answer");
         match error {
             Unanswered::Connect(_) => (End::Unreachable, "the target cannot be reached"),
-            Unanswered::Exchange(_) => (End::NoAnswer, "the target broke off before it answered"),
+            Unanswered::Exchange(_) => (End::NoAnswer, "the target closed the connection before it answered"),
         }
     })
 }

@@ -1,6 +1,6 @@
-//! Why a token was refused, or could not be had.
+//! Why a token was refused or could not be obtained.
 
-/// Why a token was refused, or could not be had. The message is complete, so that it can be sent to a client.
+/// Why a token was refused or could not be obtained. The message is complete, so that it can be sent to a client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// It is not a signed JWT.
@@ -19,7 +19,7 @@ pub enum Error {
     #[error("the issuer lists no usable key {0:?}; if the key is new, try again in 10 s")]
     UnknownKey(String),
     /// The issuer's key did not sign it.
-    #[error("the token's signature is not its issuer's; get a new token, and pass it unchanged")]
+    #[error("the token's signature does not match its issuer's key; get a new token, and pass it unchanged")]
     Signature,
     /// It was made for another recipient.
     #[error("the token's audience is {found:?}; get a token for {expected}")]
@@ -56,7 +56,7 @@ pub enum Error {
     Github(String),
 }
 
-/// As much of a stranger's text as belongs in a log.
+/// Shortens untrusted text for a log.
 pub(crate) fn excerpt(text: &str) -> String {
     text.chars().take(160).collect()
 }

@@ -18,7 +18,7 @@ pub async fn github_token(audience: &str) -> Result<String, Error> {
     let url = Url::parse(&format!("{url}{separator}audience={}", escape(audience))).map_err(Error::Github)?;
     let answer = fetch::in_time(url.get(Some(&bearer))).await.map_err(Error::Github)?;
     let token = Object::parse(&answer).and_then(|answer| answer.text("value").map(str::to_owned));
-    token.ok_or_else(|| Error::Github("its answer holds none".to_owned()))
+    token.ok_or_else(|| Error::Github("the response contains no token".to_owned()))
 }
 
 fn escape(text: &str) -> String {

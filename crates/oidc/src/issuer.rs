@@ -15,7 +15,7 @@ use crate::{
 const FRESH: Duration = Duration::from_secs(10 * 60);
 /// How long keys are used while the issuer is down.
 const KEPT: Duration = Duration::from_secs(24 * 3600);
-/// The least time between two fetches: any stranger can send a token with an unknown key.
+/// The least time between two fetches: any unauthenticated caller can send a token with an unknown key.
 const PAUSE: Duration = Duration::from_secs(10);
 /// How long a call waits for a fetch if it has a cached key to fall back on.
 const SHORT_WAIT: Duration = Duration::from_secs(2);
@@ -102,7 +102,7 @@ async fn discover(issuer: &str) -> Result<Keys, String> {
         return Err(format!("its discovery document is for {:?}", excerpt(named)));
     }
     let jwks = Url::parse(document.text("jwks_uri").ok_or("its discovery document has no jwks_uri")?)?;
-    if jwks.origin != discovery.origin {
+    if !jwks.is_same_origin(&discovery) {
         return Err("its jwks_uri is on another server, which is not supported".to_owned());
     }
     Ok(keys::parse(&jwks.get(None).await?).ok_or("its key set is malformed")?)

@@ -1,27 +1,27 @@
-//! The bytes of an archive, from S3 or a web server.
+//! The bytes of an archive in S3.
 
-use aws_smithy_types::{body::SdkBody, byte_stream::ByteStream};
 use ports::{
     Fault, FaultKind,
     origin::{Body, Bytes},
 };
+use web::Response;
 
-/// An archive that arrives.
+/// An archive that is being downloaded.
 #[derive(Debug)]
 pub struct Arriving {
-    body: ByteStream,
+    response: Box<Response>,
     address: String,
 }
 
 impl Arriving {
-    pub(crate) fn new(body: SdkBody, address: &str) -> Self {
-        Self { body: ByteStream::new(body), address: address.to_owned() }
+    pub(crate) fn new(response: Response, address: &str) -> Self {
+        Self { response: Box::new(response), address: address.to_owned() }
     }
 }
 
 impl Body for Arriving {
     async fn next(&mut self) -> Result<Option<Bytes>, Fault> {
-        let cut = |error| Fault::new(FaultKind::Transient, format!("read {}", self.address), error);
-        self.body.next().await.transpose().map_err(cut)
+        let chunk = self.response.chunk().await;
+        chunk.map_err(|error| Fault::new(FaultKind::Transient, format!("read {}", self.address), error))
     }
 }

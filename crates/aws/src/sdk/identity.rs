@@ -42,22 +42,22 @@ pub struct Identity {
 pub enum IdentityError {
     /// Nobody answers.
     #[error(
-        "ask the instance metadata service who this host is: nobody answers. Either this host is no EC2 instance; or \
-         the service is off for it; or the agent is in a container, one hop too far away (set the instance's \
+        "ask the instance metadata service who this host is: no response. Either this host is not an EC2 instance; or \
+         the service is disabled for it; or the agent is in a container, one hop too far away (set the instance's \
          http-put-response-hop-limit to 2)"
     )]
     Silent(#[source] Box<dyn Error + Send + Sync>),
     /// It answers, and refuses.
     #[error(
-        "ask the instance metadata service who this host is: it refuses with {status}. Where it is off for this \
-         instance, switch it on: aws ec2 modify-instance-metadata-options --http-endpoint enabled"
+        "ask the instance metadata service who this host is: it refuses with {status}. If it is disabled for this \
+         instance, enable it: aws ec2 modify-instance-metadata-options --http-endpoint enabled"
     )]
     Refused {
         /// The HTTP status.
         status: u16,
     },
     /// It answers something else.
-    #[error("ask the instance metadata service for {path}: the answer is of no use: {problem}")]
+    #[error("ask the instance metadata service for {path}: invalid response: {problem}")]
     Odd {
         /// What it was asked for.
         path: &'static str,
@@ -112,7 +112,7 @@ impl Service {
 
     /// What the instance's Auto Scaling group wants of it; nothing where it has no group, or the service does not say so soon.
     pub(super) async fn target_lifecycle_state(&self) -> Option<String> {
-        self.soon(LIFECYCLE, "what an Auto Scaling group wants of it").await
+        self.soon(LIFECYCLE, "the target lifecycle state").await
     }
 
     /// The same for whoever wants to know when that is not known.
@@ -128,7 +128,7 @@ impl Service {
 
     /// What EC2 is about to do with a spot instance; nothing where it does nothing, or the service does not say so soon.
     pub(super) async fn interruption(&self) -> Option<String> {
-        let said = self.soon(SPOT, "whether EC2 takes it back").await?;
+        let said = self.soon(SPOT, "the Spot interruption notice").await?;
         lifecycle::notice(None, Some(&said)).map(|notice| notice.reason)
     }
 
@@ -170,11 +170,11 @@ impl Service {
             Ok(Ok(answer)) => answer,
             Ok(Err(error)) => {
                 let error = ports::fault::Chain(&error).to_string();
-                tracing::warn!(error, "the instance metadata service does not say {what}");
+                tracing::warn!(error, "the instance metadata service did not return {what}");
                 None
             }
             Err(_) => {
-                tracing::warn!("the instance metadata service is too slow to say {what}");
+                tracing::warn!("the instance metadata service timed out returning {what}");
                 None
             }
         }
@@ -202,7 +202,7 @@ impl Service {
 
     async fn address(&self, path: &'static str) -> Result<Option<IpAddr>, IdentityError> {
         let Some(text) = self.optional(path).await? else { return Ok(None) };
-        let odd = |_| IdentityError::Odd { path, problem: format!("{text:?} is no address") };
+        let odd = |_| IdentityError::Odd { path, problem: format!("{text:?} is not an IP address") };
         text.parse().map(Some).map_err(odd)
     }
 

@@ -280,7 +280,7 @@ impl Inner {
                 }
                 Err(trouble) => {
                     let error = trouble.words(Action::DescribeInstances);
-                    warn!(error, "ask what became of {}", open.join(", "));
+                    warn!(error, "get the state of {}", open.join(", "));
                 }
             }
         });
@@ -299,7 +299,7 @@ impl Inner {
                 return Ok(described);
             }
         }
-        Err(Trouble::Cut { words: format!("the answer does not end after {PAGES_LIMIT} pages") })
+        Err(Trouble::Cut { words: format!("the response has more than {PAGES_LIMIT} pages") })
     }
 }
 

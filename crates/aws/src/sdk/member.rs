@@ -122,10 +122,10 @@ pub(super) fn kind_of(group: &Group, found: &TargetGroup) -> Result<Kind, Fault>
         Some(TargetTypeEnum::Ip) => Names::Ip,
         other => {
             let of = other.map_or("nothing", |other| other.as_str());
-            let words = format!("its targets are of type {of}; those of a host are of type instance or ip");
+            let words = format!("its targets are of type {of}; only the types instance and ip are supported");
             return Err(Fault::new(
                 FaultKind::Permanent,
-                format!("look at target group {}", group.name),
+                format!("describe target group {}", group.name),
                 words,
             ));
         }

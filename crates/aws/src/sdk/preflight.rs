@@ -28,7 +28,7 @@ pub(super) struct Look {
 impl TargetGroups {
     /// Whether one of these load balancers sends requests into the zone: targets in another one stay unused.
     async fn reaches(&self, group: &Group, balancers: &[String], zone: &str) -> Result<(), Fault> {
-        let attempted = || format!("look at the load balancers of target group {}", group.name);
+        let attempted = || format!("describe the load balancers of target group {}", group.name);
         let question = self.client.describe_load_balancers().set_load_balancer_arns(Some(balancers.to_vec()));
         let answer = self.api.call(Action::DescribeLoadBalancers, question.send()).await;
         let answer =
@@ -39,11 +39,7 @@ impl TargetGroups {
         };
         let found = answer.load_balancers();
         if found.len() < balancers.len() {
-            return Err(Fault::new(
-                FaultKind::Transient,
-                attempted(),
-                "the answer does not name all of them",
-            ));
+            return Err(Fault::new(FaultKind::Transient, attempted(), "the response omits some of them"));
         }
         if found.iter().any(|balancer| zones_of(balancer).iter().any(|name| name == zone)) {
             return Ok(());
@@ -83,7 +79,7 @@ impl TargetGroups {
         let instance = self.instance.as_ref()?;
         if instance.public_ipv4().await == Some(ip) {
             return Some(format!(
-                "{ip} is the host's public address, which no group takes: set service.NAME.address to its private one"
+                "{ip} is the host's public address, which no target group accepts: set service.NAME.address to its private one"
             ));
         }
         let (theirs, ours) = (found.vpc_id()?, instance.vpc().await?);
@@ -135,7 +131,7 @@ impl TargetGroups {
         // It is not asked for again.
         let _ = member.kind.set(kind);
         let wrong = |words: &str| {
-            Err(Fault::new(FaultKind::Permanent, format!("look at target group {}", group.name), words))
+            Err(Fault::new(FaultKind::Permanent, format!("describe target group {}", group.name), words))
         };
         if found.load_balancer_arns().is_empty() {
             return wrong(

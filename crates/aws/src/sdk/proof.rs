@@ -17,12 +17,12 @@ use std::{fmt, time::SystemTime};
 
 pub use aws_credential_types::Credentials;
 use aws_credential_types::provider::ProvideCredentials as _;
-use aws_smithy_http_client::Connector;
 use aws_smithy_runtime_api::client::orchestrator::HttpRequest;
 use model::ClusterId;
 use ports::{Fault, FaultKind};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
+use web::Client;
 
 pub use self::{
     caller::{Caller, Principal, Stranger},
@@ -30,7 +30,7 @@ pub use self::{
 };
 use super::{
     CALL_LIMIT, Session, root,
-    signed::{Service, connector, own_endpoint, post, send, signed_at},
+    signed::{Service, own_endpoint, post, send, signed_at},
 };
 use crate::trouble::Trouble;
 
@@ -87,14 +87,14 @@ pub enum Unproven {
 pub struct Sts {
     /// What stands in for all of STS.
     own: Option<String>,
-    connector: Connector,
+    client: Client,
 }
 
 impl Session {
     /// What makes and verifies proofs. A signature is for one host, so where an endpoint of STS is set at one end, it has to be set at the other.
     #[must_use]
     pub fn sts(&self) -> Sts {
-        Sts { own: own_endpoint(&self.config, Service::Sts), connector: connector() }
+        Sts { own: own_endpoint(&self.config, Service::Sts), client: Client::new().direct() }
     }
 
     /// The credentials of whoever runs this, from wherever AWS's own tools have them: an environment, a profile, single sign-on.
@@ -104,7 +104,7 @@ impl Session {
     pub async fn own_credentials(&self) -> Result<Credentials, Fault> {
         let attempted = "get your AWS credentials";
         let Some(provider) = self.config.credentials_provider() else {
-            return Err(Fault::new(FaultKind::Permanent, attempted, "nothing says where they are"));
+            return Err(Fault::new(FaultKind::Permanent, attempted, "no credential provider is configured"));
         };
         let found = provider.provide_credentials().await;
         found.map_err(|error| Fault::new(FaultKind::Permanent, attempted, root(&error).to_string()))
@@ -144,7 +144,7 @@ impl Sts {
         time: SystemTime,
         binding: &Binding,
     ) -> Result<Proof, Fault> {
-        let failed = |words: String| Fault::new(FaultKind::Permanent, "prove who this is", words);
+        let failed = |words: String| Fault::new(FaultKind::Permanent, "sign a proof of identity", words);
         let mut question = self.question(region, binding).map_err(failed)?;
         signed_at(&mut question, Service::Sts, credentials, region, time).map_err(failed)?;
         let said = |name| question.headers().get(name).map(str::to_owned);
@@ -200,7 +200,7 @@ impl Sts {
     async fn answer(&self, proof: &Proof, binding: &Binding) -> Result<Vec<u8>, Trouble> {
         let question = self.question(&proof.region, binding).and_then(|question| filled(question, proof));
         let question = question.map_err(|words| Trouble::Cut { words })?;
-        let answer = timeout(CALL_LIMIT, send(&self.connector, question, LIMIT_BYTES)).await;
+        let answer = timeout(CALL_LIMIT, send(&self.client, question, LIMIT_BYTES)).await;
         let (response, bytes) = answer.unwrap_or(Err(Trouble::Late))?;
         match response.status().as_u16() {
             200 if LIMIT_BYTES < bytes.len() => Err(Trouble::Unreadable { status: 200 }),

@@ -4,14 +4,14 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use aws_smithy_http_client::Connector;
 use aws_smithy_query::QueryWriter;
 use aws_smithy_xml::decode::{Document, XmlDecodeError, try_data};
 use ports::{Fault, FaultKind, fault::Chain};
+use web::Client;
 
 use super::{
     Api, IdentityError, Session, root,
-    signed::{Purse, Service, connector, endpoint, post, send, signed},
+    signed::{Purse, Service, endpoint, post, send, signed},
 };
 use crate::{
     permissions::Action,
@@ -31,7 +31,7 @@ pub struct ScalingGroup {
     instance: String,
     url: String,
     region: String,
-    connector: Connector,
+    client: Client,
     purse: Purse,
     api: Arc<Api>,
 }
@@ -53,14 +53,14 @@ impl Session {
         };
         let Some(name) = name else { return Ok(None) };
         let lost = |words: String| Fault::new(FaultKind::Permanent, attempted, words);
-        let region = self.region().ok_or_else(|| lost("nothing says in which region it is".to_owned()))?;
+        let region = self.region().ok_or_else(|| lost("its region is unknown: set AWS_REGION".to_owned()))?;
         let url = endpoint(&self.config, Service::AutoScaling, region).await.map_err(lost)?;
         Ok(Some(ScalingGroup {
             name,
             instance,
             url,
             region: region.to_owned(),
-            connector: connector(),
+            client: Client::new(),
             purse: Purse::new(self.config.credentials_provider()),
             api: self.api.clone(),
         }))
@@ -145,9 +145,9 @@ impl ScalingGroup {
     fn fault(&self, action: Action, trouble: Trouble) -> Fault {
         let attempted = match action {
             Action::DescribeLifecycleHooks => "list the lifecycle hooks",
-            Action::RecordLifecycleActionHeartbeat => "prolong the termination hook",
+            Action::RecordLifecycleActionHeartbeat => "extend the termination hook",
             Action::CompleteLifecycleAction => "complete the termination hook",
-            _ => "look at the health checks",
+            _ => "describe the health checks",
         };
         trouble.into_fault(action, format!("{attempted} of Auto Scaling group {}", self.name))
     }
@@ -199,7 +199,7 @@ impl ScalingGroup {
                 .map_err(|words| Trouble::Cut { words })?;
             signed(&mut request, Service::AutoScaling, credentials, &self.region)
                 .map_err(|words| Trouble::Cut { words })?;
-            let (response, bytes) = send(&self.connector, request, LIMIT_BYTES).await?;
+            let (response, bytes) = send(&self.client, request, LIMIT_BYTES).await?;
             let text = String::from_utf8_lossy(&bytes).into_owned();
             match response.status().as_u16() {
                 200 => Ok(text),

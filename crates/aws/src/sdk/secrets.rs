@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use aws_config::SdkConfig;
-use aws_smithy_http_client::Connector;
 use ports::{Fault, FaultKind, Secret, secret::Keeper};
 use serde_json::{Value, json};
+use web::Client;
 
 use super::{
     Api, Session,
-    signed::{Purse, Service, connector, endpoint, post, send, signed},
+    signed::{Purse, Service, endpoint, post, send, signed},
 };
 use crate::{permissions::Action, trouble::Trouble};
 
@@ -20,7 +20,7 @@ const LIMIT_BYTES: usize = 512 * 1024;
 #[derive(Debug)]
 pub struct Secrets {
     config: SdkConfig,
-    connector: Connector,
+    client: Client,
     purse: Purse,
     api: Arc<Api>,
 }
@@ -30,7 +30,7 @@ impl Session {
     #[must_use]
     pub fn secrets(&self) -> Secrets {
         Secrets {
-            connector: connector(),
+            client: Client::new(),
             purse: Purse::new(self.config.credentials_provider()),
             config: self.config.clone(),
             api: self.api.clone(),
@@ -47,7 +47,7 @@ impl Secrets {
         let attempted = || format!("read {secret}");
         let wrong = |words: &str| Fault::new(FaultKind::Permanent, attempted(), words);
         let region = secret.region.as_deref().or(self.config.region().map(AsRef::as_ref));
-        let region = region.ok_or_else(|| wrong("nothing says in which region: name it by its ARN"))?;
+        let region = region.ok_or_else(|| wrong("its region is unknown: name it by its ARN"))?;
         let (service, action, question) = match secret.keeper {
             Keeper::ParameterStore => {
                 let question = json!({ "Name": secret.id, "WithDecryption": true });
@@ -84,7 +84,7 @@ impl Secrets {
             let mut request = post(&url, "application/x-amz-json-1.1", question.to_string()).map_err(cut)?;
             request.headers_mut().insert("x-amz-target", format!("{target}.{}", action.name()));
             signed(&mut request, service, credentials, region).map_err(cut)?;
-            let (response, bytes) = send(&self.connector, request, LIMIT_BYTES).await?;
+            let (response, bytes) = send(&self.client, request, LIMIT_BYTES).await?;
             match response.status().as_u16() {
                 200 => serde_json::from_slice(&bytes).map_err(|_| Trouble::Unreadable { status: 200 }),
                 status => Err(Trouble::read(status, &String::from_utf8_lossy(&bytes))),

@@ -1,6 +1,6 @@
-//! Requests to services without a client of AWS here: signed, and sent with the HTTP client that AWS's own clients bring along.
+//! Signed requests to the AWS services whose SDK client is not built in. They are sent with the `web` client.
 //!
-//! A client is worth its build where much is asked of a service. Where it is a call or a few, this is enough.
+//! An SDK client is worth its build time only for a service that gets many kinds of call.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -20,15 +20,9 @@ use aws_sigv4::{
     },
     sign::v4,
 };
-use aws_smithy_http_client::{
-    Connector,
-    tls::{Provider, rustls_provider::CryptoMode},
-};
-use aws_smithy_runtime_api::client::{
-    http::HttpConnector as _,
-    orchestrator::{HttpRequest, HttpResponse},
-};
-use aws_smithy_types::{body::SdkBody, byte_stream::ByteStream};
+use aws_smithy_runtime_api::client::orchestrator::HttpRequest;
+use aws_smithy_types::body::SdkBody;
+use web::{Client, Limits, Method, Request, Response};
 
 use super::{Api, root};
 use crate::trouble::{Renewal, Trouble};
@@ -99,53 +93,39 @@ pub(super) fn post(url: &str, content_type: &'static str, body: String) -> Resul
     let said = |error: &(dyn std::error::Error + 'static)| root(error).to_string();
     request.set_method("POST").map_err(|error| said(&error))?;
     request.set_uri(url).map_err(|error| said(&error))?;
-    let headers = request.headers_mut();
-    headers.insert("user-agent", "deployinator");
-    headers.insert("content-type", content_type);
+    request.headers_mut().insert("content-type", content_type);
     Ok(request)
 }
 
-/// What connects to any server, by TLS too.
-pub(super) fn connector() -> Connector {
-    Connector::builder().tls_provider(Provider::Rustls(CryptoMode::AwsLc)).build()
-}
-
-/// Sends a request, and reads what comes back up to a limit; of what is longer, one byte more.
+/// Sends a request and reads the response's body. A body over the limit is truncated to one byte more.
 pub(super) async fn send(
-    connector: &Connector,
+    client: &Client,
     request: HttpRequest,
     limit_bytes: usize,
-) -> Result<(HttpResponse, Vec<u8>), Trouble> {
-    let mut response = call(connector, request).await?;
+) -> Result<(Response, Vec<u8>), Trouble> {
+    let mut response = call(client, request).await?;
     let bytes = read(&mut response, limit_bytes).await?;
     Ok((response, bytes))
 }
 
-/// Sends a request. The body of the answer is still to come.
-pub(super) async fn call(connector: &Connector, request: HttpRequest) -> Result<HttpResponse, Trouble> {
-    connector.call(request).await.map_err(|error| cut(&error))
+/// Sends a request, and leaves the response's body unread. The caller sets the time limit, which also covers credentials.
+pub(super) async fn call(client: &Client, request: HttpRequest) -> Result<Response, Trouble> {
+    let method = request.method().parse::<Method>().map_err(cut)?;
+    let body = request.body().bytes().unwrap_or_default().to_vec();
+    let request = Request::new(method, request.uri()).headers(request.headers().iter()).body(body);
+    client.send(request, Limits::default()).await.map_err(cut)
 }
 
-/// Reads the body of an answer, as [`send`] does.
-pub(super) async fn read(response: &mut HttpResponse, limit_bytes: usize) -> Result<Vec<u8>, Trouble> {
-    let body = std::mem::replace(response.body_mut(), SdkBody::taken());
-    let mut body = ByteStream::new(body);
-    let mut bytes = Vec::new();
-    while let Some(part) = body.next().await {
-        bytes.extend_from_slice(&part.map_err(|error| cut(&error))?);
-        if limit_bytes < bytes.len() {
-            bytes.truncate(limit_bytes + 1);
-            break;
-        }
-    }
-    Ok(bytes)
+/// Reads the response's body, as [`send`] does.
+pub(super) async fn read(response: &mut Response, limit_bytes: usize) -> Result<Vec<u8>, Trouble> {
+    response.prefix(limit_bytes + 1).await.map_err(cut)
 }
 
-fn cut(error: &(dyn std::error::Error + 'static)) -> Trouble {
-    Trouble::Cut { words: root(error).to_string() }
+fn cut(error: impl std::error::Error) -> Trouble {
+    Trouble::Cut { words: error.to_string() }
 }
 
-/// Adds what proves who asks.
+/// Adds the signature.
 pub(super) fn signed(
     request: &mut HttpRequest,
     service: Service,
@@ -165,7 +145,7 @@ pub(super) fn signed_at(
 ) -> Result<(), String> {
     let mut settings = SigningSettings::default();
     if service == Service::S3 {
-        // It wants the path as it is, and the sum of the body said.
+        // S3 needs the path unchanged, and the body's checksum in a header.
         settings.percent_encoding_mode = PercentEncodingMode::Single;
         settings.uri_path_normalization_mode = UriPathNormalizationMode::Disabled;
         settings.payload_checksum_kind = PayloadChecksumKind::XAmzSha256;
@@ -213,7 +193,8 @@ impl Purse {
             return Ok(credentials);
         }
         let none = |words: String| Trouble::NoCredentials { words };
-        let provider = self.provider.as_ref().ok_or_else(|| none("nothing provides any".to_owned()))?;
+        let provider =
+            self.provider.as_ref().ok_or_else(|| none("no credential provider is configured".to_owned()))?;
         let fresh = provider.provide_credentials().await.map_err(|error| none(root(&error).to_string()))?;
         *self.kept.lock().unwrap_or_else(PoisonError::into_inner) = Some(fresh.clone());
         Ok(fresh)

@@ -74,14 +74,16 @@ impl TargetGroups {
 
     /// What the group is, as it says itself.
     pub(super) async fn describe(&self, group: &Group) -> Result<TargetGroup, Fault> {
-        let attempted = || format!("look at target group {}", group.name);
+        let attempted = || format!("describe target group {}", group.name);
         let question = self.client.describe_target_groups().target_group_arns(&group.arn);
         let answer = self.api.call(Action::DescribeTargetGroups, question.send()).await;
         let answer =
             answer.map_err(|trouble| trouble.into_fault(Action::DescribeTargetGroups, attempted()))?;
         let mut found = answer.target_groups.unwrap_or_default().into_iter();
         let found = found.find(|found| found.target_group_arn() == Some(&group.arn));
-        found.ok_or_else(|| Fault::new(FaultKind::Transient, attempted(), "the answer is about another one"))
+        found.ok_or_else(|| {
+            Fault::new(FaultKind::Transient, attempted(), "the response describes another target group")
+        })
     }
 
     pub(super) async fn kind(&self, member: &Member) -> Result<Kind, Fault> {
@@ -125,7 +127,7 @@ impl TargetGroups {
         let found = answer.target_health_descriptions.unwrap_or_default().into_iter().find(|found| {
             found.target().is_some_and(|found| found.id() == named.id() && found.port() == named.port())
         });
-        let unnamed = "the answer does not name it";
+        let unnamed = "the response omits it";
         let found = found.ok_or_else(|| Fault::new(FaultKind::Transient, attempted(), unnamed))?;
         member.learn(&found);
         Ok(found)

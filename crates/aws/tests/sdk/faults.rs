@@ -36,7 +36,7 @@ async fn every_fault_has_its_kind_and_its_words() {
         (Cause::Throttle, FaultKind::Throttled, "Throttling: "),
         (Cause::Error, FaultKind::Transient, "Internal"),
         (Cause::Unavailable, FaultKind::Transient, "ServiceUnavailable"),
-        (Cause::Html, FaultKind::Transient, "answered 502, not as AWS does"),
+        (Cause::Html, FaultKind::Transient, "answered 502, which is not an AWS response"),
         (
             Cause::Denied,
             FaultKind::Permanent,
@@ -97,7 +97,7 @@ async fn without_credentials_it_is_said_what_is_missing() {
     assert_eq!(fault.kind, FaultKind::Transient, "a role may come yet");
     let words = Chain(&fault).to_string();
     assert!(
-        words.starts_with("look at target group web: there are no credentials: give the instance a role"),
+        words.starts_with("describe target group web: there are no credentials: give the instance a role"),
         "{words}"
     );
 }

@@ -179,15 +179,31 @@ async fn an_answer_of_another_form_is_none() {
     let twice = good.replace(r#""Arn":"#, &format!(r#""Arn":"{ARN}","Arn":"#));
     let redirect = format!("307 Temporary Redirect\r\nLocation: {}/", stage.server.api_url());
     for (head, body, words) in [
-        ("200 OK", twice, "answered 200, not as AWS does"),
-        ("200 OK", good.clone() + &good, "answered 200, not as AWS does"),
-        ("200 OK", good.replace("{\"Account", "{\"More\":1,\"Account"), "answered 200, not as AWS does"),
-        ("200 OK", answer(ARN, "AROAIOSFODNN7EXAMPLE1:i-0fedcba9876543210"), "answered 200, not as AWS does"),
-        ("200 OK", answer(&ARN.replace(":aws:", ":aws-cn:"), USER_ID), "answered 200, not as AWS does"),
-        ("200 OK", answer(&ARN.replace("1234", "4321"), USER_ID), "answered 200, not as AWS does"),
-        ("200 OK", good.clone() + &" ".repeat(64 * 1024), "answered 200, not as AWS does"),
-        ("201 Created", good.clone(), "answered 201, not as AWS does"),
-        (&redirect, good.clone(), "answered 307, not as AWS does"),
+        ("200 OK", twice, "answered 200, which is not an AWS response"),
+        ("200 OK", good.clone() + &good, "answered 200, which is not an AWS response"),
+        (
+            "200 OK",
+            good.replace("{\"Account", "{\"More\":1,\"Account"),
+            "answered 200, which is not an AWS response",
+        ),
+        (
+            "200 OK",
+            answer(ARN, "AROAIOSFODNN7EXAMPLE1:i-0fedcba9876543210"),
+            "answered 200, which is not an AWS response",
+        ),
+        (
+            "200 OK",
+            answer(&ARN.replace(":aws:", ":aws-cn:"), USER_ID),
+            "answered 200, which is not an AWS response",
+        ),
+        (
+            "200 OK",
+            answer(&ARN.replace("1234", "4321"), USER_ID),
+            "answered 200, which is not an AWS response",
+        ),
+        ("200 OK", good.clone() + &" ".repeat(64 * 1024), "answered 200, which is not an AWS response"),
+        ("201 Created", good.clone(), "answered 201, which is not an AWS response"),
+        (&redirect, good.clone(), "answered 307, which is not an AWS response"),
     ] {
         match oracle.verdict(&sts, &proof, head, body.as_bytes()).await {
             Err(Unproven::Unanswered(fault)) => {

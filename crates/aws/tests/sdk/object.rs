@@ -1,4 +1,4 @@
-//! What CI leaves in S3 or on a web server.
+//! Channels and archives in S3.
 
 use fakeaws::{Fault, FaultKind};
 use ports::{
@@ -34,7 +34,7 @@ async fn what_goes_wrong_is_told_and_classified() {
         (FaultKind::Denied, Kind::Permanent, "this host's role may not s3:GetObject: allow it"),
         (FaultKind::Denied, Kind::Permanent, "or there is no such object"),
         (FaultKind::Expired, Kind::Transient, "the credentials have expired"),
-        (FaultKind::Html, Kind::Transient, "not as AWS does"),
+        (FaultKind::Html, Kind::Transient, "not an AWS response"),
         (FaultKind::CutAnswer, Kind::Transient, "read s3://releases/web: "),
     ] {
         stage.control.add_fault(&Fault::of("s3:GetObject", fault).calls(1)).await.unwrap();
@@ -54,29 +54,14 @@ async fn what_is_long_is_cut() {
     assert_eq!(said.bytes.len(), LIMIT_BYTES + 1);
 }
 
-/// By the client that speaks TLS, here without it: what serves objects to anybody is a web server.
-#[tokio::test]
-async fn a_web_server_is_asked_by_the_tag_too() {
-    let stage = Stage::new().await;
-    let tag = stage.control.put_object("releases", "web", b"/a".to_vec()).await.unwrap();
-    let address = format!("{}/releases/web", stage.server.api_url());
-    let object = stage.session().object(&address.parse().unwrap()).unwrap();
-    let said = Said { bytes: b"/a".to_vec(), tag: Some(tag.clone()) };
-    assert_eq!(object.look(None).await.unwrap(), Poll::Content(said));
-    assert_eq!(object.look(Some(&tag)).await.unwrap(), Poll::NotModified);
-    stage.control.remove_object("releases", "web").await.unwrap();
-    assert_eq!(object.look(None).await.unwrap(), Poll::NotFound);
-    stage.control.add_fault(&Fault::of("s3:GetObject", FaultKind::Html).calls(1)).await.unwrap();
-    let fault = object.look(None).await.unwrap_err();
-    assert!(Chain(&fault).to_string().contains("it answered 502"), "{}", Chain(&fault));
-}
-
 #[tokio::test]
 async fn a_bucket_of_another_region_is_asked_there() {
     let stage = Stage::new().await;
     let address = format!("s3://releases/web?region={REGION}");
     assert!(stage.session().object(&address.parse().unwrap()).is_some());
-    assert!(stage.session().object(&"file:/web".parse().unwrap()).is_none());
+    for other in ["file:/web", "https://127.0.0.1/web"] {
+        assert!(stage.session().object(&other.parse().unwrap()).is_none(), "{other}");
+    }
 }
 
 #[tokio::test]

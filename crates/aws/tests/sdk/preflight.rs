@@ -29,7 +29,7 @@ async fn a_preflight_names_what_is_wrong() {
 
     let gone = GroupView { arn: group.arn.replace("/web/", "/wab/"), name: "wab".into() };
     let words = check(&gone, &id).await;
-    assert!(words.starts_with("look at target group wab: TargetGroupNotFound"), "{words}");
+    assert!(words.starts_with("describe target group wab: TargetGroupNotFound"), "{words}");
 
     let words = check(&group, "h1").await;
     assert!(
@@ -97,7 +97,7 @@ async fn a_host_in_a_zone_that_no_load_balancer_reaches_is_told_before_it_is_tou
             assert_eq!(fault.kind, FaultKind::Permanent);
             let words = ports::fault::Chain(&fault).to_string();
             let begins = format!(
-                "look at the load balancers of target group web: this host is in zone {zone}, and none of them is \
+                "describe the load balancers of target group web: this host is in zone {zone}, and none of them is \
                  enabled there ("
             );
             assert!(
@@ -153,12 +153,12 @@ async fn a_target_that_its_group_would_refuse_is_told_before_its_host_is_out() {
     let public = vec![("/public-ipv4", service.ip().to_string())];
     for (group, address, says, why) in [
         (&group, "[fd00::1]:80".parse().unwrap(), vec![], "its targets are ipv4 addresses"),
-        (&group, service.address, public, "is the host's public address, which no group takes"),
+        (&group, service.address, public, "is the host's public address, which no target group accepts"),
         (&group, service.address, elsewhere(), "and this host is in vpc-other: register it once by hand"),
         (&quic, service.address, vec![], "its targets need a QuicServerId: register it once by hand"),
     ] {
         let said = check(group, address, says).await.expect_err(why);
-        assert!(said.starts_with("look at target group ") && said.contains(why), "{said}");
+        assert!(said.starts_with("describe target group ") && said.contains(why), "{said}");
     }
     check(&group, service.address, vec![]).await.expect("nothing speaks against it");
     let by_hand = TargetDescription::builder()

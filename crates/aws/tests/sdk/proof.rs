@@ -135,7 +135,7 @@ async fn a_proof_is_good_for_one_question_one_cluster_and_one_key() {
         let refusal = refusal(&sts, &proof, &other).await;
         assert!(matches!(refusal, Refusal::Signature(_)), "{refusal}");
         assert!(
-            refusal.to_string().contains("it is for another cluster, connection or question"),
+            refusal.to_string().contains("it is for another cluster, connection or challenge"),
             "{refusal}"
         );
     }
@@ -205,7 +205,10 @@ async fn a_role_is_told_by_account_and_id_and_never_by_its_name() {
         caller.must_be(&id.parse().unwrap(), &own).map_err(|stranger| stranger.to_string())
     };
     let foreign = check(NewKey::session("host", id).of_account("210987654321")).await.unwrap_err();
-    assert!(foreign.starts_with("it is of account 210987654321 in aws, and this host of 1234"), "{foreign}");
+    assert!(
+        foreign.starts_with("it is in account 210987654321 in aws, but this host is in 1234"),
+        "{foreign}"
+    );
     let other = check(NewKey::session("ops", id)).await.unwrap_err();
     assert!(other.starts_with("it is role ops (AROA"), "{other}");
     for name in ["botocore-session-1", "i-0123456", "i-0123456789ABCDEF0", "i-0123456789abcdef01"] {
@@ -217,7 +220,7 @@ async fn a_role_is_told_by_account_and_id_and_never_by_its_name() {
 
     stage.control.remake_role("host").await.expect("make the role again");
     let anew = check(NewKey::session("host", id)).await.unwrap_err();
-    assert!(anew.contains("a role that was deleted and made again is another one"), "{anew}");
+    assert!(anew.contains("a role that was deleted and recreated is a different role"), "{anew}");
 }
 
 #[tokio::test]
@@ -276,7 +279,7 @@ async fn an_sts_that_fails_is_no_refusal() {
     for (fault, kind, words) in [
         (FaultKind::Throttle, Kind::Throttled, "Throttling: Rate exceeded"),
         (FaultKind::Unavailable, Kind::Transient, "ask STS in eu-central-1 who signed a proof: "),
-        (FaultKind::Html, Kind::Transient, "answered 502, not as AWS does"),
+        (FaultKind::Html, Kind::Transient, "answered 502, which is not an AWS response"),
         // By the policy of a VPC's endpoint, perhaps: all proofs are refused then, good ones too.
         (FaultKind::Denied, Kind::Permanent, "AccessDenied"),
         (FaultKind::Drop, Kind::Transient, "ask STS in eu-central-1 who signed a proof: "),
@@ -293,5 +296,5 @@ async fn an_sts_that_fails_is_no_refusal() {
     }
     stage.control.set_credentials(fakeaws::Credentials::Expired).await.expect("let them expire");
     let refusal = refusal(&sts, &proof, &binding()).await;
-    assert!(refusal.to_string().contains("its credentials are no longer good (ExpiredToken"), "{refusal}");
+    assert!(refusal.to_string().contains("its credentials are no longer valid (ExpiredToken"), "{refusal}");
 }

@@ -178,7 +178,7 @@ async fn credentials_that_are_refused_are_asked_for_again_and_not_with_every_cal
     stage.control.add_fault(&Fault::of("elasticloadbalancing:*", Cause::Invalid).calls(3)).await.unwrap();
     for asked in [1, 2, 2] {
         let fault = balancer.standing(&target).await.expect_err("its key is gone");
-        assert!(fault.source.to_string().starts_with("the credentials are not good"), "{}", Chain(&fault));
+        assert!(fault.source.to_string().starts_with("the credentials are invalid"), "{}", Chain(&fault));
         assert_eq!(purse.0.load(Ordering::Acquire), asked);
     }
     balancer.standing(&target).await.expect("the new ones are good");

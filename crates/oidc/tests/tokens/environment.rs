@@ -63,9 +63,9 @@ async fn a_job_without_a_token_is_told_why() {
     rerun("a_job_without", &[(CASE, "id-token: write")]).await;
     for (path, secret, words) in [
         ("/denied", "", "REQUEST_TOKEN is not set"),
-        ("/denied", "eyJ\n", "build the request"),
+        ("/denied", "eyJ\n", "invalid request"),
         ("/denied", "eyJ", "answered 403"),
-        ("/empty?v=2", "eyJ", "holds none"),
+        ("/empty?v=2", "eyJ", "contains no token"),
     ] {
         rerun("a_job_without", &[(CASE, words), (URL, &format!("{}{path}", stage.url)), (SECRET, secret)])
             .await;

@@ -103,9 +103,9 @@ async fn each_bad_answer_is_refused_with_its_reason() {
         (DISCOVERY, "200 OK", keys_at(&other.url.replace("127.0.0.1", "localhost")), "must be https"),
         (DISCOVERY, "200 OK", keys_at(&other.url.replace("//", "//ann@")), "no user"),
         ("/keys", &redirect, String::new(), "answered 302"),
-        ("/keys", "nonsense", String::new(), "HTTP: "),
+        ("/keys", "nonsense", String::new(), "request to 127.0.0.1"),
         ("/keys", "200 OK", "{}".to_owned(), "key set is malformed"),
-        ("/keys", "200 OK", " ".repeat(256 * 1024 + 1), "length limit"),
+        ("/keys", "200 OK", " ".repeat(256 * 1024 + 1), "larger than 262144 bytes"),
     ] {
         let stage = Stage::new().await;
         stage.answer(path, head, body.replace("SELF", &stage.url));

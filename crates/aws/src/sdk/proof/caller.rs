@@ -52,7 +52,7 @@ impl fmt::Display for Principal {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Stranger {
     /// Of another account, whatever the role is named.
-    #[error("it is of account {theirs}, and this host of {ours}")]
+    #[error("it is in account {theirs}, but this host is in {ours}")]
     Account {
         /// Its account.
         theirs: String,
@@ -61,7 +61,7 @@ pub enum Stranger {
     },
     /// Not of this host's role.
     #[error(
-        "it is {theirs}, and this host has {ours}; a role that was deleted and made again is another one"
+        "it is {theirs}, and this host has {ours}; a role that was deleted and recreated is a different role"
     )]
     Role {
         /// Who it is.
@@ -70,7 +70,7 @@ pub enum Stranger {
         ours: String,
     },
     /// The role was not given to it by EC2.
-    #[error("its session is named {0:?}, and that of an instance has the instance's id")]
+    #[error("its session is named {0:?}, but an instance's session is named after its instance id")]
     Session(String),
     /// Another instance.
     #[error("it is {theirs}, and not {expected}")]

@@ -21,17 +21,17 @@ pub enum Refusal {
     #[error("the proof is for the region {0:?}, which this release does not know")]
     Region(String),
     /// A part that AWS's clients do not write so.
-    #[error("the proof's {0} is not of the form that AWS has for it")]
+    #[error("the proof's {0} is not in AWS's format")]
     Malformed(&'static str),
     /// For another day, region or service.
     #[error("the proof is signed for {0:?}, and not for STS on the day and in the region that it names")]
     Scope(String),
     /// Other headers are signed.
-    #[error("the proof signs the headers {0:?}, and not exactly those that prove something here")]
+    #[error("the proof signs the headers {0:?}, which are not exactly the required ones")]
     Headers(String),
     /// Made at another time.
     #[error(
-        "the proof was signed {} min {} now by this host's clock, and {} min are allowed: set both clocks right \
+        "the proof was signed {} min {} now by this host's clock, and {} min are allowed: synchronise both clocks \
          (`timedatectl set-ntp true`)", apart.as_secs() / 60, if *ahead { "after" } else { "before" }, WINDOW.as_secs() / 60
     )]
     Clock {
@@ -42,8 +42,8 @@ pub enum Refusal {
     },
     /// STS refuses the signature, or the credentials that it was made with.
     #[error(
-        "STS does not accept the proof: it is for another cluster, connection or question than this, or its credentials are no \
-         longer good ({0})"
+        "STS does not accept the proof: it is for another cluster, connection or challenge, or its credentials are no \
+         longer valid ({0})"
     )]
     Signature(String),
     /// Neither a user nor a session of a role, by the ARN.
