@@ -275,7 +275,6 @@ mod tests {
     async fn a_build_without_aws_says_at_start_what_of_the_configuration_it_lacks() {
         for (line, key) in [
             ("channel.url = \"s3://releases/web\"", "channel.url = \"s3://…\""),
-            ("channel.url = \"https://releases.example/web\"", "channel.url = \"https://…\""),
             ("secrets.PASSWORD = \"ssm:/web\"", "service.NAME.secrets"),
         ] {
             let sources = [
@@ -291,7 +290,7 @@ mod tests {
         }
         let plain = [
             ("10.toml".to_owned(), config::EXAMPLE.to_owned()),
-            ("20.toml".to_owned(), "service.web.channel.url = \"file:/srv/web\"".to_owned()),
+            ("20.toml".to_owned(), "service.web.channel.url = \"https://127.0.0.1/web\"".to_owned()),
         ];
         let settings = config::parse("/etc/d", &plain).expect("it is right");
         assert!(open(&settings).await.expect("it needs none").is_none());

@@ -175,10 +175,6 @@ impl Channel for AwsChannel {
 }
 
 impl AwsChannel {
-    pub(super) fn with_headers(self, _: ports::channel::Headers) -> Self {
-        match self.0 {}
-    }
-
     #[allow(clippy::unused_async, reason = "as the one in a build with AWS")]
     pub(super) async fn open(&self, _: Option<&Resume>) -> Result<Opened<Arriving>, Fault> {
         match self.0 {}

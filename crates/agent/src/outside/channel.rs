@@ -7,12 +7,11 @@ use ports::{
 
 use super::{Aws, AwsChannel, OutsideError};
 
-/// What of AWS a channel at this address needs, if anything: S3, or the client that speaks TLS.
+/// The setting to name in an error, if a channel at this address needs AWS.
 pub(super) fn wants_aws(address: &Address) -> Option<&'static str> {
     match address {
         Address::S3 { .. } => Some("channel.url = \"s3://…\""),
-        Address::Https(_) => Some("channel.url = \"https://…\""),
-        Address::Http(_) | Address::File(_) => None,
+        Address::Https(_) | Address::Http(_) | Address::File(_) => None,
     }
 }
 
@@ -27,18 +26,18 @@ pub(crate) enum AnyChannel {
 impl AnyChannel {
     pub(crate) fn with_headers(self, headers: Headers) -> Self {
         match self {
-            Self::File(_) => self,
+            Self::File(_) | Self::Aws(_) => self,
             Self::Http(channel) => Self::Http(channel.with_headers(headers)),
-            Self::Aws(channel) => Self::Aws(channel.with_headers(headers)),
         }
     }
 
     /// At this address, which another host may have declared: a way to AWS is found where this host needed none.
     pub(crate) async fn open(address: &Address, aws: Option<&Aws>) -> Result<Self, OutsideError> {
         match address {
-            Address::Http(web) => Ok(Self::Http(channel::Http::new(web))),
+            Address::Http(web) => Ok(Self::Http(channel::Http::plain(web))),
+            Address::Https(web) => Ok(Self::Http(channel::Http::tls(web))),
             Address::File(path) => Ok(Self::File(channel::File::new(path))),
-            Address::S3 { .. } | Address::Https(_) => {
+            Address::S3 { .. } => {
                 let aws = match aws {
                     Some(aws) => aws.clone(),
                     None => Aws::find(wants_aws(address).unwrap_or_default()).await?,

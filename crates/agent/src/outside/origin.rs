@@ -22,11 +22,21 @@ impl Origins {
         Self { aws, headers }
     }
 
-    /// S3, or a web server by the client that speaks TLS.
+    async fn open_web(
+        &self,
+        http: channel::Http,
+        address: &Address,
+        resume: Option<&Resume>,
+    ) -> Result<Opened<AnyBody>, Fault> {
+        let headers = headers_for(&self.headers, &address.to_string())?;
+        let Opened { head, body } = http.with_headers(headers).open(resume).await?;
+        Ok(Opened { head, body: AnyBody::Http(body) })
+    }
+
     async fn object(&self, address: &Address) -> Result<AwsChannel, OutsideError> {
         let aws = match &self.aws {
             Some(aws) => aws.clone(),
-            None => Aws::find("a release from s3:// or https://").await?,
+            None => Aws::find("a release from s3://").await?,
         };
         aws.channel(address)
     }
@@ -37,17 +47,13 @@ impl Origin for Origins {
 
     async fn open(&self, address: &Address, resume: Option<&Resume>) -> Result<Opened<AnyBody>, Fault> {
         let attempted = || format!("read {address}");
-        let headers = headers_for(&self.headers, &address.to_string())?;
         match address {
-            Address::Http(web) => {
-                let Opened { head, body } =
-                    channel::Http::new(web).with_headers(headers).open(resume).await?;
-                Ok(Opened { head, body: AnyBody::Http(body) })
-            }
-            Address::S3 { .. } | Address::Https(_) => {
+            Address::Http(web) => self.open_web(channel::Http::plain(web), address, resume).await,
+            Address::Https(web) => self.open_web(channel::Http::tls(web), address, resume).await,
+            Address::S3 { .. } => {
                 let object = self.object(address).await;
                 let object = object.map_err(|error| Fault::new(FaultKind::Permanent, attempted(), error))?;
-                let Opened { head, body } = object.with_headers(headers).open(resume).await?;
+                let Opened { head, body } = object.open(resume).await?;
                 Ok(Opened { head, body: AnyBody::Aws(body) })
             }
             Address::File(_) => {
