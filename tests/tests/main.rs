@@ -43,6 +43,7 @@ mod security;
 mod services;
 mod signatures;
 mod stops;
+mod tls;
 mod turns;
 mod upgrade;
 mod userdata;

@@ -1,4 +1,4 @@
-//! What agents read over TLS, which only those with AWS in them speak.
+//! Channels and archives at `https://` addresses.
 
 use std::fs;
 
@@ -14,7 +14,7 @@ fn trusted(certificate: &Certificate) -> Result<NamedTempFile> {
     Ok(file)
 }
 
-/// Has all hosts trust what is in this file, and nobody else.
+/// Makes all hosts trust the certificates in this file.
 fn trusts(stage: &mut Stage, trusted: &NamedTempFile) {
     for agent in &mut stage.fleet.agents {
         agent.environment.push(("SSL_CERT_FILE".into(), trusted.path().display().to_string()));
@@ -24,9 +24,9 @@ fn trusts(stage: &mut Stage, trusted: &NamedTempFile) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_channel_on_a_web_server_is_followed_when_its_certificate_is_one_that_the_host_trusts() -> Result<()>
 {
-    let (known, stranger) = (Certificate::new()?, Certificate::new()?);
+    let (known, untrusted) = (Certificate::new()?, Certificate::new()?);
     let trusted = trusted(&known)?;
-    let pointer = Web::start_tls(&stranger).await?;
+    let pointer = Web::start_tls(&untrusted).await?;
     let channel = format!("channel = {{ url = \"{}\", poll = \"200ms\" }}\n", pointer.url());
     let mut stage = Stage::set_with(1, &channel).await?;
     trusts(&mut stage, &trusted);
@@ -57,7 +57,7 @@ async fn a_channel_on_a_web_server_is_followed_when_its_certificate_is_one_that_
 #[tokio::test(flavor = "multi_thread")]
 async fn an_archive_on_a_web_server_reaches_every_host_though_it_breaks_off_if_its_certificate_is_trusted()
 -> Result<()> {
-    let (known, stranger) = (Certificate::new()?, Certificate::new()?);
+    let (known, untrusted) = (Certificate::new()?, Certificate::new()?);
     let trusted = trusted(&known)?;
     let mut stage = Stage::set_with(2, "").await?;
     trusts(&mut stage, &trusted);
@@ -66,8 +66,8 @@ async fn an_archive_on_a_web_server_reaches_every_host_though_it_breaks_off_if_i
     let (root, archive) = packed(&stage, "release-1").await?;
     fs::remove_dir_all(root)?;
 
-    let address = Files::start_tls(&stranger).await?.put(&archive)?;
-    let refused = stage.push_at(0, &address, None).await?.expect_err("nobody trusts that server");
+    let address = Files::start_tls(&untrusted).await?.put(&archive)?;
+    let refused = stage.push_at(0, &address, None).await?.expect_err("that server is not trusted");
     assert!(refused.message().contains("certificate"), "{refused:?}");
 
     let files = Files::start_tls(&known).await?;

@@ -20,7 +20,7 @@ pub(crate) fn compile_ahead(shell: &Shell) {
 /// Tests the clients against fakeaws, and agents with them.
 pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
     let mut agents = shell.strict_cargo(["build", "--locked", "--workspace", "--bins"]);
-    agents.args(["--test", "aws", "--test", "tls", "--features", WITH_AWS]);
+    agents.args(["--test", "aws", "--features", WITH_AWS]);
     testing::check_suite(shell, run, Suite::Aws, vec![clients(shell), agents])
 }
 

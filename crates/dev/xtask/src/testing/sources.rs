@@ -27,8 +27,8 @@ const SUITES: [(Suite, &[&str], &[&str]); 3] = [
     (Suite::Nix, &["nix/real", "tests/nix"], &["crates/nix/tests/real/", "tests/tests/nix"]),
     (
         Suite::Aws,
-        &["aws/sdk", "tests/aws", "tests/tls"],
-        &["crates/aws/src/sdk", "crates/aws/tests/sdk/", "tests/tests/aws", "tests/tests/tls.rs"],
+        &["aws/sdk", "tests/aws"],
+        &["crates/aws/src/sdk", "crates/aws/tests/sdk/", "tests/tests/aws"],
     ),
     (Suite::Lab, &["tests/lab"], &["tests/lab/"]),
 ];
