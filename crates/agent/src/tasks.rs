@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, future::BoxFuture};
 use tokio::{sync::watch, time::Instant};
 use tracing::{info, warn};
 
@@ -69,19 +69,18 @@ impl Tasks {
 
     /// Wraps `body` as a named task, for the caller to spawn or await. A panic ends the agent: restarted, it resumes from its disk,
     /// which is better than an agent that has lost a part.
-    pub(crate) fn run<F, B>(&self, name: String, body: B) -> impl Future<Output = ()> + Send + use<F, B>
+    pub(crate) fn run<'a, F>(&self, name: String, body: impl FnOnce(Task) -> F) -> BoxFuture<'a, ()>
     where
-        F: Future<Output = ()> + Send,
-        B: FnOnce(Task) -> F,
+        F: Future<Output = ()> + Send + 'a,
     {
         let task = self.register(name.clone());
         let (body, failed) = (body(task.clone()), self.failed.clone());
-        async move {
+        Box::pin(async move {
             if let Err(panic) = AssertUnwindSafe(body).catch_unwind().await {
                 failed.send_replace(Some(format!("the task {name:?} panicked: {}", message(&*panic))));
             }
             drop(task);
-        }
+        })
     }
 
     /// Starts a task that has no results to record, and ends by itself.
@@ -90,7 +89,7 @@ impl Tasks {
     }
 
     /// Repeats `work` until the returned future is dropped.
-    pub(crate) fn repeat<P: Periodic>(&self, mut work: P) -> impl Future<Output = ()> + Send + use<P> {
+    pub(crate) fn repeat<P: Periodic>(&self, mut work: P) -> BoxFuture<'static, ()> {
         self.run(P::NAME.to_owned(), |task| async move {
             loop {
                 let error = work.run_once().await.err();

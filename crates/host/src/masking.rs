@@ -25,6 +25,7 @@ const REMEMBERED: usize = 4096;
 pub struct ServiceMasks(Mutex<BTreeMap<ServiceName, Masks>>);
 
 impl ServiceMasks {
+    /// The masks of one service.
     pub fn of(&self, service: &ServiceName) -> Masks {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(service.clone()).or_default().clone()
     }

@@ -2,7 +2,7 @@
 
 use ports::{
     Channel, Fault,
-    channel::{Address, Poll, Web},
+    channel::{Address, Poll},
 };
 
 use super::{AdapterError, Adapters, headers_for};
@@ -17,13 +17,13 @@ impl Adapters {
         address: &Address,
         configuration: &Configuration,
     ) -> Result<Box<dyn Channel>, AdapterError> {
+        let on_web = |http| {
+            Box::new(WebChannel { address: address.clone(), http, configuration: configuration.clone() })
+        };
         match address {
             Address::File(path) => Ok(Box::new(channel::File::new(path))),
-            Address::Http(web) | Address::Https(web) => Ok(Box::new(WebChannel {
-                address: address.clone(),
-                web: web.clone(),
-                configuration: configuration.clone(),
-            })),
+            Address::Http(web) => Ok(on_web(channel::Http::plain(web))),
+            Address::Https(web) => Ok(on_web(channel::Http::tls(web))),
             Address::S3 { .. } => self.aws_for_buckets(S3_KEY).await?.channel(address),
         }
     }
@@ -32,7 +32,7 @@ impl Adapters {
 /// A channel on a web server. Its headers are read for each request, so that a token can be rotated.
 struct WebChannel {
     address: Address,
-    web: Web,
+    http: channel::Http,
     configuration: Configuration,
 }
 
@@ -40,6 +40,6 @@ struct WebChannel {
 impl Channel for WebChannel {
     async fn look(&self, known: Option<&str>) -> Result<Poll, Fault> {
         let headers = headers_for(&self.configuration.settings().headers, &self.address.to_string())?;
-        channel::Http::new(&self.web).with_headers(headers).look(known).await
+        self.http.clone().with_headers(headers).look(known).await
     }
 }

@@ -23,15 +23,25 @@ struct Origins {
     headers: Vec<HeaderFile>,
 }
 
+impl Origins {
+    async fn download(
+        &self,
+        http: channel::Http,
+        address: &Address,
+        resume: Option<&Resume>,
+    ) -> Result<Opened, Fault> {
+        let headers = headers_for(&self.headers, &address.to_string())?;
+        http.with_headers(headers).open(resume).await.map(Opened::boxed)
+    }
+}
+
 #[ports::async_trait]
 impl Origin for Origins {
     async fn open(&self, address: &Address, resume: Option<&Resume>) -> Result<Opened, Fault> {
         let attempted = || format!("read {address}");
         match address {
-            Address::Http(web) | Address::Https(web) => {
-                let headers = headers_for(&self.headers, &address.to_string())?;
-                channel::Http::new(web).with_headers(headers).open(resume).await.map(Opened::boxed)
-            }
+            Address::Http(web) => self.download(channel::Http::plain(web), address, resume).await,
+            Address::Https(web) => self.download(channel::Http::tls(web), address, resume).await,
             Address::S3 { .. } => {
                 let aws = self.adapters.aws_for_buckets("a release from s3://").await;
                 aws.map_err(|error| Fault::new(FaultKind::Permanent, attempted(), error))?

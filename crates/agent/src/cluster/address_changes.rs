@@ -11,7 +11,7 @@ use std::{
 };
 
 use model::HostId;
-use ports::{Inventory as _, fault::Chain, inventory::ListedState};
+use ports::{fault::Chain, inventory::ListedState};
 use tokio::time::timeout;
 use tracing::{info, warn};
 

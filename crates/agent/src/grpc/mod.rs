@@ -76,7 +76,7 @@ pub(crate) async fn serve(
     stop: CancellationToken,
 ) -> Result<(), tonic::transport::Error> {
     let (health, health_service) = tonic_health::server::health_reporter();
-    health.set_serving::<DeployinatorServer<public::service::dispatch::Dispatcher>>().await;
+    health.set_serving::<DeployinatorServer<public::dispatch::Dispatcher>>().await;
     // Python's `grpcio-reflection` and older tools ask the first version of the protocol, all others the last.
     let reflection = reflected().build_v1().expect("the descriptors were made by the compiler");
     let older_reflection = reflected().build_v1alpha().expect("the descriptors were made by the compiler");
@@ -86,7 +86,7 @@ pub(crate) async fn serve(
     let agents = AgentServer::new(internal::service::InternalService::new(backend.clone()))
         .max_decoding_message_size(api::MESSAGE_LIMIT_BYTES)
         .max_encoding_message_size(api::MESSAGE_LIMIT_BYTES);
-    let public = DeployinatorServer::new(public::service::dispatch::Dispatcher::new(backend))
+    let public = DeployinatorServer::new(public::dispatch::Dispatcher::new(backend))
         .max_decoding_message_size(api::MESSAGE_LIMIT_BYTES)
         .max_encoding_message_size(api::MESSAGE_LIMIT_BYTES);
     Server::builder()

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use crate::tasks::Tasks;
 use futures_util::FutureExt as _;
 use model::fleet::{Availability, Declaration, Enrolment, SUPPORTED_LEVEL};
 use tokio::time::timeout;
@@ -39,7 +40,8 @@ async fn a_host_that_is_heard_before_its_silence_is_proposed_is_not_called_silen
     let leadership = Leadership::default();
     *leadership.lock() = Some(Now::with(sightings));
 
-    let planning = plan(&link, &leadership);
+    let planning =
+        Tasks::new(watch::Sender::default()).run("planner".into(), |task| plan(task, &link, &leadership));
     tokio::pin!(planning);
     assert!((&mut planning).now_or_never().is_none(), "the plan is made, and its first act is on its way");
     leadership.hear(&back, ServiceReports::new(), HostProfile::new(String::new(), &[], None));
@@ -76,7 +78,8 @@ async fn a_plan_that_was_not_committed_is_made_again_although_nothing_has_change
     let leadership = Leadership::default();
     let sightings = Sightings::new(Duration::from_millis(1), clock::now());
     *leadership.lock() = Some(Now::with(sightings));
-    let planning = plan(&link, &leadership);
+    let planning =
+        Tasks::new(watch::Sender::default()).run("planner".into(), |task| plan(task, &link, &leadership));
     tokio::pin!(planning);
     let in_vain = timeout(LOST_PAUSE, &mut planning).await;
     assert!(in_vain.is_err(), "it leads, as far as it knows");

@@ -14,7 +14,7 @@ use model::{
 };
 use ports::{Inventory, ListedState, fault::Chain};
 use raft::{ChangeError, NodeId, RaftStatus};
-use tracing::{info, warn};
+use tracing::info;
 
 use super::Leadership;
 use crate::{cluster::link::Link, node_id, tasks::Periodic};

@@ -19,7 +19,7 @@ pub(super) const PROGRAM: &str = "ssh-keygen";
 const LIMIT: Duration = Duration::from_secs(10);
 
 /// Who made a valid signature.
-pub(crate) struct Signer {
+pub struct Signer {
     /// The principals on the key's first line, or in its certificate.
     pub(super) names: Vec<String>,
     /// The key's fingerprint, and all names and keys that the list connects with it.

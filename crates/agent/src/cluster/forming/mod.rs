@@ -17,11 +17,11 @@ use std::{
 use model::{
     ClusterId, HostId, Timestamp,
     forming::{
-        self, Answer, Effect, Event, Former, FormingHold, Identity, Listing, Options, Record,
-        RunningServices, StateUuid,
+        self, Answer, Effect, Event, Former, FormingHold, Identity, Listing, Options, Record, Roster,
+        StateUuid,
     },
 };
-use ports::{Inventory as _, Listed, ListedState, fault::Chain};
+use ports::{Listed, ListedState, fault::Chain};
 use raft::BootstrapError;
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{info, warn};
@@ -300,7 +300,7 @@ impl Driver {
         Ok(())
     }
 
-    async fn initialise(&mut self, roster: &RunningServices) -> Result<(), FormingError> {
+    async fn initialise(&mut self, roster: &Roster) -> Result<(), FormingError> {
         let seats = roster.seats.iter().map(|seat| seat.address).collect();
         self.handle.context().peers.are(seats);
         let membership = join::start(&self.handle, &roster.cluster).await?;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ports::{Inventory as _, fault::Chain};
+use ports::fault::Chain;
 use tracing::warn;
 
 use super::Driver;

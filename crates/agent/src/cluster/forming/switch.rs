@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use model::forming::Lineage;
-use ports::Inventory as _;
 use tracing::{error, info};
 
 use super::{Driver, FormingError, Then};

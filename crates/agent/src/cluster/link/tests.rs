@@ -40,7 +40,7 @@ async fn one_of_many_hosts_leaves_the_voters_time_when_it_finds_no_leader() {
     let report =
         link.command(Act::Report { host: link.host().clone(), service: "web".parse().unwrap(), report });
     link.set_large(true);
-    let least = large::BACK_OFF.mul_f64(0.4);
+    let least = large_fleet::BACK_OFF.mul_f64(0.4);
     assert!(
         timeout(least, link.sight(b"{}", &crate::leader::HostProfile::new(String::new(), &[], None)))
             .await

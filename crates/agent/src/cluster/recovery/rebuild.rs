@@ -18,7 +18,7 @@ use super::{
     types::{FoundError, Founded, Founding},
 };
 use crate::{context::Context, node_id, startup::state_dir::StateError};
-use host::{clock, driver, state_file};
+use host::{clock, ledger, state_file};
 
 /// Founds the cluster. The node of the old one must have stopped. Blocks while it writes.
 ///
@@ -57,8 +57,8 @@ pub(crate) fn found(context: &Context, record: &Record, founding: Founding) -> R
     );
     // Nobody knows of fewer lives than these; the hosts tell of more when they enrol.
     let lives = Incarnation(u64::try_from(predecessors.len()).unwrap_or(u64::MAX));
-    let ledger = |name| driver::remembered(&crate::startup::state_dir::ledger_of(&state.place_of(name)));
-    let ledgers: Vec<Ledger> = settings.services.keys().map(ledger).collect::<Result<_, _>>()?;
+    let load = |name| ledger::load(&state.place_of(name));
+    let ledgers: Vec<Ledger> = settings.services.keys().map(load).collect::<Result<_, _>>()?;
     let obeyed = ledgers.iter().filter_map(Ledger::obeyed).max().unwrap_or_default();
     let newest = obeyed.max(fleet.incarnation);
     let newest = if newest.lives() < lives.lives() { lives } else { newest };

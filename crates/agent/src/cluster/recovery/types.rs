@@ -110,7 +110,7 @@ impl FoundError {
 
 #[cfg(test)]
 mod tests {
-    use model::forming::{FormingState, RunningServices};
+    use model::forming::{FormingState, Roster};
 
     use super::*;
 
@@ -118,7 +118,7 @@ mod tests {
         Record { standing, ..Record::default() }
     }
 
-    fn roster() -> RunningServices {
+    fn roster() -> Roster {
         let text = r#"{"cluster":"c9","round":1,"seats":[],"without":{}}"#;
         serde_json::from_str(text).unwrap()
     }

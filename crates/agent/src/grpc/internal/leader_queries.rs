@@ -4,7 +4,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use api::v1::{ListedResponse, StandingRequest, StandingResponse};
 use model::{HostId, fleet::Fleet};
-use ports::{FaultKind, Inventory as _, Target, fault::Chain};
+use ports::{FaultKind, Target, fault::Chain};
 use tonic::Status;
 
 use crate::{

@@ -18,7 +18,6 @@ use model::{
     forming::Ask,
     key::KeyId,
 };
-use ports::Inventory as _;
 use tls::{Expiries, Expiry};
 use tokio::sync::oneshot;
 use tokio_stream::Stream;

@@ -58,7 +58,7 @@ impl Reception {
             return Some(Connection::of(Either::Left(Wire::Plain(stream)), end, room));
         }
         let address = stream.peer_addr().ok()?.ip().to_canonical();
-        let is_known = self.members.has(address);
+        let is_known = self.peers.has(address);
         let place = self.strangers.enter(address, is_known)?;
         let (wire, presented) = match &self.credentials {
             Some(credentials) => self.shake_hands(stream, credentials, is_known).await?,

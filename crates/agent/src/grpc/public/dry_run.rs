@@ -7,7 +7,7 @@ use model::{
     HostId, Release, ServiceName,
     planner::{
         Hold, TimedHold, Why,
-        preview::{RemoteEnd, preview},
+        preview::{End, preview},
     },
 };
 use tonic::Status;
@@ -17,7 +17,7 @@ use super::{
     forwarded::Forwarded,
     routing::{Client, Source},
 };
-use crate::{context::Membership, leader::View, startup::preflight};
+use crate::{context::Membership, leader::View};
 
 pub(crate) async fn push(
     door: &Dispatcher,
@@ -112,7 +112,7 @@ fn held_by(
         if !preview.holds.contains(&hold) {
             preview.holds.insert(0, hold);
         }
-        preview.ends(&RemoteEnd::Held);
+        preview.ends(&End::Held);
     }
     preview
 }

@@ -14,7 +14,7 @@ use model::{
     HostId,
     forming::{self, Answer, Ask, FormingHold, Identity, Question, Said, StateUuid},
 };
-use ports::{Inventory as _, ListedState, fault::Chain, inventory::Listed};
+use ports::{ListedState, fault::Chain, inventory::Listed};
 use tokio::{
     net::{TcpSocket, TcpStream},
     sync::Semaphore,

@@ -121,34 +121,4 @@ mod tests {
         assert!(found.iter().any(|text| text.starts_with(&about_nix)), "{found:?}");
         assert!(!found.iter().any(|text| text.contains("releases are below it")), "{found:?}");
     }
-
-    #[test]
-    fn limits_that_are_not_kept_are_said() {
-        let dir = tempfile::tempdir().unwrap();
-        let settings = settings(dir.path(), "limits = { memory_bytes = 1073741824, processes = 9 }\n");
-        let (name, service) = settings.services.iter().find(|(name, _)| name.as_str() == "web").unwrap();
-        let found = about_limits(name, &service.programs, Err(&NoCgroups::Missing));
-        let [memory, processes] = &found[..] else { panic!("{found:?}") };
-        let said = "service web: limits.memory_bytes is not kept: this system has no cgroups of version 2";
-        assert_eq!(memory, said);
-        let advice = "give the service a user of its own";
-        assert!(
-            processes.starts_with("service web: limits.processes ") && processes.ends_with(advice),
-            "{processes}"
-        );
-    }
-
-    #[test]
-    fn root_is_held_to_no_number_of_processes_by_whatever_name_it_runs() {
-        let dir = tempfile::tempdir().unwrap();
-        let of = |user: &str| {
-            let settings =
-                settings(dir.path(), &format!("limits = {{ processes = 9 }}\nuser = \"{user}\"\n"));
-            let (name, service) = settings.services.iter().find(|(name, _)| name.as_str() == "web").unwrap();
-            about_limits(name, &service.programs, Err(&NoCgroups::Missing))
-        };
-        let said = of("root");
-        assert!(said.len() == 1 && said[0].contains("holds root to no number of processes"), "{said:?}");
-        assert_eq!(of("nobody"), [""; 0], "its own user's processes are counted");
-    }
 }

@@ -106,7 +106,7 @@ fn of_service(
 /// The channel that is followed: what the fleet remembers of it, and what the leader knows.
 fn channel(fleet: &Fleet, name: &ServiceName, service: &Service, view: Option<&View>) -> Option<v1::Channel> {
     let url = leader::followed(fleet, name)?;
-    let heard = service.connections.get(&url);
+    let heard = service.channels.get(&url);
     Some(v1::Channel {
         release: heard.and_then(|heard| heard.release.clone()).map(Into::into),
         refused: heard.and_then(|heard| heard.refused.clone()),
@@ -191,7 +191,7 @@ fn of_host(
         staging: seen.and_then(staging),
         last_failure: last_failure.map(|(release, failure)| failed(host, Some(release), failure)),
         part: active
-            .and_then(|active| active.context.get(host))
+            .and_then(|active| active.parts.get(host))
             .map_or(v1::PartState::Unspecified, |part| part.state.into())
             .into(),
     }

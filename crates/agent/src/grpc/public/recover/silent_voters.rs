@@ -13,7 +13,6 @@ use api::{
     v1::{HoldsResponse, RecoveredVoter},
 };
 use model::{ClusterId, HostId};
-use ports::Inventory as _;
 use tonic::Status;
 
 use crate::{
