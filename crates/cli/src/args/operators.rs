@@ -207,7 +207,8 @@ pub(crate) enum Quarantine {
     /// Releases that failed and are kept from use, and how they failed.
     #[command(alias = "ls")]
     List(OneOrAll),
-    /// Let a quarantined release be used again.
+    /// Allow a quarantined release to be deployed again.
+    #[command(name = "lift", alias = "release")]
     Release(QuarantineRelease),
 }
 

@@ -20,7 +20,7 @@ const COMMANDS: [(&str, Call); 22] = [
     ("sign", Call::Sign),
     ("policy set", Call::SetPolicy),
     ("migration resolve", Call::ResolveMigration),
-    ("quarantine release", Call::ReleaseQuarantine),
+    ("quarantine lift", Call::ReleaseQuarantine),
     ("locks break", Call::BreakLock),
     ("hosts exclude", Call::ExcludeHost),
     ("hosts include", Call::IncludeHost),
