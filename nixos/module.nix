@@ -22,17 +22,17 @@ let
     freeformType = toml.type;
     options.environment = mkOption {
       type = types.attrsOf types.str;
-      description = "Added to the service's environment. `PATH`, `LOCALE_ARCHIVE` and `TZDIR` are those of the system, unless they are set here.";
+      description = "Environment variables for the service. `PATH`, `LOCALE_ARCHIVE` and `TZDIR` default to the system's.";
     };
     options.user = mkOption {
       type = types.nullOr types.str;
       default = null;
-      description = "The account that the service runs as, from `users.users`. Without it, that is the agent's: root.";
+      description = "The account that the service runs as, from `users.users`. Defaults to the agent's, root.";
     };
     options.metadata = mkOption {
       type = types.nullOr types.bool;
       default = null;
-      description = "`false` keeps `user` from EC2's metadata service, and so from the instance's credentials.";
+      description = "Set to `false` to block `user` from EC2 instance metadata, and so from the instance's credentials.";
     };
     config.environment = lib.mapAttrs (_: lib.mkDefault) surroundings;
   };
@@ -64,13 +64,13 @@ let
 in
 {
   options.services.deployinator = {
-    enable = lib.mkEnableOption "the agent of Deployinator, which rolls out releases of services to a fleet";
+    enable = lib.mkEnableOption "the Deployinator agent, which rolls out releases of services to a fleet";
 
     package = mkOption {
       type = types.package;
       default = pkgs.callPackage ./package.nix { };
       defaultText = lib.literalExpression "pkgs.callPackage ./package.nix { }";
-      description = "The programs and systemd units. For AWS, `package.nix` takes `withAws = true`.";
+      description = "The package with the programs and systemd units. For AWS support, call `package.nix` with `withAws = true`.";
     };
 
     settings = mkOption {
@@ -78,7 +78,7 @@ in
       description = ''
         The host's configuration, written to {file}`/etc/deployinator/10-nixos.toml`. All keys are in docs/configuration.md.
         With `inventory.kind = "ec2"`, `transport.tls` defaults to `"aws"`, unless `transport.insecure` is true.
-        Everyone can read it in the Nix store: secrets belong into a file that `service.NAME.environment_files` names.
+        It is world-readable in the Nix store, so put secrets in a file listed in `service.NAME.environment_files`.
       '';
       example = lib.literalExpression ''
         {
@@ -91,17 +91,17 @@ in
         options.agent.listen = mkOption {
           type = types.nullOr (types.strMatching ".+:[0-9]+");
           default = null;
-          description = "Where the agent listens, as `IP:PORT`.";
+          description = "The agent's listen address, as `IP:PORT`.";
         };
         options.access.unlisted = mkOption {
           type = types.nullOr (types.strMatching "viewer|none");
           default = null;
-          description = "The role of callers who are not in `people`. Without it, they are viewers, and can read logs.";
+          description = "The role of callers who are not in `people`. By default they are viewers and can read logs.";
         };
         options.access.local_accounts = mkOption {
           type = types.nullOr (types.strMatching "all|root");
           default = null;
-          description = "Without TLS: the accounts of this machine that are admins of the agent. Without it, all are.";
+          description = "The local accounts that are admins of an agent without TLS. Defaults to all.";
         };
         options.service = mkOption {
           type = types.attrsOf (types.submodule service);
@@ -116,8 +116,8 @@ in
       default = [ ];
       example = [ "20-fleet.toml" ];
       description = ''
-        Files of {file}`/etc/deployinator` that something else writes, such as the host's userdata. The agent merges them with `settings` in the
-        order of their names. It is not started before all of them are there; what writes the last one runs `systemctl restart deployinatord`.
+        Files in {file}`/etc/deployinator` that are written outside this module, for example by userdata. The agent merges them with `settings`
+        in name order, and does not start until all of them exist. Run `systemctl restart deployinatord` after writing the last one.
       '';
     };
 

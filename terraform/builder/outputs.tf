@@ -1,24 +1,24 @@
 output "cache" {
-  description = "The binary cache: for `substituters` in `nixos` of the module fleet."
+  description = "URL of the binary cache, for `nixos.substituters` in the `fleet` module."
   value       = local.cache
 }
 
 output "public_key" {
-  description = "What the cache is signed with: for `trusted_public_keys`."
+  description = "Public key of the cache, for `nixos.trusted_public_keys` in the `fleet` module."
   value       = var.public_key
 }
 
 output "channel" {
-  description = "For `channel` of the module service."
+  description = "URL of the channel, for `channel` in the `service` module."
   value       = "${local.channel}?region=${data.aws_region.current.id}"
 }
 
 output "userdata" {
-  description = "The script that the instance runs at its first boot, as plain text."
+  description = "The instance's first-boot script, as plain text."
   value       = local.userdata
 }
 
 output "role_name" {
-  description = "The instance's role. With AmazonSSMManagedInstanceCore it lets you in, to read `journalctl -u amazon-init`."
+  description = "Name of the instance's role. Attach AmazonSSMManagedInstanceCore to log in and read `journalctl -u amazon-init`."
   value       = aws_iam_role.builder.name
 }

@@ -1,7 +1,7 @@
 variable "name" {
   type        = string
   default     = "builder"
-  description = "What the instance and its resources are called."
+  description = "Name of the instance and its resources."
 
   validation {
     condition     = can(regex("^[a-z][a-z0-9-]{0,30}[a-z0-9]$", var.name))
@@ -11,7 +11,7 @@ variable "name" {
 
 variable "vpc_id" {
   type        = string
-  description = "The VPC of the instance."
+  description = "ID of the instance's VPC."
 
   validation {
     condition     = startswith(var.vpc_id, "vpc-")
@@ -21,7 +21,7 @@ variable "vpc_id" {
 
 variable "subnet_id" {
   type        = string
-  description = "The subnet of the instance, from which it reaches the internet."
+  description = "Subnet for the instance. It needs a route to the internet."
 
   validation {
     condition     = startswith(var.subnet_id, "subnet-")
@@ -31,7 +31,7 @@ variable "subnet_id" {
 
 variable "organisation" {
   type        = string
-  description = "The organisation on GitHub whose workflows it runs. Each of them can release: use private repositories only."
+  description = "GitHub organisation that the runner serves. Every workflow can deploy, so use private repositories only."
 
   validation {
     condition     = can(regex("^[A-Za-z0-9-]+$", var.organisation))
@@ -42,7 +42,7 @@ variable "organisation" {
 variable "token_secret" {
   type        = string
   default     = "/builder/github-token"
-  description = "The parameter with an access token that may register runners of the organisation."
+  description = "Parameter Store name of an access token that can register organisation runners."
 
   validation {
     condition     = can(regex("^/[A-Za-z0-9_./-]+$", var.token_secret))
@@ -53,7 +53,7 @@ variable "token_secret" {
 variable "signing_key_secret" {
   type        = string
   default     = "/builder/signing-key"
-  description = "The parameter with the secret key that signs releases, made by `nix key generate-secret`."
+  description = "Parameter Store name of the release signing key, from `nix key generate-secret`."
 
   validation {
     condition     = can(regex("^/[A-Za-z0-9_./-]+$", var.signing_key_secret))
@@ -63,7 +63,7 @@ variable "signing_key_secret" {
 
 variable "public_key" {
   type        = string
-  description = "The public part of the signing key, as `nix key convert-secret-to-public` writes it."
+  description = "Public half of the signing key, from `nix key convert-secret-to-public`."
 
   validation {
     condition     = can(regex("^[^:\\s]+:[A-Za-z0-9+/]{43}=$", var.public_key))
@@ -74,13 +74,13 @@ variable "public_key" {
 variable "kms_key_arns" {
   type        = list(string)
   default     = []
-  description = "Keys that the two secrets are encrypted with, if they are KMS keys of your own."
+  description = "Customer-managed KMS keys that encrypt the two secrets."
 }
 
 variable "channel" {
   type        = string
   default     = "web/stable"
-  description = "The object in the bucket that names the release to run."
+  description = "Key of the bucket object that names the release to deploy."
 
   validation {
     condition     = can(regex("^[A-Za-z0-9_.-]+(/[A-Za-z0-9_.-]+)*$", var.channel))
@@ -91,7 +91,7 @@ variable "channel" {
 variable "reader_account_ids" {
   type        = list(string)
   default     = []
-  description = "Other accounts whose hosts read cache, channel and public key."
+  description = "Other AWS accounts whose hosts may read the cache, channel and public key."
 
   validation {
     condition     = alltrue([for account in var.reader_account_ids : can(regex("^[0-9]{12}$", account))])
@@ -102,13 +102,13 @@ variable "reader_account_ids" {
 variable "instance_type" {
   type        = string
   default     = "t3.large"
-  description = "The type of the instance, of the architecture that releases are for. With less than 4 GB, Nix runs out of memory."
+  description = "EC2 instance type, with the same architecture as the fleet. Nix needs at least 4 GB of memory."
 }
 
 variable "disk_gb" {
   type        = number
   default     = 100
-  description = "Size of the disk, which keeps what was built."
+  description = "Size of the disk in GB. It stores build results."
 
   validation {
     condition     = var.disk_gb >= 20
@@ -119,17 +119,17 @@ variable "disk_gb" {
 variable "nixos_release" {
   type        = string
   default     = "26"
-  description = "How the release of the image begins."
+  description = "Prefix of the image's NixOS version."
 }
 
 variable "nixos_folder" {
   type        = string
   default     = null
-  description = "Where builder.nix is. Without it, the folder `nixos` of the repository that this module is in."
+  description = "Directory that contains builder.nix. Defaults to `nixos` in this repository."
 }
 
 variable "tags" {
   type        = map(string)
   default     = {}
-  description = "Tags of all resources."
+  description = "Tags for all resources."
 }

@@ -1,6 +1,6 @@
 variable "name" {
   type        = string
-  description = "The cluster's name, also that of the Auto Scaling group. Unique in its region."
+  description = "Name of the cluster and its Auto Scaling group. Must be unique in the region."
 
   validation {
     condition     = can(regex("^[a-z][a-z0-9-]{0,30}[a-z0-9]$", var.name))
@@ -10,7 +10,7 @@ variable "name" {
 
 variable "vpc_id" {
   type        = string
-  description = "The VPC of the hosts."
+  description = "ID of the hosts' VPC."
 
   validation {
     condition     = startswith(var.vpc_id, "vpc-")
@@ -20,7 +20,7 @@ variable "vpc_id" {
 
 variable "subnet_ids" {
   type        = list(string)
-  description = "The subnets of the hosts, best in three zones. Hosts must reach the internet or their caches from there."
+  description = "Subnets for the hosts, ideally in three zones. They need a route to the internet or to your caches."
 
   validation {
     condition     = length(var.subnet_ids) > 0
@@ -35,7 +35,7 @@ variable "people" {
     aws      = optional(string)
     oidc     = optional(object({ issuer = string, claims = map(string) }))
   }))
-  description = "Who may do more than look: a role of the fleet (viewer, deployer, operator, admin), for all services or some. A person is known by `aws`, the ARN of a user or role as `aws sts get-caller-identity` prints it; by `oidc`, the token of a CI job; or, with neither, by a certificate of `admin_ca`."
+  description = "Users and CI jobs, each with a role (viewer, deployer, operator, admin) for all or some services. Each authenticates with `aws` (a user or role ARN, as printed by `aws sts get-caller-identity`), with `oidc` (a CI token), or, if neither is set, with a certificate from `admin_ca`."
 
   validation {
     condition     = anytrue([for person in var.people : person.role == "admin" && person.services == null])
@@ -90,7 +90,7 @@ variable "people" {
 variable "unlisted" {
   type        = string
   default     = null
-  description = "The role of callers who are not in `people`: none, or viewer. Without it, every role and user of the account is a viewer, and can read logs."
+  description = "Role of callers who are not in `people`: none or viewer. By default, every role and user in the account is a viewer and can read logs."
 
   validation {
     condition     = contains(["viewer", "none"], coalesce(var.unlisted, "viewer"))
@@ -101,7 +101,7 @@ variable "unlisted" {
 variable "admin_ca" {
   type        = string
   default     = null
-  description = "The text of the ca.crt that `deployinator ca new CLUSTER` makes. People with its certificates get in without AWS."
+  description = "Contents of the ca.crt from `deployinator ca new CLUSTER`. Its certificates give users access without AWS."
 
   validation {
     condition     = var.admin_ca == null || can(regex("^(\\s*-----BEGIN CERTIFICATE-----[A-Za-z0-9+/=\\s]+-----END CERTIFICATE-----)+\\s*$", var.admin_ca))
@@ -112,7 +112,7 @@ variable "admin_ca" {
 variable "size" {
   type        = number
   default     = 3
-  description = "How many hosts the group has."
+  description = "Number of hosts."
 
   validation {
     condition     = 1 <= var.size && var.size <= 10000 && floor(var.size) == var.size
@@ -123,13 +123,13 @@ variable "size" {
 variable "bootstrap_expect" {
   type        = number
   default     = null
-  description = "How many hosts must be there before a new cluster forms: more than half of them. Default: the smallest such number."
+  description = "Number of hosts needed to form a new cluster. Must be more than half of them; defaults to the smallest majority."
 }
 
 variable "instance_type" {
   type        = string
   default     = "t3.small"
-  description = "The type of the instances; it also decides between x86_64 and arm64."
+  description = "EC2 instance type. It also selects the architecture, x86_64 or arm64."
 
   validation {
     condition     = can(regex("^[a-z0-9-]+\\.[a-z0-9-]+$", var.instance_type))
@@ -140,13 +140,13 @@ variable "instance_type" {
 variable "ami_id" {
   type        = string
   default     = null
-  description = "The image of the hosts. Default: the newest one of Debian 13, or of NixOS, when you apply. NixOS deletes its images after 90 days, and the group can start no host then: apply more often, or give a copy of your own."
+  description = "AMI of the hosts. Defaults to the newest Debian 13 or NixOS image at apply time. NixOS deletes its images after 90 days, after which the group cannot launch hosts: apply more often, or use your own copy."
 }
 
 variable "disk_gb" {
   type        = number
   default     = 20
-  description = "Size of the root disk, which keeps several releases."
+  description = "Size of the root disk in GB. It stores several releases."
 
   validation {
     condition     = var.disk_gb >= 8
@@ -160,7 +160,7 @@ variable "package" {
     sha256 = string
   })
   default     = null
-  description = "For Debian, Ubuntu and Amazon Linux: where hosts get the package that `cargo xtask package` made, and its SHA-256."
+  description = "For Debian, Ubuntu and Amazon Linux: URL and SHA-256 of the package from `cargo xtask package`."
 
   validation {
     condition     = (var.package == null) != (var.nixos == null)
@@ -186,7 +186,7 @@ variable "nixos" {
     release             = optional(string, "26")
   })
   default     = null
-  description = "For NixOS: the store path of a finished system, or the address of an object that names it; the caches that have it, and their keys. `release` is how the release of the image begins."
+  description = "For NixOS: the store path of a prebuilt system, or the URL of an object that contains the path, with the caches that serve it and their keys. `release` is a prefix of the image's NixOS version."
 
   validation {
     condition     = var.nixos == null || can(regex("^(/nix/store/|s3://|https://)", var.nixos.system))
@@ -212,13 +212,13 @@ variable "services" {
     metadata           = optional(bool)
   }))
   default     = {}
-  description = "What runs on the hosts: the output `fleet` of the module `service` for each, by its name."
+  description = "Services to run: a map from each name to the `fleet` output of its `service` module."
 }
 
 variable "readable_objects" {
   type        = list(string)
   default     = []
-  description = "Objects in S3 that hosts may read besides their channels, as BUCKET/KEY, with * for any text: archives of releases."
+  description = "S3 objects that hosts may read in addition to their channels, such as release archives. Format: BUCKET/KEY, with * as a wildcard."
 
   validation {
     condition     = alltrue([for object in var.readable_objects : can(regex("^[^/:]+/.+$", object))])
@@ -229,31 +229,31 @@ variable "readable_objects" {
 variable "kms_key_arns" {
   type        = list(string)
   default     = []
-  description = "Keys that channels, readable objects and secrets are encrypted with, if they are KMS keys of your own."
+  description = "Customer-managed KMS keys that encrypt channels, readable objects or secrets."
 }
 
 variable "policy_arns" {
   type        = list(string)
   default     = []
-  description = "More policies for the hosts' role: what your services need, or AmazonSSMManagedInstanceCore for a shell on images with the SSM agent (NixOS, Ubuntu, Amazon Linux)."
+  description = "Additional policies for the hosts' role: those your services need, or AmazonSSMManagedInstanceCore for a shell on images with the SSM agent (NixOS, Ubuntu, Amazon Linux)."
 }
 
 variable "operator_security_group_ids" {
   type        = list(string)
   default     = []
-  description = "Groups of the machines that may reach the agents' port. What somebody may do there, `people` says."
+  description = "Security groups that may reach the agents' port. Callers still need a role: see `people`."
 }
 
 variable "key_name" {
   type        = string
   default     = null
-  description = "An EC2 key pair, for SSH. The port for it is yours to open, in the group of the output `security_group_id`."
+  description = "EC2 key pair for SSH. Open the SSH port yourself, in the group from the `security_group_id` output."
 }
 
 variable "metadata_hop_limit" {
   type        = number
   default     = 1
-  description = "How many network hops an answer of the metadata service may take: 2 if the agent runs in a container."
+  description = "Hop limit for instance metadata responses. Use 2 if the agent runs in a container."
 
   validation {
     condition     = 1 <= var.metadata_hop_limit && var.metadata_hop_limit <= 64
@@ -264,5 +264,5 @@ variable "metadata_hop_limit" {
 variable "tags" {
   type        = map(string)
   default     = {}
-  description = "Tags of all resources, instances and disks among them."
+  description = "Tags for all resources, including instances and disks."
 }

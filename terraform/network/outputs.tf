@@ -1,10 +1,10 @@
 output "vpc_id" {
-  description = "The VPC."
+  description = "ID of the VPC."
   value       = aws_vpc.this.id
 }
 
 output "subnet_ids" {
-  description = "The public subnets, one in each zone."
+  description = "IDs of the public subnets, one per zone."
   value       = aws_subnet.public[*].id
 
   # What starts there finds the internet.

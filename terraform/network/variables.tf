@@ -1,6 +1,6 @@
 variable "name" {
   type        = string
-  description = "What the VPC is called."
+  description = "Name of the VPC."
 
   validation {
     condition     = length(var.name) > 0
@@ -11,7 +11,7 @@ variable "name" {
 variable "cidr" {
   type        = string
   default     = "10.0.0.0/16"
-  description = "The private addresses of the VPC. Each subnet gets a sixteenth of them."
+  description = "Address range of the VPC. Each subnet gets a sixteenth of it."
 
   validation {
     condition     = can(cidrhost(var.cidr, 0)) && try(tonumber(split("/", var.cidr)[1]) >= 16 && tonumber(split("/", var.cidr)[1]) <= 23, false)
@@ -22,7 +22,7 @@ variable "cidr" {
 variable "zones" {
   type        = number
   default     = 3
-  description = "In how many availability zones there is a subnet. A load balancer needs two; with three, a fleet outlives the loss of one."
+  description = "Number of availability zones, each with one subnet. A load balancer needs two; with three, a fleet survives the loss of one."
 
   validation {
     condition     = contains([2, 3, 4, 5, 6], var.zones)
@@ -33,5 +33,5 @@ variable "zones" {
 variable "tags" {
   type        = map(string)
   default     = {}
-  description = "Tags of all resources."
+  description = "Tags for all resources."
 }

@@ -1,10 +1,10 @@
 output "config" {
-  description = "The service's part of a host's configuration, as TOML."
+  description = "The service's section of the host configuration, as TOML."
   value       = "${local.config}\n"
 }
 
 output "fleet" {
-  description = "What the module `fleet` takes in `services`."
+  description = "Value for `services` in the `fleet` module."
   value = {
     config             = local.config
     port               = var.port
@@ -22,6 +22,6 @@ output "fleet" {
 }
 
 output "target_group_arn" {
-  description = "The service's target group."
+  description = "ARN of the service's target group."
   value       = aws_lb_target_group.service.arn
 }

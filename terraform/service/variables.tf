@@ -1,6 +1,6 @@
 variable "name" {
   type        = string
-  description = "The service's name, as in `deployinator push --service NAME`. Do not change it: see `port`."
+  description = "Name of the service, as in `deployinator push --service NAME`. Do not change it later: see `port`."
 
   validation {
     condition     = can(regex("^[a-z][a-z0-9-]{0,30}[a-z0-9]$", var.name))
@@ -10,7 +10,7 @@ variable "name" {
 
 variable "vpc_id" {
   type        = string
-  description = "The VPC of the hosts and of the load balancer."
+  description = "ID of the VPC of the hosts and the load balancer."
 
   validation {
     condition     = startswith(var.vpc_id, "vpc-")
@@ -21,7 +21,7 @@ variable "vpc_id" {
 variable "port" {
   type        = number
   default     = 8080
-  description = "Where the service listens on each host. A change takes it down until all hosts are replaced: add a second service instead, and move the listener."
+  description = "Port that the service listens on. Changing it takes the service down until all hosts are replaced: add a second service and move the listener instead."
 
   validation {
     condition     = 1 <= var.port && var.port <= 65535 && var.port != 7100
@@ -32,7 +32,7 @@ variable "port" {
 variable "beside" {
   type        = number
   default     = null
-  description = "A second port, which is opened to the load balancer too. Each new release starts beside the old one, so no host leaves service. A change closes the old port at once, while hosts may serve there: keep it open by a rule of your own until they are replaced."
+  description = "Second port, also opened to the load balancer. Each new release starts beside the old one, so hosts stay in service. Changing it closes the old port immediately: keep that open with your own rule until the hosts are replaced."
 
   validation {
     condition     = var.beside == null ? true : 1 <= var.beside && var.beside <= 65535 && var.beside != 7100
@@ -43,7 +43,7 @@ variable "beside" {
 variable "health_path" {
   type        = string
   default     = "/healthz"
-  description = "What agent and load balancer ask for; a healthy service answers 200."
+  description = "Health check path for the agent and the load balancer. A healthy service returns 200."
 
   validation {
     condition     = startswith(var.health_path, "/")
@@ -54,7 +54,7 @@ variable "health_path" {
 variable "drain_seconds" {
   type        = number
   default     = 15
-  description = "How long a host stays up after its last new request: a little more than your longest request. Without `beside`, each host of a rollout takes this long."
+  description = "Deregistration delay: set it slightly above your longest request. Without `beside`, a rollout takes this long per host."
 
   validation {
     condition     = 0 <= var.drain_seconds && var.drain_seconds <= 3600
@@ -64,7 +64,7 @@ variable "drain_seconds" {
 
 variable "load_balancer_security_group_ids" {
   type        = list(string)
-  description = "The load balancer's security groups, which hosts admit to the service's port."
+  description = "Security groups of the load balancer, which may reach the service's port."
 }
 
 variable "listener" {
@@ -74,7 +74,7 @@ variable "listener" {
     certificate_arn   = optional(string)
   })
   default     = null
-  description = "For a listener of the service's own: on port 443 with a certificate, otherwise on port 80."
+  description = "Creates a dedicated listener: on port 443 with a certificate, otherwise on port 80."
 
   validation {
     condition     = (var.listener == null) != (var.rule == null)
@@ -90,7 +90,7 @@ variable "rule" {
     paths        = optional(list(string), [])
   })
   default     = null
-  description = "For a listener that exists: which requests are for this service, by host name, by path or by both."
+  description = "Adds a rule to an existing listener, matching by host name, path or both."
 
   validation {
     condition     = var.rule == null || length(concat(try(var.rule.hosts, []), try(var.rule.paths, []))) > 0
@@ -101,7 +101,7 @@ variable "rule" {
 variable "channel" {
   type        = string
   default     = null
-  description = "Where CI writes what to release, such as s3://releases/web/stable. Without it, releases are pushed to an agent."
+  description = "URL at which CI names the release to deploy, such as s3://releases/web/stable. Without it, push releases to an agent."
 
   validation {
     condition     = var.channel == null || can(regex("^(s3|https?)://[^/]+/.+$", var.channel))
@@ -112,7 +112,7 @@ variable "channel" {
 variable "environment" {
   type        = map(string)
   default     = {}
-  description = "Variables that the service gets. Any program on the hosts can read them: no secrets."
+  description = "Environment variables for the service. Any program on the hosts can read them, so include no secrets."
 
   validation {
     condition     = alltrue([for name in keys(var.environment) : can(regex("^[A-Za-z_][A-Za-z0-9_]*$", name))])
@@ -123,7 +123,7 @@ variable "environment" {
 variable "secrets" {
   type        = map(string)
   default     = {}
-  description = "Variables whose values AWS keeps: ssm:/NAME, secretsmanager:NAME, or the ARN of either. The hosts' role may read these."
+  description = "Environment variables read from AWS: ssm:/NAME, secretsmanager:NAME, or an ARN. The hosts' role gets read access to them."
 
   validation {
     condition     = alltrue([for name in keys(var.secrets) : can(regex("^[A-Za-z_][A-Za-z0-9_]*$", name))])
@@ -139,7 +139,7 @@ variable "secrets" {
 variable "user" {
   type        = string
   default     = null
-  description = "The account that the service runs as. Without it that is root. The module `fleet` creates the account, except on NixOS, whose system must have it."
+  description = "Account that the service runs as; root by default. The `fleet` module creates it, except on NixOS, where the system must define it."
 
   validation {
     condition     = var.user == null || can(regex("^[a-z_][a-z0-9_-]{0,31}$", var.user))
@@ -150,7 +150,7 @@ variable "user" {
 variable "metadata" {
   type        = bool
   default     = null
-  description = "false keeps the service from the metadata service, and so from the credentials of the hosts' role. Otherwise it can use them."
+  description = "Set to false to block the service's access to instance metadata, and so to the credentials of the hosts' role."
 
   validation {
     condition     = var.metadata != false || (var.user != null && var.user != "root")
@@ -161,11 +161,11 @@ variable "metadata" {
 variable "settings" {
   type        = string
   default     = ""
-  description = "More lines of TOML for [service.NAME], such as `instances = 2`. Any program on the hosts can read them: no secrets."
+  description = "Additional TOML for [service.NAME], such as `instances = 2`. Any program on the hosts can read it, so include no secrets."
 }
 
 variable "tags" {
   type        = map(string)
   default     = {}
-  description = "Tags of all resources."
+  description = "Tags for all resources."
 }

@@ -1,19 +1,19 @@
 output "url" {
-  description = "Where the service answers, some minutes after the first apply."
+  description = "URL of the service. It responds a few minutes after the first apply."
   value       = "http://${aws_lb.this.dns_name}"
 }
 
 output "releases" {
-  description = "Where archives of releases go."
+  description = "S3 prefix for release archives."
   value       = "s3://${aws_s3_bucket.releases.id}/web"
 }
 
 output "channel" {
-  description = "The object that names the release to run."
+  description = "S3 object that names the release to deploy."
   value       = "s3://${aws_s3_bucket.releases.id}/${aws_s3_object.channel.key}"
 }
 
 output "userdata" {
-  description = "The script that each host runs at its first boot."
+  description = "The hosts' first-boot script."
   value       = module.fleet.userdata
 }

@@ -1,7 +1,7 @@
 variable "region" {
   type        = string
   default     = "eu-west-1"
-  description = "Where everything is made."
+  description = "AWS region."
 
   validation {
     condition     = can(regex("^[a-z]+(-[a-z]+)+-[0-9]+$", var.region))
@@ -12,12 +12,12 @@ variable "region" {
 variable "name" {
   type        = string
   default     = "hello"
-  description = "The name of the cluster and of what belongs to it."
+  description = "Name of the cluster and its resources."
 }
 
 variable "package" {
   type        = string
-  description = "The file that `cargo xtask package` made."
+  description = "Path of the package from `cargo xtask package`."
 
   validation {
     condition     = fileexists(var.package) && can(regex("\\.(deb|tar\\.gz)$", var.package))
@@ -27,7 +27,7 @@ variable "package" {
 
 variable "release" {
   type        = string
-  description = "The first release, a file that `deployinator pack` made."
+  description = "Path of the first release, an archive from `deployinator pack`."
 
   validation {
     condition     = fileexists(var.release) && can(regex("-[0-9a-f]{64}\\.tar\\.zst$", var.release))
@@ -37,5 +37,5 @@ variable "release" {
 
 variable "admin" {
   type        = string
-  description = "Who may do everything: the ARN of a user or role, as `aws sts get-caller-identity` prints it."
+  description = "ARN of the admin user or role, as printed by `aws sts get-caller-identity`."
 }
