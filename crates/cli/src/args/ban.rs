@@ -7,9 +7,10 @@ use super::By;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Ban {
-    /// Have every agent refuse a person, a host or a key. It frees no lock.
+    /// Ban a person, a host or a key on all agents. A banned host keeps its locks.
     Add(BanChange),
-    /// List the bans.
+    /// List bans.
+    #[command(alias = "ls")]
     List,
     /// Lift a ban. Root on a voter may do this too.
     Lift(BanChange),
@@ -26,13 +27,13 @@ pub(crate) struct BanChange {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 pub(crate) struct Subject {
-    /// A person or CI job with all its keys, by the name that `whoami` and the audit trail show.
+    /// Person or CI job, with all its keys. Use the name shown by `whoami` or the audit trail.
     #[arg(long, value_name = "NAME", value_parser = fleet::Ban::person)]
     person: Option<fleet::Ban>,
-    /// A host with all its keys.
+    /// Host, with all its keys.
     #[arg(long, value_name = "NAME")]
     host: Option<HostId>,
-    /// One key, as `whoami` and the audit trail show it.
+    /// A single key, as shown by `whoami` or the audit trail.
     #[arg(long, value_name = "SHA256")]
     key: Option<KeyId>,
 }

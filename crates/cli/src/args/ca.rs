@@ -7,36 +7,37 @@ use model::HostId;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Ca {
-    /// Make a CA for a fleet. Whoever has its key can be any host and anybody: keep it where you keep such things.
+    /// Create a CA for a fleet. Keep its key offline: it can impersonate any host or person.
     New(NewCa),
-    /// Make a folder for each of these hosts, with all that its agent needs. Run it again to renew one.
+    /// Issue or renew host certificates, one folder per host.
     Host(IssueHost),
-    /// The same for people and CI jobs, for `--tls`. What each may do is said in the configuration of the hosts.
+    /// Issue or renew certificates for people and CI jobs, for use with `--tls`. Their roles are set in the hosts'
+    /// configuration.
     Person(Issue),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct NewCa {
-    /// The fleet's name, which all of its certificates have.
+    /// Fleet name, included in all of its certificates.
     #[arg(value_name = "FLEET")]
     pub(crate) name: HostId,
-    /// Where to put it.
+    /// Folder to create the CA in.
     #[arg(long, value_name = "FOLDER", default_value = "ca")]
     pub(crate) ca: PathBuf,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Issue {
-    /// Their names; a host's is that of agent.host.
+    /// Names to issue certificates for. A host's name must match agent.host.
     #[arg(value_name = "NAME", required = true)]
     pub(crate) names: Vec<HostId>,
-    /// Where the CA is.
+    /// Folder of the CA.
     #[arg(long, value_name = "FOLDER", default_value = "ca")]
     pub(crate) ca: PathBuf,
-    /// Where to make the folders.
+    /// Folder in which to create the certificate folders.
     #[arg(long, value_name = "FOLDER", default_value = ".")]
     pub(crate) into: PathBuf,
-    /// How long they are good for.
+    /// Validity period in days.
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
     pub(crate) days: u32,
 }
@@ -45,7 +46,8 @@ pub(crate) struct Issue {
 pub(crate) struct IssueHost {
     #[command(flatten)]
     pub(crate) issue: Issue,
-    /// Also make the certificates valid for this IP address or DNS name, for stock gRPC clients. The host's name is always in them.
+    /// Also make the certificates valid for this IP address or DNS name, for stock gRPC clients. The host name is
+    /// always included.
     #[arg(long = "address", value_name = "ADDRESS", value_delimiter = ',')]
     pub(crate) addresses: Vec<tls::Address>,
 }

@@ -4,26 +4,26 @@ use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Fleets {
-    /// Keep the agents of `--agent` under a name, for `--fleet`.
+    /// Save the given `--agent` and `--tls` under a name, for use with `--fleet`.
     Add(FleetName),
-    /// The fleets that are known here, and which one is asked where none is named.
+    /// List saved fleets, and show the default.
     #[command(alias = "ls")]
     List,
-    /// Ask this fleet where none is named.
+    /// Set the default fleet.
     Use(FleetName),
-    /// Forget a fleet. Nothing is done to it.
+    /// Delete a saved fleet from this machine. Its hosts are not affected.
     #[command(alias = "rm")]
     Remove(FleetName),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct FleetName {
-    /// The fleet, as you call it.
+    /// Your name for the fleet.
     #[arg(value_name = "FLEET", value_parser = fleet)]
     pub(crate) fleet: String,
 }
 
-/// The name of a fleet, which is that of a file as well.
+/// Validates a fleet name, which is also used as a file name.
 pub(super) fn fleet(name: &str) -> Result<String, String> {
     let plain = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
     if name.starts_with(|first: char| first.is_ascii_alphanumeric())
@@ -32,6 +32,5 @@ pub(super) fn fleet(name: &str) -> Result<String, String> {
     {
         return Ok(name.to_owned());
     }
-    Err("must be letters, digits, `-`, `_` and `.`, begin with a letter or a digit, and be at most 63 long"
-        .into())
+    Err("must be at most 63 letters, digits, `-`, `_` or `.`, starting with a letter or digit".into())
 }

@@ -9,22 +9,22 @@ use super::Which;
 pub(crate) struct Logs {
     #[command(flatten)]
     pub(crate) which: Which,
-    /// Stay, and print what is written next: by new attempts, new releases and new hosts too.
+    /// Keep printing new output, including that of new attempts, releases and hosts.
     #[arg(short, long)]
     pub(crate) follow: bool,
-    /// This host only; may be given several times.
+    /// Show only this host. Can be repeated.
     #[arg(long = "host", value_name = "HOST")]
     pub(crate) hosts: Vec<HostId>,
-    /// One release only, by its id or the beginning of it.
+    /// Show only this release (id or prefix).
     #[arg(long)]
     pub(crate) release: Option<String>,
-    /// One attempt only: the number behind the release. Each host counts its own.
+    /// Show only this attempt: the #N after the release. Each host numbers its own attempts.
     #[arg(long, value_name = "N")]
     pub(crate) attempt: Option<u64>,
-    /// The output of bin/migrate only.
+    /// Show only the output of bin/migrate.
     #[arg(long)]
     pub(crate) migration: bool,
-    /// So many lines of each host at the most (of each instance, where it runs several), the newest; 0 for none but what comes.
+    /// Number of recent lines to show per host, or per instance if it runs several. 0 shows only new lines.
     #[arg(short = 'n', long, value_name = "N", default_value_t = 100)]
     pub(crate) tail: u32,
 }

@@ -1,8 +1,8 @@
-//! What people type who know other tools, and what it is called here.
+//! Suggests our commands when a user types a command of another tool.
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-/// Verbs of other tools, with ours that do what they most likely ask for. Where only one can be meant, it is an alias instead.
+/// Commands of other tools, and our closest equivalents. An exact equivalent is an alias instead.
 const MEANT: &[(&[&str], &[&str])] = &[
     (&["ls", "list", "ps", "info", "show", "get", "services", "state", "health"], &["status", "hosts list"]),
     (&["undo", "revert", "back", "downgrade"], &["rollback"]),
@@ -18,7 +18,7 @@ const MEANT: &[(&[&str], &[&str])] = &[
     (&["backup", "recover", "restore"], &["cluster backup", "cluster recover"]),
 ];
 
-/// An error that names the verbs that may be meant, where it is about one that does not exist.
+/// Adds suggestions to an unknown-command error.
 pub(crate) fn explain(mut error: clap::Error) -> clap::Error {
     if error.kind() != ErrorKind::InvalidSubcommand {
         return error;

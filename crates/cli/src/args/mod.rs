@@ -1,4 +1,4 @@
-//! The command line's arguments: one file for what moves and shows rollouts, one for what operators do beside them.
+//! Command-line arguments. Doc comments on commands and options are the `--help` text.
 
 mod ban;
 mod ca;
@@ -24,9 +24,9 @@ pub(crate) use self::{
     ban::*, ca::*, fleets::*, logs::*, meant::explain, operators::*, rollouts::*, sign::*, which::*,
 };
 
-/// Moves services of a fleet to releases, and shows how that goes.
+/// Roll out releases to a fleet of Linux hosts.
 #[derive(Debug, Parser)]
-#[command(name = "deployinator", version, after_help = EXIT_CODES, subcommand_required = true, arg_required_else_help = true)]
+#[command(name = "deployinator", version, after_help = AFTER_HELP, subcommand_required = true, arg_required_else_help = true)]
 pub(crate) struct Arguments {
     #[command(flatten)]
     pub(crate) common: Common,
@@ -34,31 +34,50 @@ pub(crate) struct Arguments {
     pub(crate) command: Command,
 }
 
-const EXIT_CODES: &str = "Exit codes: 0 done, 1 failed or rolled back or aborted, 2 the roll back failed as well, \
-3 halted until an operator decides, 4 superseded, 5 rejected, 64 wrong usage, 69 no agent or no quorum, 75 gave up waiting, \
-130 interrupted.";
+const AFTER_HELP: &str = "\
+If something is wrong, start with `deployinator status`.
+
+Terms:
+  hold        The reason why a rollout waits
+  slot        Permission for one host to be out of service
+  silent      The leader gets no status reports from the host
+  soak        The time a host must stay healthy after a change
+  quarantine  Blocks a failed release from being deployed again
+  voter       An agent that stores the cluster's state; a majority must be up
+
+Exit codes:
+  0    Success
+  1    The rollout failed, was rolled back or was aborted
+  2    The rollback failed too, and a host is out of service
+  3    The rollout is halted until an operator acts
+  4    The rollout was superseded by a newer push
+  5    The request was rejected, and nothing was changed
+  64   Invalid usage
+  69   No agent is reachable, or no majority of the voters
+  75   Timed out waiting
+  130  Interrupted";
 
 #[derive(Debug, Clone, Args)]
-#[command(next_help_heading = "Everywhere")]
+#[command(next_help_heading = "Global options")]
 pub(crate) struct Common {
-    /// An agent, as ADDRESS or ADDRESS:PORT. Any agent will do; several are tried in turn. Without it: those of DEPLOYINATOR_AGENTS, else
-    /// those of the fleet in use, else this host's.
-    // Read by the parser, the variable would stand in every usage line as if it were required.
+    /// Agent to connect to, as ADDRESS or ADDRESS:PORT. Any agent works; several are tried in order. Default:
+    /// DEPLOYINATOR_AGENTS, then the default fleet, then this host's agent.
+    // Not clap's `env`, which would show the option as required in every usage line.
     #[arg(long = "agent", global = true, display_order = 900, value_name = "ADDRESS", value_delimiter = ',')]
     pub(crate) agents: Vec<String>,
-    /// A fleet that `fleets add` has given a name. With `--agent`, only that agent of it is asked.
+    /// Fleet to connect to, as saved by `fleets add`. With `--agent`, connect only to that agent.
     #[arg(long, global = true, display_order = 900, value_name = "FLEET", value_parser = fleets::fleet)]
     pub(crate) fleet: Option<String>,
-    /// A folder with your certificate, as `ca person` makes it; or `aws:CLUSTER`, for who you are at AWS. Without it: that of `--fleet`,
-    /// else that of DEPLOYINATOR_TLS, else that of the fleet in use.
+    /// Your credentials: a certificate folder from `ca person`, or `aws:CLUSTER` to use your AWS identity. Default:
+    /// those of `--fleet`, then DEPLOYINATOR_TLS, then those of the default fleet.
     // As above.
     #[arg(long, global = true, display_order = 900, value_name = "FOLDER|aws:CLUSTER")]
     pub(crate) tls: Option<String>,
-    /// For CI: say who you are by an OIDC token. `--tls aws:CLUSTER/ARN` or `--tls ca:FLEET:FILE` then says who the agents are. Without it: as
-    /// DEPLOYINATOR_OIDC says.
+    /// Authenticate with an OIDC token, for CI. Verify the agents with `--tls aws:CLUSTER/ARN` or `--tls
+    /// ca:FLEET:FILE`. Default: DEPLOYINATOR_OIDC.
     #[arg(long, global = true, display_order = 900, value_name = "github|env:VARIABLE")]
     pub(crate) oidc: Option<String>,
-    /// While AWS is down: trust the agent with this key.
+    /// Trust the agent that has this key, for use during an AWS outage.
     #[arg(
         long = "agent-key",
         global = true,
@@ -67,20 +86,20 @@ pub(crate) struct Common {
         value_delimiter = ','
     )]
     pub(crate) agent_keys: Vec<model::key::KeyId>,
-    /// How to print: `text` for people; `json` for programs, one object, or one object a line for what goes on.
+    /// Output format. `json` prints one object, or one per line for a stream.
     #[arg(long, global = true, display_order = 901, hide_possible_values = true, value_name = "text|json", value_enum, default_value_t = Output::Text)]
     pub(crate) output: Output,
-    /// When to use colour: `auto` on a terminal, unless NO_COLOR is set.
+    /// When to use colour. `auto` uses it on a terminal, unless NO_COLOR is set.
     #[arg(long, global = true, display_order = 902, hide_possible_values = true, value_name = "auto|always|never", value_enum, default_value_t = Color::Auto)]
     pub(crate) color: Color,
 }
 
-/// How to print.
+/// Output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Output {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// For programs: one object, or one object a line for what goes on.
+    /// One JSON object, or one per line for a stream.
     Json,
 }
 
@@ -97,72 +116,72 @@ pub(crate) enum Color {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Move a service to a release.
+    /// Deploy a release to a service.
     #[command(alias = "deploy")]
     Push(Push),
-    /// Make an archive of a release, for a bucket or a web server that hosts fetch it from. Prints its name.
+    /// Pack a release directory into an archive, and print its name.
     Pack(Pack),
-    /// Sign a release with your SSH key, for hosts that require signatures.
+    /// Sign a release with your SSH key.
     Sign(Sign),
-    /// Follow a rollout to its end, and end with its exit code.
+    /// Follow a rollout, and exit with its exit code.
     Watch(Watch),
-    /// How the cluster is now, and why whatever waits does.
+    /// Show services, hosts and rollouts, and why a rollout waits.
     Status(Status),
-    /// The last rollouts of a service.
+    /// List the recent rollouts of a service.
     History(History),
-    /// Move a service back to the completed release before the present one.
+    /// Roll a service back to its previous release.
     Rollback(Rollback),
-    /// Restart the present release of a service on all its hosts, under the same slots.
+    /// Do a rolling restart of a service.
     Restart(Begin),
-    /// Drain and stop a service on all its hosts, and keep it stopped until `start`.
+    /// Drain and stop a service on all hosts, until `start`.
     Stop(Stop),
-    /// Start a stopped service again.
+    /// Start a stopped service.
     Start(Start),
-    /// Freeze a rollout and its deadlines; hosts in mid-step finish.
+    /// Pause a rollout; hosts that are being updated finish first.
     Pause(Of),
-    /// End a pause or a halt.
+    /// Resume a paused or halted rollout.
     Resume(Of),
-    /// Give a rollout up: what was changed is taken back.
+    /// Abort a rollout, and roll back the updated hosts.
     Abort(Abort),
-    /// What happened, in order.
+    /// Show the event log.
     Events(Events),
-    /// What bin/serve and bin/migrate of a service wrote, on all its hosts.
+    /// Show the output of a service and its migrations.
     #[command(alias = "log")]
     Logs(Logs),
-    /// Who holds which lock, and how to free one whose holder does not.
+    /// List or force-release slots and migration locks.
     #[command(subcommand)]
     Locks(Locks),
-    /// The hosts of the fleet, and what operators do to them.
+    /// List, drain, exclude or remove hosts.
     #[command(subcommand)]
     Hosts(Hosts),
-    /// What is known of migrations, and how to say what nobody saw.
+    /// Show migrations, and resolve interrupted ones.
     #[command(subcommand)]
     Migration(Migration),
-    /// Releases that failed and are kept from use.
+    /// List quarantined releases, or lift a quarantine.
     #[command(subcommand)]
     Quarantine(Quarantine),
-    /// How a service is rolled.
+    /// Show or set the rollout policy of a service.
     #[command(subcommand)]
     Policy(Policy),
-    /// Who carries the log, how to form a cluster without a lost host, and how to rebuild one that lost its majority.
+    /// Show, bootstrap, back up or recover the cluster.
     #[command(subcommand)]
     Cluster(Cluster),
-    /// Names for fleets, so that nobody has to type where their agents are.
+    /// Save agent addresses and credentials under a fleet name.
     #[command(subcommand)]
     Fleets(Fleets),
-    /// Certificates for hosts and people, for those who have nobody else to make them.
+    /// Create a CA, and issue certificates for hosts and people.
     #[command(subcommand)]
     Ca(Ca),
     /// Revoke the access of a person, a host or a key.
     #[command(subcommand)]
     Ban(Ban),
-    /// Who you are to the agents, and what you may do.
+    /// Show your identity and role.
     Whoami,
-    /// What a reason to wait means, and what to do about it. `status` names them.
+    /// Explain a hold shown by `status`, and how to clear it.
     Explain(Explain),
-    /// Print a script that completes this command line, for a shell to read.
+    /// Print a shell completion script.
     Completions(Completions),
-    /// Print this command line's manual page, or write all of its pages to a directory.
+    /// Print the man page, or write all man pages to a directory.
     Man(Man),
 }
 
@@ -234,7 +253,23 @@ mod tests {
     }
 
     #[test]
-    fn names_are_checked_before_anybody_is_asked() {
+    fn aliases_select_the_same_command() {
+        let parsed = |typed: &str| {
+            let words = ["deployinator"].into_iter().chain(typed.split(' '));
+            format!("{:?}", Arguments::try_parse_from(words).unwrap().command)
+        };
+        for (alias, name) in [
+            ("quarantine release dir-1 --reason x", "quarantine lift dir-1 --reason x"),
+            ("hosts undrain h1", "hosts admit h1"),
+            ("migration list", "migration show"),
+            ("ban ls", "ban list"),
+        ] {
+            assert_eq!(parsed(alias), parsed(name));
+        }
+    }
+
+    #[test]
+    fn names_are_validated_by_the_parser() {
         assert!(Arguments::try_parse_from(["deployinator", "history", "--service", "a b"]).is_err());
         assert!(Arguments::try_parse_from(["deployinator", "watch", "r1 x", "--service", "web"]).is_err());
     }

@@ -1,4 +1,4 @@
-//! What operators do beside rollouts. Where somebody's word replaces evidence, a reason is owed and a confirmation asked for.
+//! Arguments of the operator commands. Those that override a safety check require a reason and a confirmation.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -7,16 +7,16 @@ use model::{HostId, ServiceName};
 
 use super::{By, Which};
 
-/// Who asks and why, where the word replaces evidence.
+/// Options of a command that overrides a safety check.
 #[derive(Debug, Args)]
 pub(crate) struct OnYourWord {
-    /// Who asks, for the record; the user of this shell when absent.
-    #[arg(long)]
+    /// Name to record in the event log. Default: your user name.
+    #[arg(long, value_name = "NAME")]
     pub(crate) by: Option<String>,
-    /// Why, for the record; required, as your word replaces evidence.
+    /// Reason to record in the event log. Required.
     #[arg(long, value_name = "WHY", value_parser = reason)]
     pub(crate) reason: String,
-    /// Do not ask for a confirmation.
+    /// Skip the confirmation prompt.
     #[arg(long)]
     pub(crate) yes: bool,
 }
@@ -28,26 +28,26 @@ fn reason(text: &str) -> Result<String, String> {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Locks {
-    /// Who holds which lock, since when, what the holder does, and what would free it.
+    /// List locks, their holders, and what would release them.
     #[command(alias = "ls")]
     List(OneOrAll),
-    /// Free a lock whose holder does not. If the holder is alive, you answer for what follows.
+    /// Force-release a lock. Stop its holder first: a live host continues its update or migration.
     Break(Break),
 }
 
 /// One service, or all of them.
 #[derive(Debug, Args)]
 pub(crate) struct OneOrAll {
-    /// One service only.
+    /// Show only this service.
     #[arg(value_name = "SERVICE", conflicts_with = "service")]
     named: Option<ServiceName>,
-    /// One service only, as an option.
+    /// Same as the SERVICE argument.
     #[arg(long, value_name = "SERVICE")]
     service: Option<ServiceName>,
 }
 
 impl OneOrAll {
-    /// The service, if it is to be one only.
+    /// The service to filter by, if any.
     pub(crate) fn only(self) -> Option<ServiceName> {
         self.named.or(self.service)
     }
@@ -55,13 +55,13 @@ impl OneOrAll {
 
 #[derive(Debug, Args)]
 pub(crate) struct Break {
-    /// The host whose slot is broken.
+    /// Host whose slot to release.
     #[arg(required_unless_present = "migration")]
     pub(crate) host: Option<HostId>,
-    /// Break the migration lock instead. What became of the migration is then unknown.
+    /// Release the migration lock instead. The migration's result becomes unknown.
     #[arg(long, conflicts_with = "host")]
     pub(crate) migration: bool,
-    /// The service. Not needed where the fleet has one only.
+    /// Service name. Optional if the fleet has only one service.
     #[arg(long)]
     pub(crate) service: Option<ServiceName>,
     #[command(flatten)]
@@ -70,26 +70,27 @@ pub(crate) struct Break {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Hosts {
-    /// Every host: where it is, whether it is heard of, and what it runs.
+    /// List hosts, whether they are reachable, and what they run.
     #[command(alias = "ls")]
     List,
-    /// Take a host out of service under a slot, and keep it out.
+    /// Take a host out of service for maintenance, until `hosts admit`.
     Drain(HostAct),
-    /// End a drain: the host starts its release again and joins.
+    /// Put a drained host back into service.
+    #[command(alias = "undrain")]
     Admit(HostAct),
-    /// Take a host out of the sum that max_unavailable limits, and out of rollouts.
+    /// Skip a host in rollouts, and do not count it as unavailable.
     Exclude(HostWord),
-    /// End an exclusion.
+    /// Include an excluded host in rollouts again.
     Include(HostBy),
-    /// Say that a host is no more, in place of the cloud. Its locks are freed, and its name may be given to another machine.
+    /// Remove a dead host permanently. Releases its locks, and frees its name for another machine.
     Remove(Remove),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct HostAct {
-    /// The host.
+    /// Host name.
     pub(crate) host: HostId,
-    /// One service only; all that the host declares when absent.
+    /// Apply to this service only. Default: all services of the host.
     #[arg(long)]
     pub(crate) service: Option<ServiceName>,
     #[command(flatten)]
@@ -100,11 +101,11 @@ pub(crate) struct HostAct {
 
 #[derive(Debug, Args)]
 pub(crate) struct WaitFor {
-    /// Wait until it is so.
+    /// Wait until the change has taken effect.
     #[arg(long)]
     pub(crate) wait: bool,
-    /// Give up waiting after this time, with exit code 75, or 69 where no majority of the voters answers; what was asked for still holds.
-    /// Without it, a majority that is missing is waited for for a minute.
+    /// Stop waiting after this time and exit with 75, or with 69 if no majority of the voters is reachable. The request
+    /// stays in effect. Default: no limit, or one minute without a majority.
     #[arg(long, value_parser = humantime::parse_duration, requires = "wait")]
     pub(crate) timeout: Option<Duration>,
 }
@@ -131,9 +132,9 @@ pub(crate) struct Start {
 
 #[derive(Debug, Args)]
 pub(crate) struct HostBy {
-    /// The host.
+    /// Host name.
     pub(crate) host: HostId,
-    /// One service only; all that the host declares when absent.
+    /// Apply to this service only. Default: all services of the host.
     #[arg(long)]
     pub(crate) service: Option<ServiceName>,
     #[command(flatten)]
@@ -142,9 +143,9 @@ pub(crate) struct HostBy {
 
 #[derive(Debug, Args)]
 pub(crate) struct HostWord {
-    /// The host.
+    /// Host name.
     pub(crate) host: HostId,
-    /// One service only; all that the host declares when absent.
+    /// Apply to this service only. Default: all services of the host.
     #[arg(long)]
     pub(crate) service: Option<ServiceName>,
     #[command(flatten)]
@@ -153,7 +154,7 @@ pub(crate) struct HostWord {
 
 #[derive(Debug, Args)]
 pub(crate) struct Remove {
-    /// The host.
+    /// Host name.
     pub(crate) host: HostId,
     #[command(flatten)]
     pub(crate) word: OnYourWord,
@@ -161,50 +162,51 @@ pub(crate) struct Remove {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Migration {
-    /// What is known of each migration, with the end of its output.
+    /// List migrations and their results, with the last output of failed ones.
+    #[command(aliases = ["list", "ls"])]
     Show(MigrationShow),
-    /// Say how a migration has ended whose end nobody saw, or have a failed one tried again.
+    /// Record the result of an interrupted migration, or retry one.
     Resolve(Resolve),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct MigrationShow {
-    /// One release only, by its id or the beginning of it; or one service.
+    /// Show only this release (id or prefix) or this service.
     #[arg(value_name = "RELEASE|SERVICE")]
     pub(crate) of: Option<String>,
-    /// One service only.
+    /// Show only this service.
     #[arg(long)]
     pub(crate) service: Option<ServiceName>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Resolve {
-    /// The release, by its id or the beginning of it, as `deployinator status` prints it.
+    /// Release id or a prefix of it, as shown by `deployinator status`.
     pub(crate) release: String,
-    /// What happened in truth.
+    /// The result that you found in the database.
     #[arg(value_enum)]
     pub(crate) verdict: Verdict,
-    /// The service. Not needed where the fleet has one only.
+    /// Service name. Optional if the fleet has only one service.
     #[arg(long)]
     pub(crate) service: Option<ServiceName>,
     #[command(flatten)]
     pub(crate) word: OnYourWord,
 }
 
-/// What happened to a migration in truth.
+/// An operator's verdict on a migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Verdict {
-    /// It did all it should; the rollout goes on.
+    /// The migration completed; continue the rollout.
     Succeeded,
-    /// It did not; the release is quarantined.
+    /// The migration failed; quarantine the release.
     Failed,
-    /// It may be started again.
+    /// Run the migration again.
     Retry,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Quarantine {
-    /// Releases that failed and are kept from use, and how they failed.
+    /// List quarantined releases, and why they failed.
     #[command(alias = "ls")]
     List(OneOrAll),
     /// Allow a quarantined release to be deployed again.
@@ -214,9 +216,9 @@ pub(crate) enum Quarantine {
 
 #[derive(Debug, Args)]
 pub(crate) struct QuarantineRelease {
-    /// The release, by its id or the beginning of it, as `deployinator status` prints it.
+    /// Release id or a prefix of it, as shown by `deployinator status`.
     pub(crate) release: String,
-    /// The service. Not needed where the fleet has one only.
+    /// Service name. Optional if the fleet has only one service.
     #[arg(long)]
     pub(crate) service: Option<ServiceName>,
     #[command(flatten)]
@@ -225,7 +227,7 @@ pub(crate) struct QuarantineRelease {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Policy {
-    /// The policy of a service, as a file that `policy set` takes.
+    /// Print the policy of a service, as TOML for `policy set`.
     Show(OneOrAll),
     /// Replace the policy of a service.
     Set(PolicySet),
@@ -233,7 +235,7 @@ pub(crate) enum Policy {
 
 #[derive(Debug, Args)]
 pub(crate) struct PolicySet {
-    /// The whole policy, as a TOML file, or - for standard input; a key that it does not have gets its default.
+    /// TOML file with the whole policy, or - for standard input. Missing keys are reset to their defaults.
     pub(crate) file: PathBuf,
     #[command(flatten)]
     pub(crate) which: Which,
@@ -243,17 +245,17 @@ pub(crate) struct PolicySet {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Cluster {
-    /// Who carries the log, who leads, who is silent.
+    /// Show the voters, the leader and silent hosts.
     Show,
-    /// Have an agent that is in no cluster yet form one without hosts that are lost.
+    /// Form a new cluster without waiting for lost hosts.
     Bootstrap(Bootstrap),
-    /// Write down what a recovery needs: the replicated state and who votes.
+    /// Back up the cluster's state and its list of voters.
     Backup(Backup),
-    /// Rebuild a cluster whose majority is lost, from what a voter that is left holds, or from a backup.
+    /// Rebuild a cluster that lost its majority, from a surviving voter or a backup.
     Recover(Recover),
-    /// End plaintext on all agents, once all hosts have TLS.
+    /// Disable plaintext on all agents, once every host has TLS.
     RequireTls {
-        /// Allow it again where transport.insecure is set.
+        /// Allow plaintext again on hosts that set transport.insecure.
         #[arg(long)]
         undo: bool,
         #[command(flatten)]
@@ -263,20 +265,21 @@ pub(crate) enum Cluster {
 
 #[derive(Debug, Args)]
 pub(crate) struct Backup {
-    /// The file to write, whole or not at all; the standard output when absent.
+    /// File to write, atomically. Default: standard output.
     #[arg(long, value_name = "FILE")]
     pub(crate) to: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Recover {
-    /// A voter that is lost: all that do not answer, and no other; may be given several times. With --from, all voters of the backup, and those that do not answer of the cluster that the agent is in.
+    /// The lost voters: list every unreachable voter, and no others. With --from, list all voters of the backup, and
+    /// the unreachable voters of the agent's current cluster.
     #[arg(long, required = true, value_name = "HOST", num_args = 1..)]
     pub(crate) lost: Vec<HostId>,
-    /// Rebuild from this backup, where no voter's disk is left.
+    /// Restore from this backup, if every voter's disk is lost.
     #[arg(long, value_name = "FILE")]
     pub(crate) from: Option<PathBuf>,
-    /// Only tell what would be kept and what would be lost.
+    /// Show what would be kept and what would be lost, without changing anything.
     #[arg(long)]
     pub(crate) dry_run: bool,
     #[command(flatten)]
@@ -285,7 +288,7 @@ pub(crate) struct Recover {
 
 #[derive(Debug, Args)]
 pub(crate) struct Bootstrap {
-    /// A host to go on without; may be given several times.
+    /// Lost host to leave out. Can be repeated.
     #[arg(long, required = true, value_name = "HOST")]
     pub(crate) without: Vec<HostId>,
     #[command(flatten)]
@@ -294,20 +297,20 @@ pub(crate) struct Bootstrap {
 
 #[derive(Debug, Args)]
 pub(crate) struct Explain {
-    /// The hold, as `host_silent`. All of them are listed without it.
+    /// Name of the hold, such as `host_silent`. Omit it to list all holds.
     pub(crate) hold: Option<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Completions {
-    /// The shell.
+    /// Shell to generate the script for.
     #[arg(value_enum)]
     pub(crate) shell: clap_complete::Shell,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Man {
-    /// Write one page for each command into this directory, which is made.
+    /// Write one page per command to this directory, creating it if needed.
     #[arg(long)]
     pub(crate) dir: Option<PathBuf>,
 }

@@ -1,4 +1,4 @@
-//! What begins rollouts, follows them, shows them and stops them.
+//! Arguments of the commands that start, follow, show and stop rollouts.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -10,18 +10,19 @@ use super::{OneOrAll, Which};
 
 #[derive(Debug, Args)]
 pub(crate) struct Push {
-    /// The release: a directory with bin/serve and, optionally, bin/migrate; or an archive of one, as s3://BUCKET/KEY or https://HOST/PATH; or a
-    /// Nix store path, or a link to one such as ./result; or - for standard input: a path, or what `nix build --json` prints.
+    /// The release: a directory with bin/serve and optionally bin/migrate, an archive at s3://BUCKET/KEY or
+    /// https://HOST/PATH, or a Nix store path or a link to one, such as ./result. Use - to read a path or the output of
+    /// `nix build --json` from standard input.
     pub(crate) source: PathBuf,
-    /// The SHA-256 of an archive that does not have it in its name.
+    /// SHA-256 of the archive, if its file name does not contain it.
     #[arg(long, value_name = "HEX")]
     pub(crate) sha256: Option<String>,
     #[command(flatten)]
     pub(crate) which: Which,
-    /// The policy of the service from now on, as a TOML file, or - for standard input.
+    /// Replace the service's policy with this TOML file, or - for standard input.
     #[arg(long, value_name = "FILE")]
     pub(crate) policy: Option<PathBuf>,
-    /// Only say what would happen, and what stands against it now. Nothing is changed.
+    /// Show the plan and anything that would block it, without changing anything.
     #[arg(long, conflicts_with = "waits")]
     pub(crate) dry_run: bool,
     #[command(flatten)]
@@ -34,28 +35,28 @@ pub(crate) struct Push {
 
 #[derive(Debug, Args)]
 pub(crate) struct Pack {
-    /// A directory with bin/serve and, optionally, bin/migrate.
+    /// Release directory, with bin/serve and optionally bin/migrate.
     pub(crate) dir: PathBuf,
-    /// The archive to write, or the directory to write it to. Its own name has its SHA-256 in it.
+    /// Output file or directory. The default file name contains the archive's SHA-256.
     #[arg(short = 'o', long = "to", value_name = "FILE")]
     pub(crate) to: Option<PathBuf>,
 }
 
-/// Where the release comes from, for the record. What is not said is taken from the environment of GitHub Actions, GitLab or Buildkite.
+/// Provenance of a release. Defaults come from the environment of GitHub Actions, GitLab or Buildkite.
 #[derive(Debug, Args)]
 pub(crate) struct From {
-    /// The revision that the release was built from; in CI: the one that it runs for.
+    /// Git revision that the release was built from. Detected in CI.
     #[arg(long, value_name = "REV")]
     pub(crate) git_rev: Option<String>,
-    /// The run of CI that pushes it, as its address; in CI: this run.
+    /// URL of the CI run that pushes the release. Detected in CI.
     #[arg(long, value_name = "URL")]
     pub(crate) ci_run: Option<String>,
-    /// Who made the change; in CI: who caused the run.
-    #[arg(long, value_name = "WHO")]
+    /// Author of the change. Default in CI: the user who triggered the run.
+    #[arg(long, value_name = "NAME")]
     pub(crate) author: Option<String>,
 }
 
-/// What begins a rollout to a release that the fleet knows already.
+/// Arguments of a rollout to a release that the fleet already knows.
 #[derive(Debug, Args)]
 pub(crate) struct Begin {
     #[command(flatten)]
@@ -66,24 +67,24 @@ pub(crate) struct Begin {
     pub(crate) by: By,
 }
 
-/// What goes back to a release that has completed before.
+/// Arguments of a rollback to a completed release.
 #[derive(Debug, Args)]
 pub(crate) struct Rollback {
-    /// The release to go back to: its id or git revision, or the beginning of one. Without it: the completed release before the present
-    /// one that was not rolled away from.
+    /// Release to roll back to: an id, a git revision, or a prefix of either. Default: the previous completed release,
+    /// skipping any that was itself rolled back.
     #[arg(long, value_name = "RELEASE")]
     pub(crate) to: Option<String>,
-    /// Only leave this release: do nothing, and end with 0, if the service has left it already. Use it in scripts.
+    /// Roll back only if the service is still on this release; otherwise do nothing and exit with 0. Use it in scripts.
     #[arg(long, value_name = "RELEASE")]
     pub(crate) from: Option<String>,
-    /// Only say where it would go, and which migrations have run since. Nothing is changed.
+    /// Show the target release and the migrations that ran after it, without changing anything.
     #[arg(long, conflicts_with = "waits")]
     pub(crate) dry_run: bool,
     #[command(flatten)]
     pub(crate) begin: Begin,
 }
 
-/// The rollout under way of one service, and who asks.
+/// Selects the current rollout of a service.
 #[derive(Debug, Args)]
 pub(crate) struct Of {
     #[command(flatten)]
@@ -96,7 +97,7 @@ pub(crate) struct Of {
 pub(crate) struct Abort {
     #[command(flatten)]
     pub(crate) of: Of,
-    /// Leave changed hosts on the new release, and the fleet mixed.
+    /// Do not roll back: updated hosts keep the new release, the others the old one.
     #[arg(long)]
     pub(crate) leave: bool,
 }
@@ -105,45 +106,45 @@ pub(crate) struct Abort {
 #[group(skip)]
 #[command(group(ArgGroup::new("waits").multiple(true).args(["wait", "until"])))]
 pub(crate) struct Wait {
-    /// Follow the rollout to its end, and end with its exit code.
+    /// Wait for the rollout to finish, and exit with its exit code.
     #[arg(long)]
     pub(crate) wait: bool,
-    /// Follow the rollout until then: `canary` ends with 0 as soon as the first wave has soaked, while the rollout goes on.
+    /// Wait until this point. `canary` exits with 0 once the first wave has soaked; the rollout continues.
     #[arg(long, value_enum)]
     pub(crate) until: Option<Until>,
-    /// Give up waiting after this time, with exit code 75; the rollout goes on.
+    /// Stop waiting after this time, such as 10m, and exit with 75. The rollout continues.
     #[arg(long, value_parser = humantime::parse_duration, requires = "waits")]
     pub(crate) timeout: Option<Duration>,
 }
 
 impl Wait {
-    /// Until when the rollout is followed; not at all when nobody asked for it.
+    /// How long to follow the rollout, if at all.
     pub(crate) fn until(&self) -> Option<Until> {
         self.until.or(self.wait.then_some(Until::Done))
     }
 }
 
-/// Until when a rollout is followed.
+/// The point at which to stop following a rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Until {
     /// The first wave has soaked.
     Canary,
-    /// The rollout is over.
+    /// The rollout has finished.
     Done,
 }
 
-/// Who asks, where a reason is welcome.
+/// The caller's name and an optional reason.
 #[derive(Debug, Args)]
 pub(crate) struct By {
-    /// Who asks, for the record; the user of this shell when absent.
-    #[arg(long)]
+    /// Name to record in the event log. Default: your user name.
+    #[arg(long, value_name = "NAME")]
     pub(crate) by: Option<String>,
-    /// Why, for the record.
-    #[arg(long, default_value = "", value_name = "WHY")]
+    /// Reason to record in the event log.
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "WHY")]
     pub(crate) reason: String,
 }
 
-/// What is watched, in a word.
+/// A positional argument of `watch`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Watched {
     Rollout(RolloutId),
@@ -160,16 +161,16 @@ impl std::str::FromStr for Watched {
 
 #[derive(Debug, Args)]
 pub(crate) struct Watch {
-    /// The rollout, such as r12, or the service, or both. Without a rollout: the one under way, or else the last.
+    /// Rollout, such as r12, or service, or both. Default: the current rollout, or else the last one.
     #[arg(value_name = "ROLLOUT|SERVICE", num_args = 0..=2)]
     pub(crate) of: Vec<Watched>,
-    /// The service, as an option. Not needed where the fleet has one only.
+    /// Service name. Optional if the fleet has only one service.
     #[arg(long)]
     pub(crate) service: Option<ServiceName>,
-    /// Follow it until then.
+    /// Stop following at this point.
     #[arg(long, value_enum, default_value_t = Until::Done)]
     pub(crate) until: Until,
-    /// Give up after this time, with exit code 75; the rollout goes on.
+    /// Stop waiting after this time, such as 10m, and exit with 75. The rollout continues.
     #[arg(long, value_parser = humantime::parse_duration)]
     pub(crate) timeout: Option<Duration>,
 }
@@ -178,10 +179,10 @@ pub(crate) struct Watch {
 pub(crate) struct Status {
     #[command(flatten)]
     pub(crate) service: OneOrAll,
-    /// A line for every host, however many there are.
+    /// Show one line per host, even in a large fleet.
     #[arg(long)]
     pub(crate) all: bool,
-    /// End with exit code 1 if a service is down or degraded.
+    /// Exit with 1 if a service is down or degraded.
     #[arg(long)]
     pub(crate) check: bool,
 }
@@ -190,7 +191,7 @@ pub(crate) struct Status {
 pub(crate) struct History {
     #[command(flatten)]
     pub(crate) which: Which,
-    /// At most this many rollouts.
+    /// Maximum number of rollouts to show.
     #[arg(long, default_value_t = 20)]
     pub(crate) limit: u32,
 }
@@ -199,10 +200,10 @@ pub(crate) struct History {
 pub(crate) struct Events {
     #[command(flatten)]
     pub(crate) service: OneOrAll,
-    /// Stay, and print what happens next.
+    /// Keep printing new events.
     #[arg(short, long)]
     pub(crate) follow: bool,
-    /// Only what came after this place, such as 42.0.
+    /// Show only events after this position, such as 42.0.
     #[arg(long)]
     pub(crate) after: Option<Cursor>,
 }

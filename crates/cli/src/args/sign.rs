@@ -9,20 +9,19 @@ use super::By;
 
 #[derive(Debug, Args)]
 pub(crate) struct Sign {
-    /// A rollout, such as r12, or a release, by its id or the beginning of it. Without it: the newest push that is not over, or else the release
-    /// that runs.
+    /// Rollout, such as r12, or release id or prefix. Default: the newest unfinished push, or else the running release.
     #[arg(value_name = "ROLLOUT|RELEASE")]
     pub(crate) what: Option<String>,
-    /// The service. Not needed where the fleet has one only.
+    /// Service name. Optional if the fleet has only one service.
     #[arg(long)]
     pub(crate) service: Option<ServiceName>,
-    /// Your private SSH key; or the public one, if ssh-agent has the private one.
+    /// Your private SSH key, or the public key if ssh-agent has the private one.
     #[arg(long, value_name = "FILE")]
     pub(crate) key: PathBuf,
-    /// For a Nix store path: the digest of its closure, from your own build. Without it you sign what the agent's host has fetched.
+    /// Digest of a Nix store path's closure, from your own build. Default: the digest of the copy on the agent's host.
     #[arg(long, value_name = "DIGEST")]
     pub(crate) content: Option<String>,
-    /// Do not ask. Name the rollout or the release then: another push may have come in between.
+    /// Skip the confirmation prompt. Requires ROLLOUT or RELEASE, so that you cannot sign a newer push by accident.
     #[arg(long, requires = "what")]
     pub(crate) yes: bool,
     #[command(flatten)]

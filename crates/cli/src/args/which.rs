@@ -1,23 +1,23 @@
-//! Which service is meant, and which agents are asked.
+//! Selects the service and the agents to connect to.
 
 use api::Address;
 use clap::Args;
 use model::ServiceName;
 
-/// Names agents, for command lines that name none.
+/// Environment variable with the default agents.
 const AGENTS: &str = "DEPLOYINATOR_AGENTS";
-/// The socket of this host's agent, which root asks when nobody is named.
+/// The default agent for root.
 pub(crate) const DEFAULT_SOCKET: &str = "/var/lib/deployinator/agent.sock";
-/// Who is asked when nobody is named, by everybody else.
+/// The default agent for other users.
 pub(crate) const DEFAULT_AGENT: &str = "127.0.0.1:7100";
 
-/// The service that is meant: the last word, or an option.
+/// The service, as the last argument or as `--service`.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct Which {
-    /// The service. Not needed where the fleet has one only.
+    /// Service name. Optional if the fleet has only one service.
     #[arg(value_name = "SERVICE", conflicts_with = "service")]
     named: Option<ServiceName>,
-    /// The service, as an option.
+    /// Same as the SERVICE argument.
     #[arg(long, value_name = "SERVICE")]
     service: Option<ServiceName>,
 }
@@ -29,7 +29,7 @@ impl Which {
     }
 }
 
-/// Reads a list of agents. Nothing stands for none, and so does what is between two commas.
+/// Parses a list of agents, skipping empty entries.
 pub(crate) fn read_agents<'a>(
     from: &str,
     agents: impl IntoIterator<Item = &'a str>,
@@ -41,8 +41,12 @@ pub(crate) fn read_agents<'a>(
 /// The agents that were typed.
 pub(crate) fn typed_agents(typed: &[String]) -> Result<Vec<Address>, String> {
     let agents = read_agents("--agent", typed.iter().map(String::as_str))?;
-    // Nothing is taken to mean another one.
-    if agents.is_empty() && !typed.is_empty() { Err("--agent names no agent".into()) } else { Ok(agents) }
+    // An unset shell variable must not silently select the default fleet.
+    if agents.is_empty() && !typed.is_empty() {
+        Err("--agent is empty: give an address, or omit the option".into())
+    } else {
+        Ok(agents)
+    }
 }
 
 /// The agents that the environment lists.
@@ -50,7 +54,7 @@ pub(crate) fn listed_agents(environment: Option<String>) -> Result<Vec<Address>,
     read_agents(AGENTS, environment.unwrap_or_default().split([',', ' ', '\n']))
 }
 
-/// What the environment says of agents.
+/// The value of `DEPLOYINATOR_AGENTS`.
 pub(crate) fn environment() -> Option<String> {
     std::env::var(AGENTS).ok()
 }
@@ -73,6 +77,10 @@ mod tests {
             typed_agents(&typed).map(|agents| agents.len())
         };
         assert_eq!((typed(&[]), typed(&["h3", ""])), (Ok(0), Ok(1)));
-        assert_eq!(typed(&[""]), Err("--agent names no agent".into()), "it is not taken to mean another one");
+        assert_eq!(
+            typed(&[""]),
+            Err("--agent is empty: give an address, or omit the option".into()),
+            "it is not taken to mean another one"
+        );
     }
 }
