@@ -47,10 +47,10 @@ pub(crate) fn header_file(mut section: Section<'_>, refuses_plaintext: bool) -> 
         let is_local = |host: &str| host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback());
         match url.parse() {
             Ok(Address::Http(web)) if refuses_plaintext && !is_local(web.host()) => {
-                Err("must be https: the headers could be read on their way; on a trusted network, set transport.insecure = true".into())
+                Err("must be https: the headers could be read in transit; on a trusted network, set transport.insecure = true".into())
             }
             Ok(Address::Https(_) | Address::Http(_)) if !url.contains('?') => Ok(url),
-            _ => Err("must be a web address with a path and no query, such as \"https://files.example.com/web/\"".into()),
+            _ => Err("must be a URL with a path and no query, such as \"https://files.example.com/web/\"".into()),
         }
     });
     let (url, file) =
@@ -72,7 +72,7 @@ pub(crate) fn sources(value: &Value) -> Result<Vec<String>, String> {
         Some(wrong) => Err(format!(
             "{wrong:?} must be an absolute directory, or an s3://, https:// or http:// address, without `..` or a query"
         )),
-        None if sources.is_empty() => Err("names no source: leave it out to allow all".into()),
+        None if sources.is_empty() => Err("must not be empty; omit it to allow all sources".into()),
         None => Ok(sources),
     }
 }

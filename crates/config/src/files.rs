@@ -94,7 +94,7 @@ fn files(path: &Path) -> Result<Vec<PathBuf>, Problem> {
         }
     }
     if files.is_empty() {
-        return Err(about(path, "holds no *.toml file"));
+        return Err(about(path, "contains no *.toml file"));
     }
     files.sort();
     Ok(files)
@@ -181,7 +181,7 @@ mod tests {
         fs::create_dir(folder.path().join("40-dir.toml")).unwrap();
         assert_eq!(
             problems(folder.path()),
-            "DIR/20-latin.toml: must be UTF-8 text, and line 1 is in another encoding: save it as UTF-8\n\
+            "DIR/20-latin.toml: must be UTF-8 text, but line 1 is in another encoding: save it as UTF-8\n\
              DIR/30-long.toml: must be at most 1024 KiB long\n\
              DIR/40-dir.toml: must be a regular file\n\
              DIR/10-site.toml: agent.log_format: must be \"text\" or \"json\""
@@ -191,7 +191,7 @@ mod tests {
     #[test]
     fn an_empty_or_missing_directory_is_a_problem() {
         let folder = tempfile::tempdir().unwrap();
-        assert_eq!(problems(folder.path()), "DIR: holds no *.toml file");
+        assert_eq!(problems(folder.path()), "DIR: contains no *.toml file");
         let gone = folder.path().join("gone");
         assert!(problems(&gone).starts_with("DIR: cannot be read: No such file"), "{}", problems(&gone));
     }

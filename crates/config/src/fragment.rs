@@ -116,7 +116,7 @@ pub(crate) fn read(mut root: Section<'_>) -> Fragment {
         people: people::read(root.named_sections("people")),
         services: root.named_sections("service").into_iter().filter_map(service).collect(),
     };
-    root.finish(|key| (key == "policy" || is_policy(key)).then(travels));
+    root.finish(|key| (key == "policy" || is_policy(key)).then(policy_key_hint));
     fragment
 }
 
@@ -187,12 +187,10 @@ fn store(mut section: Section<'_>) -> StoreFragment {
 fn caches(value: &Value) -> Result<Vec<String>, String> {
     let caches = values::texts(value)?;
     if caches.is_empty() {
-        return Err(
-            "must list one cache or more; leave it out to ask those that Nix itself is configured for".into(),
-        );
+        return Err("must list at least one cache; omit it to use the caches in nix.conf".into());
     }
     match caches.iter().find(|cache| cache.contains(char::is_whitespace)) {
-        Some(cache) => Err(format!("{cache:?} is no address: each cache is a text of its own")),
+        Some(cache) => Err(format!("{cache:?} is not a URL; list each cache as a separate string")),
         None => Ok(caches),
     }
 }
@@ -201,12 +199,12 @@ fn caches(value: &Value) -> Result<Vec<String>, String> {
 fn public_keys(value: &Value) -> Result<Vec<String>, String> {
     let keys = values::texts(value)?;
     if keys.is_empty() {
-        return Err(
-            "must list one key or more; leave it out to trust those that Nix itself is configured for".into(),
-        );
+        return Err("must list at least one key; omit it to use the keys in nix.conf".into());
     }
     match keys.iter().find(|key| !is_public_key(key)) {
-        Some(key) => Err(format!("{key:?} is no public key, such as \"cache-1:\" and 44 letters of base64")),
+        Some(key) => {
+            Err(format!("{key:?} is not a public key; expected a name, a colon and 44 base64 characters"))
+        }
         None => Ok(keys),
     }
 }
@@ -251,6 +249,6 @@ fn is_policy(key: &str) -> bool {
     POLICY_KEYS.contains(&key)
 }
 
-fn travels() -> String {
-    "is policy: it belongs to the service, not to a host, and travels with `push --policy FILE`".into()
+fn policy_key_hint() -> String {
+    "is a policy key; move it to a policy file, and pass that with --policy when you push".into()
 }

@@ -87,12 +87,18 @@ fn person(mut section: Section<'_>, before: &People) -> Option<Person> {
         section.read("role", one_of(Role::ALL.map(|role| (role.as_str(), role)))).required(section.sink());
     let services = section.read("services", |value| {
         let services = names(value)?;
-        if services.is_empty() { Err("names no service: leave it out for all".into()) } else { Ok(services) }
+        if services.is_empty() {
+            Err("must not be empty; omit it to allow all services".into())
+        } else {
+            Ok(services)
+        }
     });
     let aws = section.read("aws", |value| {
         let aws: Principal = text(value)?.parse()?;
         match before.iter().find(|(_, other)| other.aws.as_ref() == Some(&aws)) {
-            Some((other, _)) => Err(format!("is {other} already: one role of AWS is one person here")),
+            Some((other, _)) => {
+                Err(format!("is already used by {other}; an AWS role can map to only one name"))
+            }
             None => Ok(aws),
         }
     });
@@ -102,7 +108,7 @@ fn person(mut section: Section<'_>, before: &People) -> Option<Person> {
     if let (Some((_, place)), Field::Absent(_), Some(None)) = (lifetime.given(), &aws, &oidc) {
         section
             .sink()
-            .at(place, "is for `aws` and `oidc`: a certificate counts until it expires or is banned");
+            .at(place, "requires `aws` or `oidc`; a certificate is valid until it expires or is banned");
     }
     section.finish(|_| None);
     let oidc = match oidc? {
@@ -125,7 +131,7 @@ fn oidc(mut section: Section<'_>, before: &People) -> Option<Oidc> {
     if let Some((.., place)) = claims.iter().find(|(name, ..)| name == "sub") {
         sink.at(
             place,
-            "holds names, which others can take once they are free: match ids, and `ref` or `environment`",
+            "contains names that others could register later; match ids instead, plus `ref` or `environment`",
         );
     }
     // Everybody's jobs have tokens of the same issuer, with any audience that they like.
@@ -142,7 +148,9 @@ fn oidc(mut section: Section<'_>, before: &People) -> Option<Oidc> {
     if let Some((other, _)) = before.iter().find(|(_, other)| ties(other)) {
         sink.at(
             section.place(),
-            format!("fits some tokens as closely as {other} does: tell them apart by one more claim, or make them one name"),
+            format!(
+                "matches some tokens as closely as {other} does; add a claim to one of them, or merge them"
+            ),
         );
     }
     section.finish(|_| None);
@@ -160,7 +168,7 @@ fn issuer(value: &Value) -> Result<String, String> {
     match url.split_once("://") {
         Some(("https", rest)) if !rest.is_empty() => Ok(url),
         Some(("http", rest)) if is_here(rest) => Ok(url),
-        _ => Err("must begin with https://, as the claim `iss` of its tokens does".into()),
+        _ => Err("must start with https:// and match the `iss` claim of the tokens".into()),
     }
 }
 
@@ -220,9 +228,12 @@ mod tests {
                 "oidc = { issuer = 'https://ci.example', claims = { project_id = '7', sub = 'x' } }",
                 "match ids",
             ),
-            ("oidc = { issuer = 'https://ci.example', claims = { project_id = '7', ref = 1 } }", "in quotes"),
+            (
+                "oidc = { issuer = 'https://ci.example', claims = { project_id = '7', ref = 1 } }",
+                "quoted string",
+            ),
             ("oidc = { issuer = 'http://ci.example', claims = { project_id = '7' } }", "https://"),
-            ("services = []", "leave it out"),
+            ("services = []", "omit it"),
         ] {
             let problem = ci(more).unwrap_err();
             assert!(problem.contains(why), "{more}: {problem}");

@@ -92,8 +92,7 @@ fn whole(
 ) -> impl FnOnce(&Value) -> Result<Duration, String> {
     |value| match read(value)? {
         duration if duration.as_millis() == 0 && !duration.is_zero() => {
-            Err("is less than a millisecond, and would be none at all: write \"0s\", or \"1ms\" at least"
-                .into())
+            Err("is less than a millisecond; use \"0s\" or at least \"1ms\"".into())
         }
         duration => Ok(duration),
     }
@@ -229,17 +228,17 @@ mod tests {
             "p.toml: max_unavailable: must be 1 to 10000\n\
              p.toml: canary: must be 1 to 10000\n\
              p.toml: wave: must be 1 to 10000\n\
-             p.toml: soak: must be text with a unit, such as \"5s\", not a whole number\n\
+             p.toml: soak: must be a string with a unit, such as \"5s\", not a whole number\n\
              p.toml: wave_soak: must be 0s to 1day\n\
-             p.toml: failure_tolerance: must be a whole number, 0 to 10000, not text\n\
+             p.toml: failure_tolerance: must be a whole number, 0 to 10000, not a string\n\
              p.toml: on_failure: must be \"rollback\" or \"pause\"\n\
-             p.toml: rollback_parallel: must be a whole number, 1 to 10000, not a number with a fraction\n\
-             p.toml: settle: \"5\" is no duration; write it such as \"500ms\", \"5s\" or \"1m 30s\"\n\
+             p.toml: rollback_parallel: must be a whole number, 1 to 10000, not a decimal number\n\
+             p.toml: settle: \"5\" is not a duration; use a value such as \"500ms\", \"5s\" or \"1m 30s\"\n\
              p.toml: stop_grace: must be 0s to 1h\n\
-             p.toml: migrate: must be a table, not text\n\
+             p.toml: migrate: must be a table, not a string\n\
              p.toml: deadlines.stage: must be 1s to 1day\n\
              p.toml: deadlines.jion: unknown key; did you mean \"join\"?\n\
-             p.toml: speed: unknown key; known here: max_unavailable, canary, wave, soak, wave_soak, \
+             p.toml: speed: unknown key; valid keys: max_unavailable, canary, wave, soak, wave_soak, \
              failure_tolerance, on_failure, rollback_parallel, settle, stop_grace, beside, migrate, deadlines"
         );
     }

@@ -55,7 +55,7 @@ impl FromStr for Principal {
         if name.contains('*')
             && !(name.starts_with(SSO) && name.matches('*').count() == 1 && name.ends_with("_*"))
         {
-            return Err(format!("may have a `*` only in place of the letters at the end of {SSO}NAME_*"));
+            return Err(format!("may contain `*` only as the suffix of {SSO}NAME_*"));
         }
         let (partition, account) = (partition.to_owned(), account.to_owned());
         Ok(Self { partition, account, is_role: kind == "role", name: name.to_owned() })

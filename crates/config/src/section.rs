@@ -183,9 +183,9 @@ impl<'a> Section<'a> {
             match node.content {
                 Content::Value(Value::String(text)) => texts.push((name, text, place)),
                 Content::Value(other) => {
-                    self.sink.at(&place, format!("must be text in quotes, not {}", values::kind(&other)));
+                    self.sink.at(&place, format!("must be a quoted string, not {}", values::kind(&other)));
                 }
-                Content::Table(_) => self.sink.at(&place, "must be text in quotes, not a table"),
+                Content::Table(_) => self.sink.at(&place, "must be a quoted string, not a table"),
             }
         }
         texts
@@ -235,7 +235,7 @@ impl<'a> Section<'a> {
             let place = self.place_of(key, Some(node));
             let text = hint(key).unwrap_or_else(|| match nearest(key, &self.asked) {
                 Some(near) => format!("unknown key; did you mean {near:?}?"),
-                None => format!("unknown key; known here: {}", self.asked.join(", ")),
+                None => format!("unknown key; valid keys: {}", self.asked.join(", ")),
             });
             self.sink.at(&place, text);
         }

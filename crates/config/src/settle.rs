@@ -27,13 +27,13 @@ pub(crate) fn settle(fragment: Fragment, instance: Option<&Instance>, sink: &Sin
     if let (Some((Tls { aws: true, .. }, place)), Some((InventoryKind::Static, _))) =
         (fragment.transport.tls.given(), fragment.inventory.kind.given())
     {
-        sink.at(place, "\"aws\" is for inventory.kind = \"ec2\": name a folder with this host's certificate");
+        sink.at(place, "\"aws\" requires inventory.kind = \"ec2\"; use a certificate folder instead");
     }
     let mut tls = fragment.transport.tls.optional();
     match (fragment.transport.ca.given(), &mut tls) {
         (Some((ca, _)), Some(Some(tls))) if tls.aws => tls.ca = Some(ca.clone()),
         (Some((_, place)), Some(_)) => {
-            sink.at(place, "is for transport.tls = \"aws\": a folder has its own ca.crt");
+            sink.at(place, "requires transport.tls = \"aws\"; a certificate folder has its own ca.crt");
         }
         _ => (),
     }
@@ -79,8 +79,8 @@ fn check_loopback(ip: IpAddr, place: &Place, sink: &Sink) {
     if !ip.is_loopback() {
         sink.at(
             place,
-            "must be a loopback address: without TLS everything sent to another one could be read and changed on \
-             its way; set transport.tls, or transport.insecure = true where the network is trusted",
+            "must be a loopback address: without TLS, traffic could be read or modified in transit; set transport.tls, \
+             or transport.insecure = true on a trusted network",
         );
     }
 }
@@ -93,7 +93,7 @@ fn only_once<T: Ord + std::fmt::Display>(
     sink: &Sink,
 ) {
     if let Some(first) = seen.get(&value) {
-        sink.at(place, format!("{value} is taken already, by {}", first.key));
+        sink.at(place, format!("{value} is already used by {}", first.key));
     } else {
         seen.insert(value, place.clone());
     }
@@ -127,7 +127,7 @@ fn agent(
     };
     if let Some((_, place)) = advertised.filter(|(address, _)| own.is_none() && address.ip().is_unspecified())
     {
-        sink.at(place, "is no address that other hosts can reach: set agent.advertise to one");
+        sink.at(place, "is not an address that other hosts can reach; set agent.advertise to one");
     }
 
     let host = match (fragment.host, instance) {
@@ -160,7 +160,7 @@ fn cluster(fragment: ClusterFragment, inventory: Option<&Inventory>, sink: &Sink
         let count = hosts.len();
         sink.at(
             place,
-            format!("must be 1 to {count}: inventory.hosts lists no more, so no cluster would form"),
+            format!("must be 1 to {count}: a cluster cannot form with more hosts than inventory.hosts lists"),
         );
     }
     let name = fragment.name.required(sink);

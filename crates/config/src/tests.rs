@@ -174,7 +174,7 @@ fn text_that_is_no_toml_is_named_with_its_line_beside_the_problems_of_other_file
     assert!(found[0].starts_with("10.toml:2: "), "{found:#?}");
     assert!(found[1].starts_with("15.toml:3: duplicate key"), "{found:#?}");
     let rest = [
-        "20.toml: transport.colour: unknown key; known here: tls, ca, insecure",
+        "20.toml: transport.colour: unknown key; valid keys: tls, ca, insecure",
         "20.toml: service.web.port: must be 1 to 65535",
     ];
     assert_eq!(found[2..], rest, "what the broken files might say is not called missing");
@@ -214,22 +214,22 @@ fn values_are_checked_by_themselves() {
         sighting = 5
         "#,
         r#"
-        20.toml: agent.host: may hold only letters, digits, `-`, `_` and `.`
+        20.toml: agent.host: may contain only letters, digits, `-`, `_` and `.`
         20.toml: agent.state_dir: must be an absolute path
         20.toml: agent.listen: must be an IP address and a port, such as "127.0.0.1:7400"
-        20.toml: agent.advertise: must name a port, not 0
+        20.toml: agent.advertise: must have a port other than 0
         20.toml: agent.zone: must not be empty
         20.toml: agent.log: must not be empty
         20.toml: agent.log_format: must be "text" or "json"
         20.toml: cluster.name: must not be empty
         20.toml: cluster.bootstrap_expect: must be 1 to 10000
-        20.toml: transport.insecure: must be true or false, not text
+        20.toml: transport.insecure: must be true or false, not a string
         20.toml: inventory.kind: must be "static" or "ec2"
         20.toml: inventory.hosts: must be a list of tables, such as [{ host = "h1", … }]
         20.toml: store.kind: must be "directory" or "nix"
         20.toml: store.keep_releases: must be 2 to 1000
         20.toml: timers.heartbeat: must be 10ms to 10m
-        20.toml: timers.sighting: must be text with a unit, such as "5s", not a whole number
+        20.toml: timers.sighting: must be a string with a unit, such as "5s", not a whole number
         "#,
     );
 }
@@ -250,7 +250,7 @@ fn unknown_keys_are_refused_wherever_they_stand() {
         "#,
         r#"
         20.toml: agent.lisen: unknown key; did you mean "listen"?
-        20.toml: service.web.probe.expect: unknown key; known here: kind, timeout, path, status, headers, service, command
+        20.toml: service.web.probe.expect: unknown key; valid keys: kind, timeout, path, status, headers, service, command
         20.toml: service.web.balancer.groop: unknown key; did you mean "group"?
         20.toml: service.web.prt: unknown key; did you mean "port"?
         20.toml: agnet: unknown key; did you mean "agent"?
@@ -262,10 +262,10 @@ fn unknown_keys_are_refused_wherever_they_stand() {
 fn policy_is_sent_away_with_a_hint() {
     check(
         "policy = {}\nsoak = \"5s\"\n[service.web]\nmax_unavailable = 1\ndeadlines = { stage = \"1s\" }\n",
-        "20.toml: service.web.deadlines: is policy: it belongs to the service, not to a host, and travels with `push --policy FILE`
-         20.toml: service.web.max_unavailable: is policy: it belongs to the service, not to a host, and travels with `push --policy FILE`
-         20.toml: policy: is policy: it belongs to the service, not to a host, and travels with `push --policy FILE`
-         20.toml: soak: is policy: it belongs to the service, not to a host, and travels with `push --policy FILE`",
+        "20.toml: service.web.deadlines: is a policy key; move it to a policy file, and pass that with --policy when you push
+         20.toml: service.web.max_unavailable: is a policy key; move it to a policy file, and pass that with --policy when you push
+         20.toml: policy: is a policy key; move it to a policy file, and pass that with --policy when you push
+         20.toml: soak: is a policy key; move it to a policy file, and pass that with --policy when you push",
     );
 }
 
@@ -273,8 +273,8 @@ fn policy_is_sent_away_with_a_hint() {
 fn a_table_and_a_value_are_told_apart() {
     check(
         "agent.host = { name = \"h1\" }\nstore = \"directory\"\nservice.web = 80\n",
-        "20.toml: agent.host: must be text in quotes, not a table
-         20.toml: store: must be a table, not text
+        "20.toml: agent.host: must be a quoted string, not a table
+         20.toml: store: must be a table, not a string
          20.toml: service.web: must be a table, not a whole number
          20.toml: store.kind: is required",
     );
@@ -290,7 +290,7 @@ mod relations;
 fn a_held_socket_needs_a_probe_that_the_service_itself_answers() {
     check(
         "[service.db]\nport = 5432\nsocket = 'held'\nprobe.kind = 'tcp'\n",
-        "20.toml: service.db.socket: a held socket passes a \"tcp\" probe whatever the service does: use another probe.kind",
+        "20.toml: service.db.socket: a \"tcp\" probe always passes on a held socket; use another probe.kind",
     );
 }
 
@@ -317,14 +317,14 @@ fn how_programs_are_run_is_read_and_what_is_wrong_with_it_is_said() {
          environment_files = [\"-etc/b\"]\nready = \"yes\"\nlimits = { open_files = 9, memory = 1 }\nenvironment = { NOTIFY_SOCKET = \"@a\" }\nsecrets = { PASSWORD = \"hunter2\" }\n",
         "
         20.toml: service.web.ready: must be \"up\" or \"notify\"
-        20.toml: service.web.user: must be a name or a number in quotes, without spaces, `:` and `/`
-        20.toml: service.web.group: must be text in quotes, not a whole number
+        20.toml: service.web.user: must be a name or a number in quotes, without spaces, `:` or `/`
+        20.toml: service.web.group: must be a quoted string, not a whole number
         20.toml: service.web.working_directory: must be an absolute path
         20.toml: service.web.environment_files: \"-etc/b\" must be an absolute path, with `-` before it if the file may be missing
         20.toml: service.web.stop_signal: must be \"SIGTERM\" or \"SIGINT\" or \"SIGQUIT\" or \"SIGHUP\" or \"SIGUSR1\" or \"SIGUSR2\" or \"SIGWINCH\"
         20.toml: service.web.kill_mode: must be \"control-group\" or \"mixed\"
         20.toml: service.web.limits.open_files: must be 256 to 1073741824
-        20.toml: service.web.limits.memory: unknown key; known here: open_files, core_bytes, processes, memory_bytes, cpu_weight
+        20.toml: service.web.limits.memory: unknown key; valid keys: open_files, core_bytes, processes, memory_bytes, cpu_weight
         20.toml: service.web.environment.NOTIFY_SOCKET: is set by Deployinator itself
         20.toml: service.web.secrets.PASSWORD: must be ssm:/NAME of Parameter Store, secretsmanager:NAME, or the ARN of either; #KEY after a secret takes one value of its JSON
         ",

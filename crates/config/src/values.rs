@@ -8,10 +8,10 @@ use toml::Value;
 /// What a value is, in words.
 pub(crate) fn kind(value: &Value) -> &'static str {
     match value {
-        Value::String(_) => "text",
+        Value::String(_) => "a string",
         Value::Integer(_) => "a whole number",
-        Value::Float(_) => "a number with a fraction",
-        Value::Boolean(_) => "true or false",
+        Value::Float(_) => "a decimal number",
+        Value::Boolean(_) => "a boolean",
         Value::Datetime(_) => "a date",
         Value::Array(_) => "a list",
         Value::Table(_) => "a table",
@@ -23,7 +23,7 @@ pub(crate) fn text(value: &Value) -> Result<String, String> {
     match value {
         Value::String(text) if text.trim().is_empty() => Err("must not be empty".into()),
         Value::String(text) => Ok(text.clone()),
-        other => Err(format!("must be text in quotes, not {}", kind(other))),
+        other => Err(format!("must be a quoted string, not {}", kind(other))),
     }
 }
 
@@ -31,7 +31,7 @@ pub(crate) fn text(value: &Value) -> Result<String, String> {
 pub(crate) fn texts(value: &Value) -> Result<Vec<String>, String> {
     match value {
         Value::Array(items) => items.iter().map(text).collect(),
-        other => Err(format!("must be a list of texts, such as [\"a\", \"b\"], not {}", kind(other))),
+        other => Err(format!("must be a list of strings, such as [\"a\", \"b\"], not {}", kind(other))),
     }
 }
 
@@ -63,10 +63,10 @@ where
 pub(crate) fn duration(range: RangeInclusive<Duration>) -> impl FnOnce(&Value) -> Result<Duration, String> {
     move |value| {
         let Value::String(text) = value else {
-            return Err(format!("must be text with a unit, such as \"5s\", not {}", kind(value)));
+            return Err(format!("must be a string with a unit, such as \"5s\", not {}", kind(value)));
         };
         let duration = humantime::parse_duration(text).map_err(|_| {
-            format!("{text:?} is no duration; write it such as \"500ms\", \"5s\" or \"1m 30s\"")
+            format!("{text:?} is not a duration; use a value such as \"500ms\", \"5s\" or \"1m 30s\"")
         })?;
         if range.contains(&duration) {
             return Ok(duration);
@@ -84,7 +84,7 @@ pub(crate) fn shown(duration: Duration) -> String {
 pub(crate) fn name<T: FromStr<Err = InvalidId>>(value: &Value) -> Result<T, String> {
     match value {
         Value::String(text) => text.parse().map_err(|invalid: InvalidId| invalid.problem.to_owned()),
-        other => Err(format!("must be text in quotes, not {}", kind(other))),
+        other => Err(format!("must be a quoted string, not {}", kind(other))),
     }
 }
 
@@ -99,7 +99,7 @@ pub(crate) fn address(value: &Value) -> Result<SocketAddr, String> {
         .trim()
         .parse()
         .map_err(|_| "must be an IP address and a port, such as \"127.0.0.1:7400\"".to_owned())?;
-    if address.port() == 0 { Err("must name a port, not 0".into()) } else { Ok(address) }
+    if address.port() == 0 { Err("must have a port other than 0".into()) } else { Ok(address) }
 }
 
 /// One word of several, in whatever case.

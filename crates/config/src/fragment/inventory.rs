@@ -82,7 +82,7 @@ fn only_for(fragment: &InventoryFragment, section: &Section<'_>) {
         InventoryKind::Ec2 => "static",
     };
     for place in wrong {
-        section.sink().at(place, format!("is for kind = {right:?} only"));
+        section.sink().at(place, format!("applies only to kind = {right:?}"));
     }
 }
 
@@ -121,13 +121,13 @@ fn tag(name: &str, value: &Value) -> Result<Vec<String>, String> {
         Value::Array(values) => values.iter().map(text).collect::<Result<Vec<_>, _>>(),
         value => text(value).map(|value| vec![value]),
     };
-    let values = values.map_err(|problem| format!("{problem}; several values are a list"))?;
+    let values = values.map_err(|problem| format!("{problem}; use a list for several values"))?;
     if values.is_empty() || VALUES_LIMIT < values.len() {
         return Err(format!("must have 1 to {VALUES_LIMIT} values"));
     }
     // EC2 takes them as patterns, and whoever writes one most likely does not mean all that it matches.
     match values.iter().find(|value| value.contains(['*', '?'])) {
-        Some(pattern) => Err(format!("{pattern:?} is a pattern to EC2; name the values one by one")),
+        Some(pattern) => Err(format!("{pattern:?} contains an EC2 wildcard; list the exact values")),
         None => Ok(values),
     }
 }

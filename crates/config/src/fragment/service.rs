@@ -6,7 +6,7 @@ use model::ServiceName;
 use ports::{Secret, secret::NoSecret, supervisor::Readiness};
 use toml::Value;
 
-use super::{is_policy, travels};
+use super::{is_policy, policy_key_hint};
 
 use crate::{
     section::{Field, Section},
@@ -84,7 +84,7 @@ pub(super) fn read(mut section: Section<'_>) -> ServiceFragment {
         secrets: secrets(&mut section),
         log_limit_bytes: section.read("log_limit_bytes", number(LOG_LIMIT_BYTES)),
     };
-    section.finish(|key| is_policy(key).then(travels));
+    section.finish(|key| is_policy(key).then(policy_key_hint));
     fragment
 }
 
@@ -96,7 +96,7 @@ pub(crate) fn names(value: &Value) -> Result<Vec<ServiceName>, String> {
     let names: Vec<ServiceName> = names.iter().map(named).collect::<Result<_, _>>()?;
     let mut once = std::collections::BTreeSet::new();
     match names.iter().find(|name| !once.insert(*name)) {
-        Some(twice) => Err(format!("names {twice} twice")),
+        Some(twice) => Err(format!("lists {twice} twice")),
         None => Ok(names),
     }
 }
@@ -105,14 +105,18 @@ fn ip(value: &Value) -> Result<IpAddr, String> {
     let ip: IpAddr =
         text(value)?.parse().map_err(|_| "must be an IP address, such as \"127.0.0.1\"".to_owned())?;
     if ip.is_unspecified() {
-        return Err("must be an address that requests can be sent to".into());
+        return Err("must be a specific address, not 0.0.0.0 or ::".into());
     }
     Ok(ip)
 }
 
 fn environment(section: &mut Section<'_>) -> BTreeMap<String, String> {
     variables(section, "environment", |value| {
-        if value.contains('\0') { Err("must not hold a zero byte".to_owned()) } else { Ok(value.to_owned()) }
+        if value.contains('\0') {
+            Err("must not contain a NUL byte".to_owned())
+        } else {
+            Ok(value.to_owned())
+        }
     })
 }
 
@@ -134,7 +138,7 @@ fn variables<T>(
         if !fits {
             sink.at(
                 &place,
-                "a variable's name may hold only letters, digits and `_`, and starts with no digit",
+                "a variable name may contain only letters, digits and `_`, and must not start with a digit",
             );
         } else if ["PORT", "NOTIFY_SOCKET"].contains(&name.as_str()) || name.starts_with("DEPLOYINATOR_") {
             sink.at(&place, "is set by Deployinator itself");
@@ -185,13 +189,13 @@ fn only_for(kind: ProbeKind, fragment: &mut ProbeFragment, section: &Section<'_>
     ];
     for (only, word, place) in of {
         if let Some(place) = place.filter(|_| only != kind) {
-            sink.at(place, format!("is for kind = {word:?} only"));
+            sink.at(place, format!("applies only to kind = {word:?}"));
         }
     }
     if kind != ProbeKind::Http
         && let Some(header) = std::mem::take(&mut fragment.headers).into_keys().next()
     {
-        sink.at(section.place(), format!("headers, such as {header:?}: is for kind = \"http\" only"));
+        sink.at(section.place(), format!("headers, such as {header:?}, apply only to kind = \"http\""));
     }
 }
 
@@ -201,17 +205,17 @@ fn health_service(value: &Value) -> Result<String, String> {
     if name.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Ok(name);
     }
-    Err("must hold no spaces and nothing outside ASCII".into())
+    Err("must be ASCII without spaces".into())
 }
 
 /// A program and its arguments.
 fn command(value: &Value) -> Result<Vec<String>, String> {
-    let right = "must be a list of texts, the program first, such as [\"/usr/bin/check\", \"--deep\"]";
+    let right = "must be a list of strings, the program first, such as [\"/usr/bin/check\", \"--deep\"]";
     let Value::Array(words) = value else { return Err(format!("{right}, not {}", kind(value))) };
     let words: Option<Vec<String>> = words.iter().map(|word| word.as_str().map(str::to_owned)).collect();
     let words = words.ok_or(right)?;
     if words.iter().any(|word| word.contains('\0')) {
-        return Err("must not hold a zero byte".into());
+        return Err("must not contain a NUL byte".into());
     }
     match words.first() {
         Some(program) if !program.trim().is_empty() => Ok(words),
@@ -224,7 +228,7 @@ fn path(value: &Value) -> Result<String, String> {
     if path.starts_with('/') && path.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'#') {
         return Ok(path);
     }
-    Err("must start with `/` and hold no spaces, no `#` and nothing outside ASCII".into())
+    Err("must start with `/`, and be ASCII without spaces or `#`".into())
 }
 
 fn headers(section: &mut Section<'_>) -> BTreeMap<String, String> {
@@ -235,13 +239,13 @@ fn headers(section: &mut Section<'_>) -> BTreeMap<String, String> {
             name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte));
         let framing = ["connection", "content-length", "transfer-encoding"];
         if name.is_empty() || !is_token {
-            sink.at(&place, "is no name of a header");
+            sink.at(&place, "is not a valid header name");
         } else if framing.iter().any(|taken| name.eq_ignore_ascii_case(taken)) {
             sink.at(&place, "is set by the probe itself");
         } else if headers.keys().any(|known| known.eq_ignore_ascii_case(&name)) {
-            sink.at(&place, "is given twice, in capitals and in small letters");
+            sink.at(&place, "is a duplicate: header names are case-insensitive");
         } else if !value.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ') {
-            sink.at(&place, "must hold only printable ASCII");
+            sink.at(&place, "must contain only printable ASCII");
         } else {
             headers.insert(name, value);
         }

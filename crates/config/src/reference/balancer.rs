@@ -1,4 +1,4 @@
-//! The keys that say what sends requests to a service.
+//! Reference of the `balancer` keys.
 
 use super::{Key, REQUIRED, key};
 
@@ -8,27 +8,23 @@ pub(super) fn keys() -> Vec<Key> {
             "service.NAME.balancer.kind",
             "`\"local\"` or `\"aws\"`",
             "required in `balancer`",
-            "What sends requests to it: the balancer that comes with Deployinator, or target groups of an Elastic Load \
-             Balancer. Without a `balancer` the service is headless.",
+            "Type of load balancer. `aws`: Elastic Load Balancing target groups. `local`: the test balancer inside \
+             `deployinator-demo`. For [HAProxy or nginx](guide/held-socket.md#behind-haproxy-or-nginx), omit \
+             `balancer`.",
         ),
         key(
             "service.NAME.balancer.url",
             "`http://HOST:PORT`",
             "required for `\"local\"`",
-            "Where the balancer's API is.",
+            "For `\"local\"`: address of the balancer's API.",
         ),
-        key(
-            "service.NAME.balancer.group",
-            "name",
-            "`NAME`",
-            "For `\"local\"`: the group of targets that it is one of.",
-        ),
+        key("service.NAME.balancer.group", "name", "`NAME`", "For `\"local\"`: name of the target group."),
         key(
             "service.NAME.balancer.target_groups",
             "list of tables",
             "required for `\"aws\"`",
-            "The target groups that the host is a target of, all of one region. It is in service when it is in all of them. \
-             Whether it is registered by its instance id or its address is read from each group.",
+            "Target groups to register the host in, all in one region. The host must be in service in all of them. \
+             Each group's target type decides whether it registers by instance id or by address.",
         ),
         key(
             "service.NAME.balancer.target_groups[].arn",
@@ -40,7 +36,7 @@ pub(super) fn keys() -> Vec<Key> {
             "service.NAME.balancer.target_groups[].port",
             "1 to 65535",
             "`port`",
-            "Where requests go, if not to the service's own port. Further instances follow it, as they do there.",
+            "Port to register, if it is not the service's `port`. Further instances use the following ports.",
         ),
     ]
 }

@@ -1,4 +1,4 @@
-//! The keys that say where CI leaves word of a service's releases.
+//! Reference of the `channel` keys.
 
 use super::{DEFAULTS, Key, key, time};
 
@@ -8,15 +8,14 @@ pub(super) fn keys() -> Vec<Key> {
             "service.NAME.channel.url",
             "`s3://BUCKET/KEY`, `https://`, `http://` or `file:/PATH`",
             "required in `channel`",
-            "Where CI leaves word of what it has released: a store path in one line, or JSON with `path` and, if you like, \
-             `git_rev`, `run` and `author`. What is new there is pushed. `s3` takes `?region=REGION`; `s3` and `https` need \
-             a build with AWS in it.",
+            "The [file in which CI names the release to deploy](guide/channel.md). `s3://` accepts `?region=REGION`, \
+             and needs the AWS build. `http://` needs `transport.insecure`, except on loopback.",
         ),
         key(
             "service.NAME.channel.poll",
             "100ms to 1h",
             time(DEFAULTS.channel_poll),
-            "Between two looks of the leader. Where they fail, the time grows to a minute.",
+            "How often the leader reads the channel. After errors it backs off, up to a minute.",
         ),
     ]
 }

@@ -15,54 +15,56 @@ pub(super) fn keys() -> Vec<Key> {
             "service.NAME.user",
             "user, by name or number",
             "the agent's",
-            "As whom it runs. It is in no other groups.",
+            "User to run as, without supplementary groups.",
         ),
-        key("service.NAME.group", "group, by name or number", "the user's", "The group that it runs in."),
+        key("service.NAME.group", "group, by name or number", "the user's", "Group to run as."),
         key(
             "service.NAME.metadata",
-            "true or false",
+            "boolean",
             "`true`",
-            "Whether its `user` may reach EC2's metadata service, and so the instance's credentials. `false` [adds a firewall rule](guide/access.md#unsafe-defaults), and needs `nft`.",
+            "Whether `user` may reach the EC2 metadata service, and so the instance's credentials. `false` [adds a \
+             firewall rule](guide/access.md#unsafe-defaults), and needs `nft`.",
         ),
         key(
             "service.NAME.sources",
-            "list of directories and addresses",
+            "list of directories and URLs",
             "any",
-            "Its releases must [lie below one of these](guide/access.md#sources-of-releases).",
+            "[Allowed locations](guide/access.md#sources-of-releases) of the service's releases.",
         ),
-        key("service.NAME.working_directory", "absolute path", "the release", "Where it runs."),
+        key("service.NAME.working_directory", "absolute path", "the release", "Working directory."),
         key(
             "service.NAME.stop_signal",
             "`\"SIGTERM\"`, `\"SIGINT\"`, `\"SIGQUIT\"`, `\"SIGHUP\"`, `\"SIGUSR1\"`, `\"SIGUSR2\"` or `\"SIGWINCH\"`",
             quoted(stop_signal),
-            "What tells `bin/serve` to stop. What is left after the policy's `stop_grace` gets SIGKILL.",
+            "Signal that stops `bin/serve`. Processes left after the policy's `stop_grace` get SIGKILL.",
         ),
         key(
             "service.NAME.kill_mode",
             "`\"control-group\"` or `\"mixed\"`",
             quoted(kill_mode),
-            "Who gets `stop_signal`. `control-group`: all processes of the service at once. `mixed`: the first one alone, \
-             which may let its workers finish; what it leaves behind when it ends gets it then.",
+            "Which processes get `stop_signal`. `control-group`: all at once. `mixed`: the main process first, so \
+             that it can let its workers finish, and the rest when it exits.",
         ),
         key(
             "service.NAME.socket",
             "`\"own\"` or `\"held\"`",
             quoted("own"),
-            "Who listens. `held`: the keeper, on `address` and `port`, so that clients wait during a restart. \
-             `bin/serve` gets the socket as from systemd.",
+            "With `held`, the keeper [listens for the service](guide/held-socket.md) on `address` and `port`, so \
+             clients wait during a restart. `bin/serve` gets the socket as with systemd socket activation.",
         ),
         key(
             "service.NAME.environment_files",
             "list of absolute paths",
             "none",
-            "Files of `NAME=VALUE` lines, as systemd reads them, over `environment`; a later one over an earlier \
-             one. Read at each start. With `-` before it, a file may be missing.",
+            "Files of `NAME=VALUE` lines in systemd's format, read at each start. They override `environment`, and \
+             later files override earlier ones. Prefix a path with `-` to make it optional.",
         ),
         key(
             "service.NAME.secrets.VARIABLE",
             "`\"ssm:/NAME\"`, `\"secretsmanager:NAME\"`, or the ARN of either",
             "none",
-            "A variable whose value AWS keeps, over all others. Read before each start. With `#KEY` after a secret's name, one value of its JSON.",
+            "Variable read from AWS before each start. Overrides the other sources. Append `#KEY` to a secret's name \
+             to select one value of its JSON.",
         ),
     ];
     keys.extend(limits());
@@ -76,32 +78,33 @@ fn limits() -> Vec<Key> {
             "service.NAME.limits.open_files",
             "256 to 1073741824",
             AS_AGENT,
-            "Files that each of its processes may have open.",
+            "Maximum open files per process.",
         ),
         key(
             "service.NAME.limits.core_bytes",
             "0 to 1099511627776",
             AS_AGENT,
-            "Longest core file; 0 for none.",
+            "Maximum size of a core file; 0 disables core files.",
         ),
         key(
             "service.NAME.limits.processes",
             "1 to 4194304",
             AS_AGENT,
-            "Its processes and threads. Without a cgroup, all those of its user count, and root is not held to it.",
+            "Maximum processes and threads. Without a cgroup it counts all processes of the user, and does not apply \
+             to root.",
         ),
         key(
             "service.NAME.limits.memory_bytes",
             "1048576 to 1099511627776",
             "none",
-            "Its memory; past that the kernel kills one of its processes. Kept only with a cgroup of version 2: \
-             `deployinatord check` says whether there is one.",
+            "Memory limit; above it the kernel kills one of the service's processes. Needs cgroup v2: `deployinatord \
+             check` reports whether it is available.",
         ),
         key(
             "service.NAME.limits.cpu_weight",
             "1 to 10000",
             "`100`",
-            "Its share of the processors while they are short. Kept only with a cgroup.",
+            "Relative CPU share under contention. Needs a cgroup.",
         ),
     ]
 }

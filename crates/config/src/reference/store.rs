@@ -9,25 +9,25 @@ pub(super) fn keys() -> Vec<Key> {
             "store.kind",
             "`\"directory\"` or `\"nix\"`",
             REQUIRED,
-            "Where releases come from: directories of this host, or Nix store paths from caches.",
+            "Type of releases: directories and archives, or Nix store paths.",
         ),
         key(
             "store.keep_releases",
-            "number, 2 to 1000",
+            "2 to 1000",
             code(DEFAULTS.keep_releases),
-            "How many staged releases a host keeps, of all services together. Those in use are never removed.",
+            "Number of staged releases that a host keeps, across all services. Releases in use are never removed.",
         ),
         key(
             "store.headers",
             "list of tables",
             "none",
-            "[Credentials for web servers](guide/archives.md#private-web-servers) with archives or channels.",
+            "[Credentials for web servers](guide/archives.md#private-web-servers) that serve archives or channels.",
         ),
         key(
             "store.headers[].url",
-            "web address",
+            "URL",
             REQUIRED,
-            "The headers are sent to addresses below this one. The longest match counts.",
+            "URL prefix that the headers are sent to. The longest match wins.",
         ),
         key(
             "store.headers[].file",
@@ -37,27 +37,30 @@ pub(super) fn keys() -> Vec<Key> {
         ),
         key(
             "store.substituters",
-            "list of addresses",
-            "Nix's own",
-            "With `nix`: the caches that are asked, the lowest priority number first: `https://`, `file://`, `ssh-ng://`, `s3://`, as far as this host's Nix can.",
+            "list of URLs",
+            "from `nix.conf`",
+            "For `\"nix\"`: binary caches, tried by lowest priority number first. Any scheme that the host's Nix \
+             supports: `https://`, `file://`, `ssh-ng://`, `s3://`.",
         ),
         key(
             "store.trusted_public_keys",
             "list of keys",
-            "Nix's own",
-            "With `nix`: who must have signed what is fetched.",
+            "from `nix.conf`",
+            "For `\"nix\"`: keys trusted to sign fetched paths.",
         ),
         key(
             "store.nix_bin",
             "absolute path",
-            "found",
-            "With `nix`: the directory with Nix's programs. Without it: `PATH`, then the usual places.",
+            "detected",
+            "For `\"nix\"`: directory of the Nix programs. By default the agent searches `PATH`, then the standard \
+             locations.",
         ),
         key(
             "store.store_dir",
             "absolute path",
             quoted(DEFAULTS.store_dir),
-            "With `nix`: the store's directory. Another one is a store of its own, with its state in `var/nix` beside it, for tests or where Nix was built for another place.",
+            "For `\"nix\"`: store directory. Any other value selects a separate store, with its state in `var/nix` \
+             next to it: for tests, or a Nix built for another location.",
         ),
     ]
 }

@@ -159,7 +159,7 @@ fn the_page_is_current() {
     let found = std::fs::read_to_string(&file).unwrap_or_default();
     assert!(
         found == page,
-        "docs/configuration.md is not what config::reference() says; to write it again: \
+        "docs/configuration.md is out of date; to regenerate it: \
          UPDATE_DOCS=1 cargo test -p config"
     );
 }

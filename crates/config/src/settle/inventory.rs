@@ -13,8 +13,7 @@ use crate::{
     settings::{Agent, DEFAULTS, Ec2, Inventory},
 };
 
-const NO_TAGS: &str =
-    "must name at least one tag, or every instance of the account would be a host of this fleet";
+const NO_TAGS: &str = "must name at least one tag, or the fleet would include every instance in the account";
 
 pub(super) fn inventory(
     fragment: InventoryFragment,
@@ -72,7 +71,7 @@ fn list(
                 check_loopback(address.ip(), place, sink);
             }
             if address.ip().is_unspecified() {
-                sink.at(place, "is no address that other hosts can reach");
+                sink.at(place, "is not an address that other hosts can reach");
             }
             only_once(&mut addresses, *address, place, sink);
         }
@@ -104,13 +103,13 @@ fn check_own(listed: &HostFragment, agent: &Agent, sink: &Sink) {
     }
     if let Some((_, place)) = listed.address.given().filter(|(address, _)| **address != agent.advertise) {
         let advertise = agent.advertise;
-        sink.at(place, format!("must be {advertise}, as this is the host itself, and advertises that"));
+        sink.at(place, format!("must be {advertise}, the address that this host advertises"));
     }
     if let Some((_, place)) = listed.zone.given()
         && let Some(own) = &agent.zone
         && listed.zone.given().is_some_and(|(zone, _)| zone != own)
     {
-        sink.at(place, format!("must be {own:?}, as this is the host itself, and agent.zone says that"));
+        sink.at(place, format!("must be {own:?}, to match this host's agent.zone"));
     }
 }
 

@@ -19,22 +19,22 @@ pub(super) fn check(fragments: &[(ServiceName, ServiceFragment)], sink: &Sink) {
     for (name, (named, place)) in &after {
         for other in *named {
             if other == *name {
-                sink.at(place, "names the service itself");
+                sink.at(place, "must not include the service itself");
             } else if !known.contains(other) {
                 let known: Vec<&str> =
                     known.iter().filter(|known| *known != name).map(|known| known.as_str()).collect();
                 let others = match known.is_empty() {
-                    true => "it is the only one".to_owned(),
+                    true => "there are no others".to_owned(),
                     false => format!("the others are: {}", known.join(", ")),
                 };
-                sink.at(place, format!("{other} is no service of this host; {others}"));
+                sink.at(place, format!("{other} is not a service on this host; {others}"));
             }
         }
     }
     for name in after.keys() {
         if let Some(circle) = circle(name, &after) {
             let words: Vec<&str> = circle.iter().map(|name| name.as_str()).collect();
-            sink.at(after[name].1, format!("goes in a circle: {}", words.join(" after ")));
+            sink.at(after[name].1, format!("has a dependency cycle: {}", words.join(" after ")));
         }
     }
 }

@@ -55,7 +55,7 @@ fn check_ports(fragments: &[(ServiceName, ServiceFragment)], agent: Option<&Agen
             let last = u32::from(*port) + u32::from(count) - 1;
             sink.at(
                 further,
-                format!("the last of {count} would listen on port {last}, and there is none above 65535"),
+                format!("the last of {count} instances would need port {last}, but the maximum is 65535"),
             );
             continue;
         };
@@ -77,12 +77,12 @@ fn check_ports(fragments: &[(ServiceName, ServiceFragment)], agent: Option<&Agen
 /// Says who has the port `found` already: of the first instance, or of a further one.
 fn clash(found: u16, by: &str, (port, place): (u16, &Place), further: &Place, sink: &Sink) {
     if found == port {
-        sink.at(place, format!("{port} is taken already, by {by}"));
+        sink.at(place, format!("{port} is already used by {by}"));
     } else {
         let number = found - port;
         sink.at(
             further,
-            format!("instance {number} would listen on port {found}, which is taken already, by {by}"),
+            format!("instance {number} would listen on port {found}, which is already used by {by}"),
         );
     }
 }
@@ -92,8 +92,8 @@ fn check_plaintext(ip: IpAddr, place: &Place, sink: &Sink) {
     if !ip.is_loopback() {
         sink.at(
             place,
-            "must be a loopback address: this is sent in plaintext, which could be read and changed on its way to \
-             another one; where the network is trusted, set transport.insecure = true",
+            "must be a loopback address: plaintext traffic could be read or modified in transit; on a trusted network, \
+             set transport.insecure = true",
         );
     }
 }
@@ -117,10 +117,7 @@ fn service(
     if let (Some((true, place)), Some(Some(ProbeSpec::Tcp { .. }))) =
         (fragment.programs.holds_socket.given(), &probe)
     {
-        sink.at(
-            place,
-            "a held socket passes a \"tcp\" probe whatever the service does: use another probe.kind",
-        );
+        sink.at(place, "a \"tcp\" probe always passes on a held socket; use another probe.kind");
     }
     let instances = fragment.instances.or(DEFAULTS.instances);
     let ports = port.zip(instances);
@@ -190,10 +187,10 @@ fn against_beside(service: &Service) -> Option<&'static str> {
     match &service.balancer {
         None => Some("needs a balancer to switch between the two ports; without one use socket = \"held\""),
         Some(_) if service.programs.holds_socket => {
-            Some("does not go with socket = \"held\": use one of them")
+            Some("cannot be combined with socket = \"held\"; remove one of them")
         }
         Some(Balancer::Aws { groups }) if groups.iter().any(|group| group.port != service.address.port()) => {
-            Some("does not go with a target group that has a port of its own: take one of them out")
+            Some("cannot be combined with a target group's own port; remove one of them")
         }
         Some(_) => None,
     }

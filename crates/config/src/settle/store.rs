@@ -20,7 +20,7 @@ pub(super) fn store(fragment: StoreFragment, sink: &Sink) -> Option<Store> {
         .into_iter()
         .flatten()
         {
-            sink.at(place, "is only for store.kind = \"nix\"");
+            sink.at(place, "applies only to store.kind = \"nix\"");
         }
     }
     let kind = kind.required(sink);

@@ -8,9 +8,9 @@ fn a_restriction_that_would_have_no_effect_is_refused() {
         ("transport.insecure = true\naccess.local_accounts = 'root'", "cannot be enforced"),
         ("service.job.metadata = false", "needs a `user`"),
         ("service.job = { metadata = false, user = 'root' }", "needs a `user`"),
-        ("people.ann = { role = 'admin', lifetime = '1h' }", "is for `aws` and `oidc`"),
+        ("people.ann = { role = 'admin', lifetime = '1h' }", "requires `aws` or `oidc`"),
         ("service.web.sources = ['srv/web']", "must be an absolute directory"),
-        ("service.web.sources = []", "names no source"),
+        ("service.web.sources = []", "must not be empty"),
         ("store.headers = [{ url = 'http://files.example/', file = '/h' }]", "must be https"),
         ("store.headers = [{ url = 'https://files.example', file = '/h' }]", "with a path"),
     ] {

@@ -96,7 +96,7 @@ fn what_is_left_to_the_instance_is_named() {
     assert_eq!(
         words(parse("/etc/d", &sources)),
         [
-            "10.toml: agent.listen: is no address that other hosts can reach: set agent.advertise to one",
+            "10.toml: agent.listen: is not an address that other hosts can reach; set agent.advertise to one",
             "10.toml: agent.host: is required"
         ],
         "without an instance to ask"
@@ -118,16 +118,16 @@ fn keys_of_the_other_kind_are_refused() {
     assert_eq!(
         words(with(&instance("10.0.0.7"), more)),
         [
-            "20.toml: inventory.hosts: is for kind = \"static\" only",
-            "20.toml: service.web.balancer.url: is for kind = \"local\" only"
+            "20.toml: inventory.hosts: applies only to kind = \"static\"",
+            "20.toml: service.web.balancer.url: applies only to kind = \"local\""
         ]
     );
     check(
         "inventory.tags = { a = \"b\" }\ninventory.poll = \"5s\"\nservice.web.balancer.target_groups = []\n",
-        "20.toml: inventory.tags: is for kind = \"ec2\" only
-         20.toml: inventory.poll: is for kind = \"ec2\" only
+        "20.toml: inventory.tags: applies only to kind = \"ec2\"
+         20.toml: inventory.poll: applies only to kind = \"ec2\"
          20.toml: service.web.balancer.target_groups: must name 1 to 16 target groups
-         20.toml: service.web.balancer.target_groups: is for kind = \"aws\" only",
+         20.toml: service.web.balancer.target_groups: applies only to kind = \"aws\"",
     );
 }
 
@@ -147,13 +147,13 @@ fn tags_and_target_groups_are_checked() {
     assert_eq!(
         words(with(&instance("10.0.0.7"), more)),
         [
-            "20.toml: inventory.tags.a: must be text in quotes, not a whole number; several values are a list".into(),
-            "20.toml: inventory.tags.b: \"x*\" is a pattern to EC2; name the values one by one".into(),
+            "20.toml: inventory.tags.a: must be a quoted string, not a whole number; use a list for several values".into(),
+            "20.toml: inventory.tags.b: \"x*\" contains an EC2 wildcard; list the exact values".into(),
             "20.toml: inventory.tags.role: must have 1 to 200 values".into(),
             format!("{groups}[0].arn: must be the ARN of a target group: arn:aws:elasticloadbalancing:REGION:ACCOUNT:targetgroup/NAME/ID"),
-            format!("{groups}[2].arn: arn:aws:elasticloadbalancing:eu-west-1:1:targetgroup/web/1 is taken already, by service.web.balancer.target_groups[1].arn"),
-            format!("{groups}[3].arn: must be of region eu-west-1, as the others are: a host is in one region"),
-            format!("{groups}[1].port: leaves no room for 2 instances: there is no port above 65535"),
+            format!("{groups}[2].arn: arn:aws:elasticloadbalancing:eu-west-1:1:targetgroup/web/1 is already used by service.web.balancer.target_groups[1].arn"),
+            format!("{groups}[3].arn: must be in region eu-west-1, like the other target groups"),
+            format!("{groups}[1].port: leaves no room for 2 instances: the highest port is 65535"),
             format!("{groups}[4].arn: is required"),
         ]
     );
@@ -166,7 +166,7 @@ fn no_tags_at_all_would_be_everybody() {
     assert_eq!(
         words(parse_with("/etc/d", &sources, Some(&instance("10.0.0.7")))),
         [
-            "10.toml: inventory.tags: must name at least one tag, or every instance of the account would be a host of this fleet"
+            "10.toml: inventory.tags: must name at least one tag, or the fleet would include every instance in the account"
         ]
     );
 }

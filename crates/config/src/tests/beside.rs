@@ -16,10 +16,10 @@ fn it_needs_a_balancer_and_ports_of_its_own() {
     let group = format!("balancer = {{ kind = 'aws', target_groups = [{{ arn = '{arn}', port = 80 }}] }}");
     for (lines, balancer, problem) in [
         ("beside = 9100", "", "needs a balancer"),
-        ("beside = 9100\nsocket = 'held'", BALANCER, "use one of them"),
-        ("beside = 9100", &group, "a port of its own"),
-        ("beside = 9001\ninstances = 2", BALANCER, "9001 is taken already, by service.api.port"),
-        ("beside = 65535\ninstances = 2", BALANCER, "none above 65535"),
+        ("beside = 9100\nsocket = 'held'", BALANCER, "cannot be combined with socket"),
+        ("beside = 9100", &group, "own port"),
+        ("beside = 9001\ninstances = 2", BALANCER, "9001 is already used by service.api.port"),
+        ("beside = 65535\ninstances = 2", BALANCER, "the maximum is 65535"),
     ] {
         let said = read(&format!("{lines}\n{balancer}")).unwrap_err();
         assert!(said.contains(problem), "{lines}: {said}");

@@ -2,8 +2,7 @@
 
 use super::*;
 
-const LOOPBACK: &str = "must be a loopback address: without TLS everything sent to another one could be read and \
-                        changed on its way; set transport.tls, or transport.insecure = true where the network is trusted";
+const LOOPBACK: &str = "must be a loopback address: without TLS, traffic could be read or modified in transit; set transport.tls, or transport.insecure = true on a trusted network";
 
 #[test]
 fn plaintext_stays_on_loopback_unless_it_is_allowed() {
@@ -24,8 +23,8 @@ fn plaintext_stays_on_loopback_unless_it_is_allowed() {
         assert!(problems.iter().any(|found| found.to_string() == expected), "{expected}\nin {problems:#?}");
     }
     let balancers = [
-        ("service.job.balancer.url", "what a name stands for"),
-        ("service.web.balancer.url", "this is sent in plaintext"),
+        ("service.job.balancer.url", "a host name cannot be verified"),
+        ("service.web.balancer.url", "plaintext traffic could be read"),
     ];
     let of_balancers = |problems: &[Problem]| {
         for (key, text) in balancers {
@@ -58,8 +57,8 @@ fn an_address_that_nobody_can_reach_is_not_advertised() {
         inventory.hosts = [{ host = "h1", address = "0.0.0.0:7400" }]
         cluster.bootstrap_expect = 1
         "#,
-        "20.toml: agent.listen: is no address that other hosts can reach: set agent.advertise to one
-         20.toml: inventory.hosts[0].address: is no address that other hosts can reach",
+        "20.toml: agent.listen: is not an address that other hosts can reach; set agent.advertise to one
+         20.toml: inventory.hosts[0].address: is not an address that other hosts can reach",
     );
 }
 
@@ -78,12 +77,12 @@ fn every_host_and_address_is_listed_once_and_this_host_as_it_is() {
         ]
         "#,
         r#"
-        20.toml: inventory.hosts[6]: must be a table, not text
-        20.toml: inventory.hosts[3].port: unknown key; known here: host, address, zone
-        20.toml: inventory.hosts[0].address: must be 127.0.0.1:7400, as this is the host itself, and advertises that
-        20.toml: inventory.hosts[0].zone: must be "a", as this is the host itself, and agent.zone says that
-        20.toml: inventory.hosts[2].host: h2 is taken already, by inventory.hosts[1].host
-        20.toml: inventory.hosts[3].address: 127.0.0.2:7400 is taken already, by inventory.hosts[1].address
+        20.toml: inventory.hosts[6]: must be a table, not a string
+        20.toml: inventory.hosts[3].port: unknown key; valid keys: host, address, zone
+        20.toml: inventory.hosts[0].address: must be 127.0.0.1:7400, the address that this host advertises
+        20.toml: inventory.hosts[0].zone: must be "a", to match this host's agent.zone
+        20.toml: inventory.hosts[2].host: h2 is already used by inventory.hosts[1].host
+        20.toml: inventory.hosts[3].address: 127.0.0.2:7400 is already used by inventory.hosts[1].address
         20.toml: inventory.hosts[4].host: is required
         20.toml: inventory.hosts[5].address: is required
         "#,
@@ -96,12 +95,12 @@ fn this_host_must_be_listed_and_an_own_entry_twice_is_one_too_many() {
     check(
         "inventory.hosts = []\ncluster.bootstrap_expect = 1",
         "20.toml: inventory.hosts: must list this host, h1 at 127.0.0.1:7400
-         20.toml: cluster.bootstrap_expect: must be 1 to 0: inventory.hosts lists no more, so no cluster would form",
+         20.toml: cluster.bootstrap_expect: must be 1 to 0: a cluster cannot form with more hosts than inventory.hosts lists",
     );
     check(
         r#"inventory.hosts = [{ host = "h1", address = "127.0.0.1:7400" }, { host = "h1", address = "127.0.0.1:7400" }]"#,
-        "20.toml: inventory.hosts[1].address: 127.0.0.1:7400 is taken already, by inventory.hosts[0].address
-         20.toml: inventory.hosts[1].host: h1 is taken already, by inventory.hosts[0].host",
+        "20.toml: inventory.hosts[1].address: 127.0.0.1:7400 is already used by inventory.hosts[0].address
+         20.toml: inventory.hosts[1].host: h1 is already used by inventory.hosts[0].host",
     );
 }
 
@@ -109,7 +108,7 @@ fn this_host_must_be_listed_and_an_own_entry_twice_is_one_too_many() {
 fn a_cluster_that_could_not_form_is_a_problem() {
     check(
         "cluster.bootstrap_expect = 3",
-        "20.toml: cluster.bootstrap_expect: must be 1 to 2: inventory.hosts lists no more, so no cluster would form",
+        "20.toml: cluster.bootstrap_expect: must be 1 to 2: a cluster cannot form with more hosts than inventory.hosts lists",
     );
 }
 
@@ -141,9 +140,9 @@ fn timers_are_checked_against_each_other() {
 fn a_port_belongs_to_one_service() {
     check(
         "[service.job]\nport = 8080\n[service.other]\nport = 7400\n[service.else]\nport = 7400\naddress = \"127.0.0.7\"",
-        "20.toml: service.other.port: 7400 is taken already, by service.else.port
-         20.toml: service.other.port: 7400 is taken already, by agent.listen
-         10.toml: service.web.port: 8080 is taken already, by service.job.port",
+        "20.toml: service.other.port: 7400 is already used by service.else.port
+         20.toml: service.other.port: 7400 is already used by agent.listen
+         10.toml: service.web.port: 8080 is already used by service.job.port",
     );
 }
 
@@ -172,14 +171,14 @@ fn so_does_each_port_of_an_instance() {
         "#,
         r#"
         20.toml: service.none.instances: must be 1 to 64
-        20.toml: service.more.instances: instance 8 would listen on port 8090, which is taken already, by service.elsewhere.port
-        20.toml: service.most.instances: the last of 37 would listen on port 65536, and there is none above 65535
+        20.toml: service.more.instances: instance 8 would listen on port 8090, which is already used by service.elsewhere.port
+        20.toml: service.most.instances: the last of 37 instances would need port 65536, but the maximum is 65535
         "#,
     );
     check(
         "service.job.port = 7399\nservice.job.instances = 2\nservice.last.port = 8079\nservice.last.instances = 2",
-        "20.toml: service.job.instances: instance 1 would listen on port 7400, which is taken already, by agent.listen
-         10.toml: service.web.port: 8080 is taken already, by service.last.port",
+        "20.toml: service.job.instances: instance 1 would listen on port 7400, which is already used by agent.listen
+         10.toml: service.web.port: 8080 is already used by service.last.port",
     );
 }
 
@@ -194,7 +193,7 @@ fn services_wait_for_others_of_their_host_and_not_in_a_circle() {
     assert_eq!(limits, (Duration::from_secs(5), Duration::from_secs(60)));
     check(
         "service.web.after = [\"dp\"]",
-        "20.toml: service.web.after: dp is no service of this host; it is the only one",
+        "20.toml: service.web.after: dp is not a service on this host; there are no others",
     );
     check(
         r#"
@@ -220,14 +219,14 @@ fn services_wait_for_others_of_their_host_and_not_in_a_circle() {
         after_limit = "2h"
         "#,
         r#"
-        20.toml: service.d.after: must be a list of services, such as ["db-proxy"], not text
-        20.toml: service.e.after: "no name": may hold only letters, digits, `-`, `_` and `.`
-        20.toml: service.f.after: names web twice
+        20.toml: service.d.after: must be a list of services, such as ["db-proxy"], not a string
+        20.toml: service.e.after: "no name": may contain only letters, digits, `-`, `_` and `.`
+        20.toml: service.f.after: lists web twice
         20.toml: service.f.after_limit: must be 0s to 1h
-        20.toml: service.a.after: names the service itself
-        20.toml: service.a.after: x is no service of this host; the others are: b, c, d, e, f, web
-        20.toml: service.a.after: goes in a circle: a after web after b after a
-        20.toml: service.b.after: goes in a circle: b after c after b
+        20.toml: service.a.after: must not include the service itself
+        20.toml: service.a.after: x is not a service on this host; the others are: b, c, d, e, f, web
+        20.toml: service.a.after: has a dependency cycle: a after web after b after a
+        20.toml: service.b.after: has a dependency cycle: b after c after b
         "#,
     );
 }
@@ -257,19 +256,19 @@ fn what_a_service_says_is_checked() {
         "#,
         r#"
         20.toml: service.a.port: must be 1 to 65535
-        20.toml: service.a.address: must be an address that requests can be sent to
+        20.toml: service.a.address: must be a specific address, not 0.0.0.0 or ::
         20.toml: service.a.balancer.kind: must be "local" or "aws"
         20.toml: service.a.balancer.url: must be http://HOST:PORT, with nothing after it
-        20.toml: service.a.balancer.group: may hold only letters, digits, `-`, `_` and `.`
-        20.toml: service.a.environment.COUNT: must be text in quotes, not a whole number
-        20.toml: service.a.environment.TABLE: must be text in quotes, not a table
-        20.toml: service.a.environment.1ST: a variable's name may hold only letters, digits and `_`, and starts with no digit
-        20.toml: service.a.environment.A-B: a variable's name may hold only letters, digits and `_`, and starts with no digit
+        20.toml: service.a.balancer.group: may contain only letters, digits, `-`, `_` and `.`
+        20.toml: service.a.environment.COUNT: must be a quoted string, not a whole number
+        20.toml: service.a.environment.TABLE: must be a quoted string, not a table
+        20.toml: service.a.environment.1ST: a variable name may contain only letters, digits and `_`, and must not start with a digit
+        20.toml: service.a.environment.A-B: a variable name may contain only letters, digits and `_`, and must not start with a digit
         20.toml: service.a.environment.DEPLOYINATOR_HOST: is set by Deployinator itself
         20.toml: service.a.environment.PORT: is set by Deployinator itself
-        20.toml: service.a.environment.ZERO: must not hold a zero byte
+        20.toml: service.a.environment.ZERO: must not contain a NUL byte
         20.toml: service.a.log_limit_bytes: must be 65536 to 17179869184
-        20.toml: service."bad name": the service's name may hold only letters, digits, `-`, `_` and `.`
+        20.toml: service."bad name": the service's name may contain only letters, digits, `-`, `_` and `.`
         "#,
     );
 }
@@ -311,26 +310,26 @@ fn what_a_probe_says_is_checked() {
         "#,
         r#"
         20.toml: service.a.probe.timeout: must be 10ms to 1m
-        20.toml: service.a.probe.path: must start with `/` and hold no spaces, no `#` and nothing outside ASCII
+        20.toml: service.a.probe.path: must start with `/`, and be ASCII without spaces or `#`
         20.toml: service.a.probe.status: must be 200 to 599
         20.toml: service.a.probe.headers.Connection: is set by the probe itself
-        20.toml: service.a.probe.headers.Line: must hold only printable ASCII
-        20.toml: service.a.probe.headers."a b": is no name of a header
-        20.toml: service.a.probe.headers.host: is given twice, in capitals and in small letters
-        20.toml: service.b.probe.path: is for kind = "http" only
-        20.toml: service.b.probe.status: is for kind = "http" only
-        20.toml: service.b.probe: headers, such as "Host": is for kind = "http" only
+        20.toml: service.a.probe.headers.Line: must contain only printable ASCII
+        20.toml: service.a.probe.headers."a b": is not a valid header name
+        20.toml: service.a.probe.headers.host: is a duplicate: header names are case-insensitive
+        20.toml: service.b.probe.path: applies only to kind = "http"
+        20.toml: service.b.probe.status: applies only to kind = "http"
+        20.toml: service.b.probe: headers, such as "Host", apply only to kind = "http"
         20.toml: service.c.probe.kind: must be "http" or "tcp" or "grpc" or "command"
-        20.toml: service.d.probe: must be a table, not text
-        20.toml: service.e.probe.service: must hold no spaces and nothing outside ASCII
-        20.toml: service.e.probe.path: is for kind = "http" only
-        20.toml: service.e.probe: headers, such as "Host": is for kind = "http" only
-        20.toml: service.f.probe.service: is for kind = "grpc" only
-        20.toml: service.g.probe.command: must be a list of texts, the program first, such as ["/usr/bin/check", "--deep"]
-        20.toml: service.g.probe.status: is for kind = "http" only
-        20.toml: service.h.probe.command: must be a list of texts, the program first, such as ["/usr/bin/check", "--deep"], not text
-        20.toml: service.i.probe.command: must be a list of texts, the program first, such as ["/usr/bin/check", "--deep"]
-        20.toml: service.j.probe.command: is for kind = "command" only
+        20.toml: service.d.probe: must be a table, not a string
+        20.toml: service.e.probe.service: must be ASCII without spaces
+        20.toml: service.e.probe.path: applies only to kind = "http"
+        20.toml: service.e.probe: headers, such as "Host", apply only to kind = "http"
+        20.toml: service.f.probe.service: applies only to kind = "grpc"
+        20.toml: service.g.probe.command: must be a list of strings, the program first, such as ["/usr/bin/check", "--deep"]
+        20.toml: service.g.probe.status: applies only to kind = "http"
+        20.toml: service.h.probe.command: must be a list of strings, the program first, such as ["/usr/bin/check", "--deep"], not a string
+        20.toml: service.i.probe.command: must be a list of strings, the program first, such as ["/usr/bin/check", "--deep"]
+        20.toml: service.j.probe.command: applies only to kind = "command"
         20.toml: service.f.probe.command: is required
         "#,
     );
@@ -361,8 +360,8 @@ fn what_only_nix_knows_is_only_for_nix() {
         nix_bin = "/run/current-system/sw/bin"
         "#,
         r#"
-        20.toml: store.substituters: is only for store.kind = "nix"
-        20.toml: store.nix_bin: is only for store.kind = "nix"
+        20.toml: store.substituters: applies only to store.kind = "nix"
+        20.toml: store.nix_bin: applies only to store.kind = "nix"
         "#,
     );
     check(
@@ -375,8 +374,8 @@ fn what_only_nix_knows_is_only_for_nix() {
         store_dir = "nix/store"
         "#,
         r#"
-        20.toml: store.substituters: must list one cache or more; leave it out to ask those that Nix itself is configured for
-        20.toml: store.trusted_public_keys: "cache-1:short" is no public key, such as "cache-1:" and 44 letters of base64
+        20.toml: store.substituters: must list at least one cache; omit it to use the caches in nix.conf
+        20.toml: store.trusted_public_keys: "cache-1:short" is not a public key; expected a name, a colon and 44 base64 characters
         20.toml: store.nix_bin: must be an absolute path
         20.toml: store.store_dir: must be an absolute path
         "#,

@@ -65,7 +65,7 @@ fn only_for(fragment: &BalancerFragment, section: &Section<'_>) {
     ];
     for (only, word, place) in of {
         if let Some(place) = place.filter(|_| only != *kind) {
-            section.sink().at(place, format!("is for kind = {word:?} only"));
+            section.sink().at(place, format!("applies only to kind = {word:?}"));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What the files say of where CI leaves word of a service's releases.
+//! Parses a service's `channel` table.
 
 use std::time::Duration;
 

@@ -71,7 +71,7 @@ fn account(value: &Value) -> Result<String, String> {
     if name.chars().all(fits) {
         return Ok(name);
     }
-    Err("must be a name or a number in quotes, without spaces, `:` and `/`".into())
+    Err("must be a name or a number in quotes, without spaces, `:` or `/`".into())
 }
 
 fn environment_files(value: &Value) -> Result<Vec<EnvironmentFile>, String> {

@@ -35,7 +35,7 @@ fn aws(fragment: BalancerFragment, ports: Option<(u16, u16)>, sink: &Sink) -> Op
         only_once(&mut arns, arn.text.clone(), place, sink);
         let first = region.get_or_insert_with(|| arn.region.clone());
         if *first != arn.region {
-            sink.at(place, format!("must be of region {first}, as the others are: a host is in one region"));
+            sink.at(place, format!("must be in region {first}, like the other target groups"));
         }
     }
     let made: Vec<_> = fragments.into_iter().map(|group| target_group(group, ports, sink)).collect();
@@ -49,7 +49,7 @@ fn target_group(fragment: GroupFragment, ports: Option<(u16, u16)>, sink: &Sink)
     if let Some((port, place)) = fragment.port.given()
         && port.checked_add(instances - 1).is_none()
     {
-        sink.at(place, format!("leaves no room for {instances} instances: there is no port above 65535"));
+        sink.at(place, format!("leaves no room for {instances} instances: the highest port is 65535"));
     }
     let port = fragment.port.or(own);
     let arn = arn?;
@@ -70,8 +70,8 @@ fn local(
             Some(ip) => check_plaintext(ip, place, sink),
             None => sink.at(
                 place,
-                "must be a loopback address or localhost: what a name stands for cannot be proven in plaintext; \
-                 where the network is trusted, set transport.insecure = true",
+                "must be a loopback address or localhost: a host name cannot be verified without TLS; \
+                 on a trusted network, set transport.insecure = true",
             ),
         }
     }

@@ -1,4 +1,4 @@
-//! Makes the settings of where CI leaves word of a service's releases.
+//! Validates a service's channel.
 
 use std::net::IpAddr;
 
@@ -20,8 +20,8 @@ pub(super) fn channel(fragment: ChannelFragment, is_plaintext_refused: bool, sin
             Ok(ip) => check_plaintext(ip, place, sink),
             Err(_) => sink.at(
                 place,
-                "must be https, or a loopback address or localhost: whoever can change what is read in plaintext says \
-                 what is released; where the network is trusted, set transport.insecure = true",
+                "must be https, or a loopback address or localhost: an attacker on the network could choose \
+                 the release; on a trusted network, set transport.insecure = true",
             ),
         }
     }

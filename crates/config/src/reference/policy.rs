@@ -1,0 +1,115 @@
+//! Reference of the policy keys.
+
+use model::policy::{DEFAULTS as POLICY, MigratePer, OnFailure};
+
+use super::{Key, code, key, quoted, time};
+
+pub(super) fn policy() -> Vec<Key> {
+    let on_failure = match POLICY.on_failure {
+        OnFailure::Rollback => "rollback",
+        OnFailure::Pause => "pause",
+    };
+    let mut keys = vec![
+        key(
+            "max_unavailable",
+            "1 to 10000",
+            code(POLICY.max_unavailable),
+            "Maximum number of hosts out of service. No host is taken out if that would exceed it.",
+        ),
+        key("canary", "1 to 10000", code(POLICY.canary), "Hosts in the first wave."),
+        key(
+            "wave",
+            "1 to 10000",
+            POLICY.wave.map_or("all".to_owned(), code),
+            "Hosts in each later wave. By default, all remaining hosts.",
+        ),
+        key(
+            "soak",
+            "0s to 1day",
+            time(POLICY.soak),
+            "How long an updated host must stay in service before it releases its slot.",
+        ),
+        key(
+            "wave_soak",
+            "0s to 1day",
+            time(POLICY.wave_soak),
+            "How long a whole wave must stay in service before the next one starts.",
+        ),
+        key(
+            "failure_tolerance",
+            "0 to 10000",
+            code(POLICY.failure_tolerance),
+            "Number of hosts on which the release may fail without failing the rollout.",
+        ),
+        key(
+            "on_failure",
+            "`\"rollback\"` or `\"pause\"`",
+            quoted(on_failure),
+            "Roll back to the last completed release, or halt for an operator.",
+        ),
+        key(
+            "rollback_parallel",
+            "1 to 10000",
+            code(POLICY.rollback_parallel),
+            "Hosts that a rollback updates at once.",
+        ),
+    ];
+    keys.extend(policy_waits());
+    keys
+}
+
+fn policy_waits() -> Vec<Key> {
+    let migrate = match POLICY.migrate {
+        MigratePer::Fleet => "fleet",
+        MigratePer::Host => "host",
+    };
+    let deadlines = POLICY.deadlines;
+    let deadline = "1s to 1day";
+    vec![
+        key(
+            "settle",
+            "0s to 1day",
+            time(POLICY.settle),
+            "Delay between the end of the drain and stopping the old process.",
+        ),
+        key("stop_grace", "0s to 1h", time(POLICY.stop_grace), "Time between the stop signal and SIGKILL."),
+        key(
+            "beside",
+            "boolean",
+            code(POLICY.beside),
+            "With `false`, the old release stops first, even on hosts with a [second port](guide/beside.md).",
+        ),
+        key(
+            "migrate.per",
+            "`\"fleet\"` or `\"host\"`",
+            quoted(migrate),
+            "Whether `bin/migrate` runs once per release and service, or once on each host.",
+        ),
+        key(
+            "deadlines.stage",
+            deadline,
+            time(deadlines.stage),
+            "Time limit for staging the release on all hosts.",
+        ),
+        key("deadlines.migrate", deadline, time(deadlines.migrate), "Time limit for `bin/migrate`."),
+        key(
+            "deadlines.drain",
+            deadline,
+            time(deadlines.drain),
+            "Time limit for the drain; after it the host rejoins the balancer. Raised to a target group's \
+             deregistration delay plus 30 s if that is longer.",
+        ),
+        key(
+            "deadlines.healthy",
+            deadline,
+            time(deadlines.healthy),
+            "Time limit from process start until the probe passes.",
+        ),
+        key(
+            "deadlines.join",
+            deadline,
+            time(deadlines.join),
+            "Time limit from registration until the balancer reports the host in service.",
+        ),
+    ]
+}
