@@ -34,7 +34,7 @@ fn advised(text: &str, words: &str) -> Result<String> {
     let told =
         commands.find(|told| told.contains(words)).with_context(|| format!("no `{words}` in {text}"))?;
     let told = told.replace("WHY", "tested").replace("succeeded|failed|retry", "succeeded");
-    let asks = ["locks break", "hosts remove", "migration resolve", "quarantine release"];
+    let asks = ["locks break", "hosts remove", "migration resolve", "quarantine"];
     Ok(if asks.iter().any(|verb| told.starts_with(verb)) { format!("{told} --yes") } else { told })
 }
 
@@ -110,7 +110,7 @@ async fn a_release_that_starts_slowly_gets_its_time_as_its_failure_says() -> Res
     let ran = run(&stage, &format!("push {slow} web --policy {short} --wait")).await?;
     assert_eq!(ran.code, 1, "{ran:#?}");
     assert!(ran.said.contains("deadlines.healthy") && ran.said.contains("--policy"), "{}", ran.said);
-    follows(&stage, &ran.said, "quarantine release").await?;
+    follows(&stage, &ran.said, "quarantine").await?;
     let ran = run(&stage, &format!("push {slow} web --policy {long} --wait")).await?;
     assert_eq!(ran.code, 0, "{ran:#?}");
     assert!(ran.said.contains("deadlines.healthy: \"1s\" → \"30s\""), "{}", ran.said);

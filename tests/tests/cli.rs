@@ -98,7 +98,7 @@ async fn a_push_ends_with_how_the_rollout_ended() -> Result<()> {
     let slow = stage.release(&Recipe { start_ms: 1500, ..Recipe::good("release-5") })?;
     let ran = push(&stage, &slow, &["--policy", &fast, "--timeout", "300ms"]).await?;
     assert_eq!(ran.code, 75, "{ran:#?}");
-    assert!(ran.err.contains("goes on") && ran.err.contains("watch"), "{ran:#?}");
+    assert!(ran.err.contains("continues") && ran.err.contains("watch"), "{ran:#?}");
     let waiting = start(&stage, &["watch", "--service", "web"])?;
     let push_5 = stage.push(&slow, policy()).await?;
     stage.watch(&push_5).until_phase(HostPhase::Probing).await?;
@@ -170,7 +170,7 @@ async fn what_cannot_be_asked_is_told_with_its_own_code() -> Result<()> {
     assert!(ran.err.contains("h1") && ran.err.contains("h2"), "it names who is missing: {ran:#?}");
     let ran = run(&stage, &["status"]).await?;
     assert_eq!(ran.code, 69, "{ran:#?}");
-    for words in ["STALE", "missing: h1, h2", "steady on"] {
+    for words in ["STALE", "missing: h1, h2", "web  running"] {
         assert!(ran.out.contains(words), "{words:?} in {ran:#?}");
     }
     Ok(())

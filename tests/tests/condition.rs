@@ -13,7 +13,7 @@ async fn a_service_that_crashes_is_degraded_then_down_and_fails_the_check() -> R
     let broken = stage.dir().join("broken");
     let first = format!("[ ! -e '{}' ] || exit 3", broken.display());
     stage.serve(&Recipe { first, ..Recipe::good("release-1") }).await?;
-    ends_with(&stage, &[], 0, "status --check", (0, "steady")).await?;
+    ends_with(&stage, &[], 0, "status --check", (0, "web  running")).await?;
     fs::write(&broken, "")?;
     for (agent, headline) in
         stage.fleet.agents.iter().zip(["DEGRADED, 1 of 2 in service", "DOWN, 0 of 2 in service"])

@@ -61,7 +61,7 @@ async fn any_agent_says_what_a_push_would_do_and_it_does_that() -> Result<()> {
     assert_eq!(shown[0].iter().map(Vec::len).collect::<Vec<_>>(), [1, 2, 1], "{shown:?}");
     let address = stage.fleet.agents[3].address.to_string();
     let ran = dry_run(&stage, &address, &source, &[]).await?;
-    for words in ["would begin at once", "h1", "h4", "nothing was changed"] {
+    for words in ["would start immediately", "h1", "h4", "nothing was changed"] {
         assert!(ran.code == 0 && ran.out.contains(words), "{words:?} in {ran:#?}");
     }
     let after = stage.fleet.status_of(0).await?;
@@ -83,7 +83,7 @@ async fn any_agent_says_what_a_push_would_do_and_it_does_that() -> Result<()> {
         .collect();
     assert_eq!(came, shown[0]);
     let ran = dry_run(&stage, &address, &source, &[]).await?;
-    assert!(ran.code == 0 && ran.out.contains("is there already"), "{ran:#?}");
+    assert!(ran.code == 0 && ran.out.contains("already deployed"), "{ran:#?}");
     Ok(())
 }
 
@@ -113,7 +113,8 @@ async fn a_dry_run_says_what_stands_against_a_push_and_ends_with_it() -> Result<
     stage.wait_at(0, "a host is silent", silent).await?;
     let ran = dry_run(&stage, &address, &good, &[]).await?;
     assert_eq!(ran.code, 3, "{ran:#?}");
-    for words in [&*host, "is silent", "as many hosts are out as may be", "hosts exclude", "would wait there"]
+    for words in
+        [&*host, "is silent", "max_unavailable (1) is reached", "hosts exclude", "would be blocked there"]
     {
         assert!(ran.out.contains(words), "{words:?} in {ran:#?}");
     }

@@ -99,7 +99,7 @@ async fn lines_of_all_hosts_come_together_and_are_labelled() -> Result<()> {
     let ran = run(&stage, &["--release", short]).await?;
     assert!(ran.out.contains("h1") && ran.out.contains("h3"), "{ran:#?}");
     let ran = run(&stage, &["--release", "dir-none"]).await?;
-    assert!(ran.code == Some(0) && ran.out.is_empty() && ran.err.contains("no line"), "{ran:#?}");
+    assert!(ran.code == Some(0) && ran.out.is_empty() && ran.err.contains("no log lines"), "{ran:#?}");
     let ran = run(&stage, &["--host", "h9"]).await?;
     assert!(ran.code == Some(5) && ran.err.contains("h9"), "{ran:#?}");
     Ok(())
@@ -189,7 +189,7 @@ async fn a_host_that_says_nothing_is_named_and_the_others_go_on() -> Result<()> 
     stage.fleet.signal(2, Signal::CONT)?;
     let ran = ran?;
     assert_eq!(ran.code, Some(69), "a part is not all: {ran:#?}");
-    assert!(ran.err.contains("h3: not reached, "), "{ran:#?}");
+    assert!(ran.err.contains("h3: unreachable, "), "{ran:#?}");
     assert_eq!(ran.out.lines().count(), 4, "two lines of each of the others: {ran:#?}");
     let back = |item: &Value| item["item"] == "host" && of_host(item, "h3") && item["reached"] == true;
     logs.until("it said that h3 is back", back).await?;

@@ -29,7 +29,7 @@ async fn an_environment_file_that_is_gone_holds_a_push_and_costs_no_service() ->
     let words = format!("read environment file {}", file.display());
     let source = stage.release(&Recipe::good("release-2"))?;
     let (code, said) = typed(&stage, &[0], &format!("push {source} --service web --dry-run")).await?;
-    assert!(code == 3 && said.contains(&words) && said.contains("would wait there"), "{code}: {said}");
+    assert!(code == 3 && said.contains(&words) && said.contains("would be blocked there"), "{code}: {said}");
     let push = stage.push(&source, policy()).await?;
     is_held(&mut stage, &words).await?;
     assert_eq!(stage.pids().await?, before, "what runs runs on");

@@ -273,10 +273,7 @@ fn what_is_wrong_is_refused_before_it_reaches_a_host_with_the_way_out() -> Resul
             ["services.deployinator.settings.agent.listen'", "is not of type"],
         ),
         // The agent's own words.
-        (
-            with("service.api.port = 8080;"),
-            ["service.web.port", "8080 is taken already, by service.api.port"],
-        ),
+        (with("service.api.port = 8080;"), ["service.web.port", "8080 is already used by service.api.port"]),
         (with("service.web.prot = 1;"), ["service.web.prot", "unknown key"]),
         (with("service.api.port = \"8081\";"), ["service.api.port", "must be a whole number"]),
     ] {

@@ -59,7 +59,7 @@ async fn two_of_five_voters_go_on_in_the_middle_of_a_rollout_and_a_lost_one_that
     ensure!(code == 5 && text.contains(&c), "{code}: {text}");
     let (code, text) =
         typed(&stage, &left, &format!("cluster recover --lost {a} {b} {c} --reason fire")).await?;
-    ensure!(code == 64 && text.contains("nobody is there to confirm"), "{code}: {text}");
+    ensure!(code == 64 && text.contains("confirmation is required"), "{code}: {text}");
     let would =
         done(&stage, &left, &format!("cluster recover --lost {a} {b} {c} --reason fire --dry-run")).await?;
     ensure!(would.contains("acknowledged") && would.contains("will be paused"), "{would}");

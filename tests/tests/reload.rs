@@ -56,7 +56,7 @@ async fn a_reload_takes_up_services_and_people_and_an_invalid_file_changes_nothi
     daemon.replace("silent_after = \"2s\"", "silent_after = \"3s\"")?;
     says(&stage, "status", "needs a reload of its agent").await?;
     stage.fleet.signal(0, Signal::HUP)?;
-    says(&stage, "status", "jobs  steady").await?;
+    says(&stage, "status", "jobs  not deployed yet").await?;
     says(&stage, "status", "needs a restart of its agent for timers.silent_after").await?;
     ends_with(&stage, &[], 0, "restart web", (5, "viewer")).await.map(drop)
 }

@@ -62,7 +62,7 @@ async fn a_backup_brings_a_cluster_back_whose_disks_are_all_gone() -> Result<()>
     let source = stage.release(&Recipe::good("release-2"))?;
     let (code, text) = typed(&stage, &[0, 1, 2], &format!("push {source} --service web")).await?;
     ensure!(
-        code == 5 && text.contains("gives way") && text.contains("cluster recover --from"),
+        code == 5 && text.contains("is superseded by") && text.contains("cluster recover --from"),
         "{code}: {text}"
     );
     let said = done(

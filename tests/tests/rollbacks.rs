@@ -69,7 +69,7 @@ async fn from_does_nothing_once_the_service_has_left_the_release() -> Result<()>
     for from in ["4444abcdef", &bad] {
         ends_with(&stage, &[], 0, &format!("rollback --from {from} --wait"), (0, "nothing to do")).await?;
     }
-    ends_with(&stage, &[], 0, "rollback --dry-run", (0, "the fleet is back already")).await?;
+    ends_with(&stage, &[], 0, "rollback --dry-run", (0, "already rolled back")).await?;
     ends_with(&stage, &[], 0, "rollback --from 5555", (5, "no release")).await?;
     stage.all_on(&ids[2]).await?;
     for _ in 0..2 {

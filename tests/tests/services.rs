@@ -57,7 +57,7 @@ async fn a_port_that_opens_late_is_waited_for_and_status_says_so() -> Result<()>
     };
     let status = stage.fleet.wait_for("status says why it is not healthy yet", PATIENCE, refused).await?;
     let waits_for = host(&status, "h1").map(|host| host.waits_for.clone()).unwrap_or_default();
-    assert!(waits_for.starts_with("the probe to pass, for "), "{waits_for}");
+    assert!(waits_for.starts_with("the probe to pass, up to "), "{waits_for}");
     let ended = watch.ended().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}{}", watch.seen());
     stage.all_on(&push.release.context("a release")?.id).await?;

@@ -72,7 +72,13 @@ async fn a_drain_is_not_done_while_a_migration_runs_on_the_host() -> Result<()> 
     let slow = stage.release(&Recipe { migrate_ms: 600_000, ..Recipe::good("release-2") })?;
     stage.push(&slow, policy()).await?;
     says(&stage, "status", "running on h1").await?;
-    ends_with(&stage, &[], 0, "hosts drain h1 --wait --timeout 3s", (75, "bin/migrate still runs there"))
-        .await
-        .map(drop)
+    ends_with(
+        &stage,
+        &[],
+        0,
+        "hosts drain h1 --wait --timeout 3s",
+        (75, "bin/migrate is still running there"),
+    )
+    .await
+    .map(drop)
 }

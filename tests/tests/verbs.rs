@@ -50,7 +50,7 @@ async fn a_rollout_is_paused_resumed_and_aborted() -> Result<()> {
     // What the hold says is what an engineer types.
     let resume =
         ends.split('`').nth(1).and_then(|it| it.strip_prefix("deployinator ")).context("a command")?;
-    assert!(done(&stage, resume).await?.contains("goes on"));
+    assert!(done(&stage, resume).await?.contains("resumed"));
     watch.until_phase(HostPhase::Probing).await?;
     let said = done(&stage, "abort --service web").await?;
     let back = said.split('`').nth(1).and_then(|it| it.strip_prefix("deployinator ")).context("a command")?;
@@ -66,7 +66,7 @@ async fn hosts_are_listed_drained_admitted_excluded_and_included_and_services_re
     let (mut stage, first) = Stage::serving(3).await?;
     let release = first.release.context("a release")?.id;
     let said = done(&stage, "hosts drain h2 --wait --timeout 60s --reason disk").await?;
-    assert!(said.contains("h2 is parked"), "{said}");
+    assert!(said.contains("h2 is drained"), "{said}");
     let status = stage.fleet.status().await?;
     assert_eq!(phase_of(&status, "h2"), HostPhase::Parked);
     let silent = web(&status).context("the service")?.hosts.iter().find(|host| host.silent_ms.is_some());
@@ -123,7 +123,7 @@ async fn a_silent_holder_loses_its_slot_to_whoever_breaks_it_and_a_gone_host_is_
     assert_eq!(broken.code, 0, "{broken:#?}");
     assert!(broken.err.contains("more hosts than max_unavailable allows"), "{broken:#?}");
     let removed = done(&stage, &format!("hosts remove {holder} --reason burned --yes")).await?;
-    assert!(removed.contains("is no more"), "{removed}");
+    assert!(removed.contains("is removed"), "{removed}");
     let ended = stage.watch_without(&push, &[number]).ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (Outcome::Completed, 0), "{ended:#?}");
     let events = done(&stage, "events --service web").await?;
@@ -140,7 +140,7 @@ async fn a_quarantine_is_listed_and_released_and_a_policy_shown_and_set() -> Res
     assert_eq!(ran.code, 1, "{ran:#?}");
     let said = done(&stage, "quarantine list").await?;
     let release = said.split_whitespace().find(|word| word.starts_with("dir-")).context("a release")?;
-    done(&stage, &format!("quarantine release {release} --service web --reason disk --yes")).await?;
+    done(&stage, &format!("quarantine lift {release} --service web --reason disk --yes")).await?;
     assert!(done(&stage, "quarantine list").await?.contains("no release is quarantined"));
 
     let file = stage.dir().join("shown.toml");
@@ -208,7 +208,7 @@ async fn a_migration_whose_end_nobody_saw_is_resolved_as_the_command_line_tells(
     let unsure = run(&stage, &typed.replace("WHY", "half")).await?;
     assert!(unsure.code == 64 && unsure.err.contains("--yes"), "{unsure:#?}");
     let resolved = done(&stage, &format!("{} --yes", typed.replace("WHY", "half"))).await?;
-    assert!(resolved.contains("is failed, on your word"), "{resolved}");
+    assert!(resolved.contains("as failed"), "{resolved}");
     let over = run(&stage, &watch).await?;
     assert!(over.code == 1 && over.out.contains("failed in migration"), "{over:#?}");
     assert!(done(&stage, "quarantine list").await?.contains("engineer (as ann) said so"));

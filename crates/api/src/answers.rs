@@ -284,7 +284,7 @@ mod tests {
         assert_eq!(over(NEW, None).exit_code(), Some(1));
         assert_eq!(over(Outcome::Superseded.into(), None).exit_code(), Some(4));
         assert_eq!(over(Outcome::RolledBack.into(), None).state(), "rolled back");
-        assert_eq!(over(NEW, None).state(), "99 (which this version does not know)");
+        assert_eq!(over(NEW, None).state(), "99 (unknown to this version)");
         assert_eq!(v1::Rollout::default().exit_code(), None);
     }
 }

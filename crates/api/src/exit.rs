@@ -73,14 +73,14 @@ impl fmt::Display for Exit {
         f.pad(match self {
             Self::Done => "done",
             Self::Failed => "failed, rolled back or aborted",
-            Self::RollbackFailed => "the roll back failed as well",
-            Self::Halted => "halted until an operator decides",
+            Self::RollbackFailed => "the rollback also failed",
+            Self::Halted => "halted; an operator must act",
             Self::Superseded => "superseded by a newer push",
-            Self::Rejected => "rejected, and nothing was changed",
-            Self::Usage => "wrong usage",
+            Self::Rejected => "rejected; nothing was changed",
+            Self::Usage => "usage error",
             Self::Unavailable => "no agent answers, or no quorum",
-            Self::GaveUp => "gave up waiting; the rollout goes on",
-            Self::Interrupted => "interrupted; the rollout goes on",
+            Self::GaveUp => "timed out; the rollout continues",
+            Self::Interrupted => "interrupted; the rollout continues",
         })
     }
 }

@@ -116,7 +116,7 @@ impl v1::LogsRequest {
 
 /// Refuses a list that is too long, before it is read.
 fn few(field: &str, count: usize, limit: usize) -> Result<(), Invalid> {
-    let too_many = || Invalid::new(field, format!("must be at most {limit}, and are {count}"));
+    let too_many = || Invalid::new(field, format!("must have at most {limit} entries, but has {count}"));
     (count <= limit).then_some(()).ok_or_else(too_many)
 }
 
@@ -133,8 +133,8 @@ mod tests {
         };
         assert_eq!(query(1024, vec![place(); 32_768]).check().unwrap().as_str(), "web");
         for (wire, said) in [
-            (query(1025, vec![]), "hosts: must be at most 1024, and are 1025"),
-            (query(0, vec![place(); 32_769]), "after: must be at most 32768, and are 32769"),
+            (query(1025, vec![]), "hosts: must have at most 1024 entries, but has 1025"),
+            (query(0, vec![place(); 32_769]), "after: must have at most 32768 entries, but has 32769"),
             (query(0, vec![LogPlace { stream: 0, ..place() }]), "after.stream: must be serve or migrate"),
             (v1::LogsRequest { stream: 9, ..query(0, vec![]) }, "stream: 9 is not known to this version"),
         ] {

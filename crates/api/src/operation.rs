@@ -73,7 +73,7 @@ impl Operation {
                 (&it.service, format!("resolve the migration of {} of {}", it.release, it.service))
             }
             Self::ReleaseQuarantine(it) => {
-                (&it.service, format!("release {} of {} from quarantine", it.release, it.service))
+                (&it.service, format!("lift the quarantine of {} of {}", it.release, it.service))
             }
             Self::BreakLock(it) => {
                 let lock = match &it.lock {

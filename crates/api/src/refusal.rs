@@ -46,11 +46,11 @@ pub fn status(code: Code, exit: Exit, text: impl Into<String>, next: Option<&str
 #[must_use]
 pub fn without_majority(missing: &[String]) -> String {
     if missing.is_empty() {
-        return "ask again in a few seconds: the voters may be choosing a leader".into();
+        return "retry in a few seconds: the voters may be electing a leader".into();
     }
     format!(
-        "if this lasts for more than a few seconds, start the agents of {} again; if their hosts are gone for good, \
-         `deployinator cluster recover --lost {} --reason WHY --dry-run` shows what can be saved without them",
+        "if this lasts more than a few seconds, start the agents on {}. If those hosts are permanently \
+         lost, preview a recovery: `deployinator cluster recover --lost {} --reason WHY --dry-run`",
         missing.join(", "),
         missing.join(" ")
     )
@@ -66,13 +66,13 @@ pub fn no_quorum(stale: &Stale) -> Status {
 /// The answer of an agent that has yet to see the rollout that is to be watched: `OUT_OF_RANGE`, exit code 69.
 #[must_use]
 pub fn behind(text: impl Into<String>) -> Status {
-    status(Code::OutOfRange, Exit::Unavailable, text, Some("ask another agent, or this one again"))
+    status(Code::OutOfRange, Exit::Unavailable, text, Some("retry, or use another agent"))
 }
 
 /// The answer when a leader may have taken what was asked for, and its answer was lost: `UNAVAILABLE`, exit code 69.
 #[must_use]
 pub fn answer_lost(text: impl Into<String>) -> Status {
-    let next = "`deployinator events` tells whether it was done; a push may simply be sent again";
+    let next = "a push is safe to repeat; for other commands, check the result first: `deployinator events`";
     let mut status = status(Code::Unavailable, Exit::Unavailable, text, Some(next));
     status.metadata_mut().insert(UNSURE_KEY, MetadataValue::from_static("1"));
     status
@@ -141,37 +141,46 @@ fn next(refusal: &Refusal, service: Option<&ServiceName>) -> Option<String> {
         Refusal::UnknownService { .. } => {
             "declare it in the configuration of a host, or correct the name".into()
         }
-        Refusal::UnknownHost { .. } => {
-            "`deployinator hosts list` shows who is there, and with which services".into()
-        }
+        Refusal::UnknownHost { .. } => "list the hosts and their services: `deployinator hosts list`".into(),
         Refusal::NotAllowed(_) | Refusal::SecondKey { .. } => {
-            "`deployinator whoami` says who you are to an agent, `deployinator status` where roles or clocks differ".into()
+            "check your identity and role: `deployinator whoami`; look for hosts whose roles or clocks \
+             differ: `deployinator status`"
+                .into()
         }
         Refusal::NoRollout => {
-            format!("`deployinator history --service {of}` shows the rollouts that are over")
+            format!("list past rollouts: `deployinator history --service {of}`")
         }
         Refusal::Quarantined { release, .. } => format!(
-            "push another release, or `deployinator quarantine release {release} --service {of} --reason WHY`"
+            "push another release, or allow this one again: \
+             `deployinator quarantine lift {release} --service {of} --reason WHY`"
         ),
         Refusal::NothingBefore => "push the release that you want".into(),
         Refusal::Busy { rollout, .. } => {
-            format!("wait for its end with `deployinator watch {rollout} --service {of}`, or give it up with `deployinator abort {of}`")
+            format!(
+                "wait for it: `deployinator watch {rollout} --service {of}`; or abort it: \
+                 `deployinator abort {of}`"
+            )
         }
         Refusal::Outdated { .. } => {
             format!(
-                "`deployinator status {of}` and `deployinator locks list --service {of}` show how it is now; ask again, if you still mean it"
+                "the state has changed; check it before you retry: `deployinator status {of}` and \
+                 `deployinator locks list --service {of}`"
             )
         }
-        Refusal::Stopped { service, .. } => format!("start it first with `deployinator start {service}`"),
-        Refusal::ReasonMissing => "give --reason".into(),
+        Refusal::Stopped { service, .. } => format!("start it first: `deployinator start {service}`"),
+        Refusal::ReasonMissing => "add --reason".into(),
         Refusal::HostNotFree { .. } | Refusal::NoFreeSlot { .. } | Refusal::Budget { .. } => {
-            "`deployinator locks list` says who holds what, and what would end that".into()
+            "see which hosts hold locks, and until when: `deployinator locks list`".into()
         }
         Refusal::Terminated { .. } => {
-            "start its agent with an empty state directory: it joins as a new host then".into()
+            "start its agent with an empty state directory to join as a new host".into()
         }
-        Refusal::GivesWay { .. } => "ask again once it is rebuilt; if that was given up half way, do the same recovery again: `deployinator cluster recover --from FILE --lost HOST --reason WHY`".into(),
-        Refusal::AgentTooOld { .. } => "install the release of deployinatord that the other hosts run".into(),
+        Refusal::GivesWay { .. } => {
+            "retry when the cluster is rebuilt; if the recovery was interrupted, repeat it: \
+             `deployinator cluster recover --from FILE --lost HOST --reason WHY`"
+                .into()
+        }
+        Refusal::AgentTooOld { .. } => "install the version of deployinatord that the other hosts run".into(),
         Refusal::NotMigrated { .. }
         | Refusal::NotStaged { .. }
         | Refusal::MigrationLocked { .. }
@@ -204,7 +213,7 @@ mod tests {
         assert_eq!(status.code(), Code::FailedPrecondition);
         assert_eq!(status.message(), "release abc-web-2 is quarantined: exited with code 3");
         assert_eq!(exit_of(&status), Some(Exit::Rejected));
-        assert!(next_of(&status).unwrap().contains("quarantine release abc-web-2"));
+        assert!(next_of(&status).unwrap().contains("quarantine lift abc-web-2"));
     }
 
     #[test]

@@ -34,7 +34,7 @@ fn spoken(name: &str, list: &str) -> String {
 #[must_use]
 pub fn word<L: TryFrom<i32> + fmt::Display>(number: i32) -> String {
     L::try_from(number)
-        .map_or_else(|_| format!("{number} (which this version does not know)"), |word| word.to_string())
+        .map_or_else(|_| format!("{number} (unknown to this version)"), |word| word.to_string())
 }
 
 /// The same for programs, which get the number alone of one that this version does not know.
@@ -78,6 +78,6 @@ mod tests {
         assert_eq!(v1::Outcome::FailedInMigration.to_string(), "failed in migration");
         assert_eq!(v1::MigrationAheadWord::NotReached.to_string(), "not reached");
         assert_eq!(word::<v1::Cause>(1), "release");
-        assert_eq!(word::<v1::Cause>(99), "99 (which this version does not know)");
+        assert_eq!(word::<v1::Cause>(99), "99 (unknown to this version)");
     }
 }

@@ -202,7 +202,7 @@ mod tests {
         assert_eq!(why(b" \n"), Unfit::Empty);
         assert_eq!(why(b"/a\n/b\n"), Unfit::ManyLines);
         assert_eq!(why(b"\xff\xfe"), Unfit::Empty, "a byte-order mark alone");
-        assert!(why(b"/a\xff").to_string().contains("it must be UTF-8 text, and line 1"));
+        assert!(why(b"/a\xff").to_string().contains("it must be UTF-8 text, but line 1"));
         assert_eq!(why(&vec![b'a'; LIMIT_BYTES + 1]), Unfit::TooLong);
         for (said, words) in [
             (r#"{"git_rev": "1"}"#, "missing field `path`"),

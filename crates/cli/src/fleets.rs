@@ -79,7 +79,7 @@ impl Fleets {
             Err(error) if error.kind() == ErrorKind::NotFound => return Err(self.unknown(name)),
             text => text.map_err(failed("read", &file))?,
         };
-        let next = format!("`deployinator fleets add {name} --agent ADDRESS` writes it anew");
+        let next = format!("recreate it: `deployinator fleets add {name} --agent ADDRESS`");
         let broken =
             |why: &str| Failure::new(Exit::Usage, format!("read {}: {why}", file.display()), Some(&next));
         let known: Known = serde_json::from_str(&text).map_err(|error| broken(&error.to_string()))?;
@@ -89,8 +89,8 @@ impl Fleets {
     fn unknown(&self, name: &str) -> Failure {
         let known = self.names().unwrap_or_default();
         let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-        let next = format!("`deployinator fleets add {name} --agent ADDRESS` names one of its agents");
-        Failure::new(Exit::Usage, format!("no fleet is called {name:?} here; known: {known}"), Some(&next))
+        let next = format!("add it: `deployinator fleets add {name} --agent ADDRESS`");
+        Failure::new(Exit::Usage, format!("unknown fleet {name:?}; known fleets: {known}"), Some(&next))
     }
 
     /// Keeps a fleet under this name.
@@ -144,7 +144,7 @@ fn write(file: &Path, text: &str) -> Result<(), Failure> {
 
 fn failed(did: &str, path: &Path) -> impl Fn(io::Error) -> Failure {
     let what = format!("{did} {}", path.display());
-    let next = "mend that, or name agents with `--agent ADDRESS`";
+    let next = "fix that, or name agents with `--agent ADDRESS`";
     move |error| Failure::new(Exit::Usage, format!("{what}: {error}"), Some(next))
 }
 

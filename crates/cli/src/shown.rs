@@ -54,7 +54,7 @@ impl Shown {
     pub(crate) fn of_fleet(self, fleet: &str) -> Result<Self, Failure> {
         let absolute = |path: &Path| {
             std::path::absolute(path)
-                .map_err(|error| usage(format!("find {}: {error}", path.display()), "name the whole path"))
+                .map_err(|error| usage(format!("find {}: {error}", path.display()), "use an absolute path"))
         };
         match self {
             Self::Folder(folder) => absolute(&folder).map(Self::Folder),
@@ -91,12 +91,12 @@ pub(crate) fn credentials(
             Ok(of_key(shown, fleet, token, None, Some(file.clone()))?.trusting(pinned.to_vec()))
         }
         (Shown::Ca { .. }, None) => Err(usage(
-            "--tls ca: says who the agents are, not who you are",
+            "--tls ca: verifies the agents, but does not authenticate you",
             "add `--oidc github` or `--oidc env:VARIABLE`",
         )),
         (Shown::Aws { cluster: None, .. }, _) => Err(usage(
-            "--tls aws: for which cluster?",
-            "name the cluster, as cluster.name of its hosts has it: `--tls aws:CLUSTER`",
+            "--tls aws: a cluster name is required",
+            "use the cluster.name of its hosts: `--tls aws:CLUSTER`",
         )),
         (Shown::Aws { cluster: Some(cluster), role }, _)
             if token.is_none() || role.as_ref().is_some_and(|role| role.starts_with("arn:")) =>
@@ -114,13 +114,13 @@ pub(crate) fn credentials(
 pub(crate) fn unchecked_agents() -> Failure {
     let next =
         "add `--tls aws:CLUSTER/ARN` with the role of the hosts, or `--tls ca:FLEET:FILE` with their ca.crt";
-    usage("--oidc: how are the agents to be checked?", next)
+    usage("--oidc needs a way to verify the agents", next)
 }
 
 fn of_folder(folder: &Path, pinned: &[KeyId]) -> Result<Credentials, Failure> {
-    let next = "`deployinator ca person NAME` makes a folder with ca.crt, tls.crt and tls.key";
+    let next = "create a folder with ca.crt, tls.crt and tls.key: `deployinator ca person NAME`";
     let replace =
-        "the fleet needs a new CA, and you a certificate of it: see the guide's page on certificates";
+        "the fleet needs a new CA, and you need a certificate from it: see the guide's page on certificates";
     let credentials = Credentials::open(folder).map_err(|error| {
         usage(Chain(&error).to_string(), if error.is_expired_ca() { replace } else { next })
     })?;
@@ -141,15 +141,15 @@ fn of_key(
     aws: Option<Account>,
     ca: Option<PathBuf>,
 ) -> Result<Credentials, Failure> {
-    let next =
-        "set HOME or XDG_CONFIG_HOME to a folder that can be written: a key of your own is kept below it";
-    let folder =
-        Fleets::of_user().ok_or_else(|| usage("this user has no folder for a key", next))?.keys(fleet);
+    let next = "set HOME or XDG_CONFIG_HOME to a writable folder; your key is stored there";
+    let folder = Fleets::of_user()
+        .ok_or_else(|| usage("no configuration folder to store a key in", next))?
+        .keys(fleet);
     fs::create_dir_all(&folder)
-        .map_err(|error| usage(format!("make {}: {error}", folder.display()), next))?;
+        .map_err(|error| usage(format!("create {}: {error}", folder.display()), next))?;
     if let Some(ca) = &ca {
         tls::check_ca(ca)
-            .map_err(|error| usage(Chain(&error).to_string(), "name the ca.crt that the hosts have"))?;
+            .map_err(|error| usage(Chain(&error).to_string(), "use the same ca.crt as the hosts"))?;
     }
     // Agents remember who has a key, so another profile or job needs another one; and an agent that passed one check has not passed a stricter one.
     let who = (

@@ -52,7 +52,7 @@ async fn what_cannot_be_packed_says_why_and_leaves_nothing() {
     for (arguments, code, words) in [
         (&["pack", "none"][..], 5, "pack none: No such file"),
         (&["pack", "empty"], 5, "has no bin/serve"),
-        (&["pack", "dist", "--to", "dist/web.tar.zst"], 64, "would lie in the directory that it is made of"),
+        (&["pack", "dist", "--to", "dist/web.tar.zst"], 64, "would be inside the directory being packed"),
         (&["pack", "dist", "--to", "none/web.tar.zst"], 1, "write none: No such file"),
     ] {
         let said = typed(&folder, arguments).await;

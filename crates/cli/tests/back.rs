@@ -49,7 +49,7 @@ async fn to_a_named_release_is_a_push_of_it_whose_reason_names_it() {
     let said = rollback(&agent, &["--to", "dir-1", "--by", "ann", "--reason", "ugly"]).await;
     assert_eq!(said.code, Some(0), "{}", said.err);
     assert!(
-        said.out.starts_with("web goes back from dir-2222 to dir-1111\n"),
+        said.out.starts_with("web rolls back from dir-2222 to dir-1111\n"),
         "it is said first: {}",
         said.out
     );
@@ -70,7 +70,7 @@ async fn the_fleet_goes_by_itself_only_where_it_would_go_to_the_release_that_is_
     assert_eq!(asked(&busy), (vec!["dir-0000".to_owned()], 0));
     let busy = agent(Some(fleet::rollout())).await;
     let said = rollback(&busy, &[]).await;
-    contains(&said, &["gives up r42", "web goes back to dir-1111"]);
+    contains(&said, &["aborting r42", "web rolls back to dir-1111"]);
     assert_eq!(asked(&busy), (vec![], 1));
 }
 
@@ -86,7 +86,7 @@ async fn a_fleet_that_goes_back_already_is_not_asked_again() {
         assert_eq!(said.code, Some(0), "{}", said.err);
         contains(
             &said,
-            &["r42 takes web back to dir-0000 already", "`deployinator watch r42 --service web`"],
+            &["r42 is already moving web back to dir-0000", "`deployinator watch r42 --service web`"],
         );
         assert_eq!(asked(&agent), (vec![], 0));
     }
@@ -127,7 +127,8 @@ async fn an_agent_that_takes_no_id_is_told_where_the_release_came_from() {
     let changed = older("dir-3333").await;
     let said = rollback(&changed, &["--to", "dir-0000"]).await;
     assert_eq!((said.code, asked(&changed).0), (Some(5), vec!["dir-0000".to_owned()]));
-    for words in ["/srv/releases/dir-0000 is dir-3333 by now", "next: push a directory", "upgrade the agents"]
+    for words in
+        ["/srv/releases/dir-0000 now contains dir-3333", "next: push a directory", "upgrade the agents"]
     {
         assert!(said.err.contains(words), "{words:?} is not in {}", said.err);
     }

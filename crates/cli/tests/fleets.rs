@@ -23,7 +23,7 @@ async fn added(home: &Path, name: &str, agent: &FakeAgent) {
 async fn a_fleet_is_asked_by_its_name_and_the_one_in_use_without_any() {
     let home = tempfile::tempdir().unwrap();
     let (home, prod, other) = (home.path(), agent().await, agent().await);
-    assert!(typed(home, &["fleets", "list"]).await.out.contains("no fleet has a name here"));
+    assert!(typed(home, &["fleets", "list"]).await.out.contains("no fleets are saved"));
     added(home, "prod", &prod).await;
     let answers = typed(home, &["--fleet", "prod", "status"]).await;
     assert_eq!(answers.code, Some(0), "{}", answers.err);
@@ -48,7 +48,7 @@ async fn a_fleet_is_asked_by_its_name_and_the_one_in_use_without_any() {
     assert_eq!(typed(home, &["fleets", "remove", "prod"]).await.code, Some(0));
     let gone = typed(home, &["--fleet", "prod", "status"]).await;
     assert_eq!(gone.code, Some(64));
-    assert!(gone.err.contains("no fleet is called \"prod\" here; known: none"), "{}", gone.err);
+    assert!(gone.err.contains("unknown fleet \"prod\"; known fleets: none"), "{}", gone.err);
     assert!(!home.join(".config/deployinator/fleet").exists(), "it is in use no longer");
 }
 
@@ -58,9 +58,9 @@ async fn a_name_can_be_given_anew_and_what_cannot_be_read_says_how_to_go_on() {
     let (home, prod) = (home.path(), agent().await);
     added(home, "prod", &prod).await;
     for (arguments, code, says) in [
-        (&["fleets", "add", "test"][..], 64, "no agent is named"),
-        (&["fleets", "add", "../test", "--agent", "h9"], 64, "must be letters"),
-        (&["fleets", "use", "test"], 64, "known: prod"),
+        (&["fleets", "add", "test"][..], 64, "--agent is required"),
+        (&["fleets", "add", "../test", "--agent", "h9"], 64, "must be at most 63 letters"),
+        (&["fleets", "use", "test"], 64, "known fleets: prod"),
     ] {
         let said = typed(home, arguments).await;
         assert_eq!(said.code, Some(code), "{arguments:?}: {}", said.err);
@@ -72,7 +72,7 @@ async fn a_name_can_be_given_anew_and_what_cannot_be_read_says_how_to_go_on() {
     assert_eq!(broken.code, Some(64));
     assert!(broken.err.contains("`deployinator fleets add prod --agent ADDRESS`"), "{}", broken.err);
     assert_eq!(typed(home, &["explain"]).await.code, Some(0), "nobody is asked for that");
-    contains(&typed(home, &["fleets", "list"]).await, &["prod", "in use"]);
+    contains(&typed(home, &["fleets", "list"]).await, &["prod", "default"]);
     added(home, "prod", &prod).await;
     assert_eq!(typed(home, &["status"]).await.code, Some(0), "it is in use still");
 

@@ -46,7 +46,7 @@ async fn a_drain_is_about_every_service_that_the_host_declares_and_waits_until_i
     assert_eq!(said.code, Some(0), "{}{}", said.out, said.err);
     contains(
         &said,
-        &["h4 leaves web, api", "h4 web: waits for its turn", "h4 web: draining", "h4 is parked"],
+        &["draining h4 (web, api)", "h4 web: waiting for its turn", "h4 web: draining", "h4 is drained"],
     );
     let asked = asked(&agent);
     let [Operation::DrainServices(drain)] = &asked[..] else { panic!("{asked:?}") };
@@ -60,13 +60,13 @@ async fn a_wait_for_a_host_ends_at_its_time_out_and_when_somebody_wants_the_oppo
     let arguments = ["hosts", "drain", "h4", "--wait", "--timeout", "300ms"];
     let said = run(&[&with(vec![waits.clone()]).await], &arguments).await;
     assert_eq!(said.code, Some(75), "{}", said.err);
-    assert!(said.err.contains("still holds"), "{}", said.err);
+    assert!(said.err.contains("stays in effect"), "{}", said.err);
 
     let mut admitted = waits.clone();
     admitted.services[0].hosts[3].parked = None;
     let said = run(&[&with(vec![waits, admitted]).await], &["hosts", "drain", "h4", "--wait"]).await;
     assert_eq!(said.code, Some(1), "{}", said.err);
-    assert!(said.err.contains("the opposite"), "{}", said.err);
+    assert!(said.err.contains("reversed the request"), "{}", said.err);
 }
 
 #[tokio::test]
@@ -78,7 +78,11 @@ async fn a_time_out_of_a_wait_for_a_host_without_a_majority_ends_with_69_and_nam
         let arguments = ["hosts", verb, "h4", "--wait", "--timeout", "1s"];
         let said = run(&[&with(vec![waits.clone(), away.clone()]).await], &arguments).await;
         assert_eq!(said.code, Some(69), "{verb}: {}{}", said.out, said.err);
-        assert!(said.err.contains("no answer from h2") && said.err.contains("still holds"), "{}", said.err);
+        assert!(
+            said.err.contains("no answer from h2") && said.err.contains("stays in effect"),
+            "{}",
+            said.err
+        );
     }
 }
 
@@ -100,5 +104,5 @@ async fn a_time_out_while_a_question_has_no_answer_ends_with_69_and_says_so() {
     let silent = FakeAgent::start(Script { statuses, silent: true, ..Script::default() }).await;
     let said = run(&[&silent], &["hosts", "drain", "h4", "--wait", "--timeout", "2s"]).await;
     assert_eq!(said.code, Some(69), "{}{}", said.out, said.err);
-    assert!(said.err.contains("no answer for") && said.err.contains("still holds"), "{}", said.err);
+    assert!(said.err.contains("no answer for") && said.err.contains("stays in effect"), "{}", said.err);
 }

@@ -69,7 +69,7 @@ fn end() -> Ended {
         rollback: Some(50),
         rollback_outcome: Some(Outcome::Completed.into()),
         reason: "h1: exited with code 3".into(),
-        next: "mend the release and push it again; this one is quarantined".into(),
+        next: "fix the release and push it again; this one is quarantined".into(),
         failures: vec![fleet::on_h1(Some("dir-2222"))],
         ..Ended::default()
     }

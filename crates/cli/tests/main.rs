@@ -6,6 +6,7 @@ mod fleets;
 mod hosts;
 mod json;
 mod operating;
+mod screens;
 mod support;
 mod typed;
 mod waiting;

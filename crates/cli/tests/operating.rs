@@ -27,7 +27,7 @@ async fn a_pause_says_what_stays_as_it_is_and_how_to_go_on() {
         &said,
         &[
             "paused r42 of web while rolling",
-            "finish or go back by themselves: h2 (probing)",
+            "finish or roll back their current change: h2 (probing)",
             "1 of 3 hosts stay on the new release",
             "`deployinator resume --service web`",
             "`deployinator abort --service web`",
@@ -58,7 +58,7 @@ async fn an_abort_names_the_roll_back_and_offers_to_watch_it() {
     assert_eq!(said.code, Some(0), "{}", said.err);
     contains(
         &said,
-        &["gave up r42 of web: r50 takes 2 hosts back to dir-1111", "`deployinator watch r42 --service web`"],
+        &["aborted r42 of web: r50 rolls 2 hosts back to dir-1111", "`deployinator watch r42 --service web`"],
     );
 }
 
@@ -68,7 +68,7 @@ async fn an_abort_that_leaves_the_hosts_says_that_the_fleet_is_mixed() {
     (after.services[0].active, after.services[0].mixed) = (None, true);
     let agent = with(vec![fleet::status(), after]).await;
     let said = run(&[&agent], &["abort", "--leave", "--service", "web"]).await;
-    contains(&said, &["the fleet is mixed", "push the release"]);
+    contains(&said, &["hosts run different releases", "push the release"]);
     let asked = asked(&agent);
     assert!(matches!(&asked[..], [Operation::Abort(abort)] if abort.leave), "{asked:?}");
 }
@@ -92,14 +92,14 @@ async fn what_replaces_evidence_is_refused_without_a_reason_and_without_a_confir
         assert_eq!(said.code, Some(64), "{arguments:?} with an empty reason: {}", said.err);
         let said = run(&[&agent], &[arguments, &["--reason", "it burned"]].concat()).await;
         assert_eq!(said.code, Some(64), "{arguments:?} without a confirmation: {}", said.err);
-        for words in ["your word replaces", "--yes", "next: "] {
+        for words in ["make sure that", "--yes", "next: "] {
             assert!(said.err.contains(words), "{arguments:?}: no {words:?} in {}", said.err);
         }
         assert!(agent.script().operated.is_empty(), "{arguments:?} was asked all the same");
         let said = run(&[&agent], &[arguments, &["--reason", "it burned", "--yes"]].concat()).await;
         assert_eq!(said.code, Some(0), "{arguments:?}: {}", said.err);
         assert_eq!(agent.script().operated.len(), 1, "{arguments:?}");
-        assert!(said.err.contains("your word replaces"), "it is said to whoever is sure, too: {}", said.err);
+        assert!(said.err.contains("make sure that"), "it is said to whoever is sure, too: {}", said.err);
     }
 }
 
@@ -113,7 +113,7 @@ async fn breaking_a_slot_tells_what_the_holder_does_and_which_promise_is_at_stak
     {
         assert!(said.err.contains(words), "{words:?} is not in {}", said.err);
     }
-    contains(&said, &["the slot of h2 for web is free"]);
+    contains(&said, &["released the slot of h2 for web"]);
     let lock = Some(v1::break_lock_request::Lock::SlotOf("h2".into()));
     // The grant that was shown, and no other.
     let expected_fence = Some(v1::Fence { incarnation: 1, revision: 44 });
@@ -122,11 +122,7 @@ async fn breaking_a_slot_tells_what_the_holder_does_and_which_promise_is_at_stak
 
     let arguments = ["locks", "break", "--migration", "--service", "web", "--reason", "gone", "--yes"];
     let said = run(&[&agent], &arguments).await;
-    assert!(
-        said.err.contains("if h2 is alive, bin/migrate may still run there: the next migration"),
-        "{}",
-        said.err
-    );
+    assert!(said.err.contains("if bin/migrate is still running on h2, the next migration"), "{}", said.err);
     contains(
         &said,
         &["unknown", "`deployinator migration resolve dir-2222 succeeded|failed|retry --service web"],
@@ -163,7 +159,7 @@ async fn the_list_of_locks_has_holder_fence_release_and_what_would_free_them() {
             "2026-11-21 03:04:05",
         ],
     );
-    contains(&said, &["until h2 is back or terminated", "parked for 43 s", "`deployinator hosts admit h4`"]);
+    contains(&said, &["until h2 is back or terminated", "drained for 43 s", "`deployinator hosts admit h4`"]);
 
     let mut free = fleet::status();
     free.services[0].migration_lock = None;
@@ -186,7 +182,7 @@ async fn migrations_and_quarantines_are_listed_with_how_to_go_on() {
     let said = run(&[&agent().await], &["migration", "show", "dir-1111"]).await;
     assert!(!said.out.contains("dir-2222"), "{}", said.out);
     let said = run(&[&agent().await], &["migration", "show", "wbe"]).await;
-    assert_eq!((said.code, said.out.contains("no migration is known")), (Some(0), false), "{}", said.out);
+    assert_eq!((said.code, said.out.contains("no migrations")), (Some(0), false), "{}", said.out);
     contains(&said, &["\"wbe\" is neither a service nor a release with a migration; services: web"]);
     let said = run(&[&agent().await], &["quarantine", "list"]).await;
     contains(&said, &["dir-0bad", "r30", "failed on h1: exited with code 3"]);
@@ -202,7 +198,7 @@ async fn a_policy_that_is_shown_can_be_set() {
     std::fs::write(&file, &said.out).unwrap();
     let said = run(&[&agent], &["policy", "set", file.to_str().unwrap(), "--service", "web"]).await;
     assert_eq!(said.code, Some(0), "{}", said.err);
-    contains(&said, &["r42, which is under way"]);
+    contains(&said, &["r42, which is in progress"]);
     let asked = asked(&agent);
     let [Operation::SetPolicy(set)] = &asked[..] else { panic!("{asked:?}") };
     assert_eq!(set.policy.unwrap(), model::Policy::default().into());
@@ -216,10 +212,7 @@ async fn a_policy_that_is_shown_can_be_set() {
 #[tokio::test]
 async fn the_cluster_is_shown_with_who_must_answer() {
     let said = run(&[&agent().await], &["cluster", "show"]).await;
-    contains(
-        &said,
-        &["cluster c1", "leader h1", "3 voters, of which 2 must answer; 4 hosts", "h2.5f1d", "silent"],
-    );
+    contains(&said, &["cluster c1", "leader h1", "3 voters (quorum 2), 4 hosts", "h2.5f1d", "silent"]);
 }
 
 #[tokio::test]
@@ -268,7 +261,7 @@ async fn a_refusal_ends_with_five_and_a_lost_answer_with_69_and_where_to_look() 
         Script { refusal: Some(refusal::answer_lost("nobody saw it committed")), ..Script::default() };
     let said = run(&[&FakeAgent::start(script).await], &["pause", "--service", "web"]).await;
     assert_eq!(said.code, Some(69), "{}", said.err);
-    assert!(said.err.contains("it may still be done"), "{}", said.err);
+    assert!(said.err.contains("the result is unknown"), "{}", said.err);
     assert!(said.err.contains("`deployinator events --service web`"), "{}", said.err);
 }
 
@@ -286,7 +279,7 @@ async fn the_status_says_each_hold_once_and_first_what_needs_a_person() {
     let fetching: Vec<_> = ["h1", "h3", "h4"].map(hold).into();
     service.holds.splice(0..0, fetching);
     let said = run(&[&with(vec![status]).await], &["status"]).await;
-    contains(&said, &["h1 fetches the release; the same of h3, h4"]);
+    contains(&said, &["h1 fetches the release; also h3, h4"]);
     assert_eq!(said.out.matches("fetches the release").count(), 1, "{}", said.out);
     let at = |words: &str| said.out.find(words).unwrap();
     assert!(at("h2 is silent and holds a slot") < at("fetches the release"), "{}", said.out);

@@ -115,7 +115,7 @@ async fn words_of_newer_agents_are_told_by_their_number() {
     let agent = with(vec![newer]).await;
     let said = run(&[&agent], &["status"]).await;
     assert_eq!(said.code, Some(0), "{}{}", said.out, said.err);
-    contains(&said, &["99 (which", "100 (which", "101 (which", "102 (which"]);
+    contains(&said, &["99 (unknown", "100 (unknown", "101 (unknown", "102 (unknown"]);
     let said = run(&[&agent], &["status", "--output", "json"]).await;
     assert_eq!(said.code, Some(0), "{}{}", said.out, said.err);
     contains(&said, &[r#""why":"99""#, r#""state":"100""#, r#""availability":"101""#, r#""phase":"102""#]);
@@ -124,7 +124,7 @@ async fn words_of_newer_agents_are_told_by_their_number() {
     let agent = FakeAgent::start(Script { preview: Some(Ok(preview)), ..Script::default() }).await;
     let said = run(&[&agent], &["push", ".", "web", "--dry-run"]).await;
     assert_eq!(said.code, Some(1), "a code that is not known is a failure: {}{}", said.out, said.err);
-    contains(&said, &["would end: 99 (which"]);
+    contains(&said, &["would end: 99 (unknown"]);
     let said = run(&[&agent], &["push", ".", "web", "--dry-run", "--output", "json"]).await;
     assert_eq!(said.code, Some(1), "{}{}", said.out, said.err);
     contains(&said, &[r#""exit_code":1,"#]);
@@ -140,12 +140,12 @@ async fn pushing_what_runs_says_so_and_names_nothing_to_follow() {
     };
     let said = run(&[&FakeAgent::start(script()).await], &["push", ".", "web"]).await;
     assert_eq!(said.code, Some(0), "{}", said.err);
-    contains(&said, &["web runs dir-1111 already: r30 has completed"]);
+    contains(&said, &["web already runs dir-1111: r30 has completed"]);
     assert!(!said.out.contains("follow it"), "{}", said.out);
     let under_way = Script {
         push: Some(Ok(PushResponse { rollout: 42, joined: true, release: release.clone(), after: None })),
         ..script()
     };
     let said = run(&[&FakeAgent::start(under_way).await], &["deploy", ".", "web"]).await;
-    contains(&said, &["joined rollout r42", "follow it with `deployinator watch r42 --service web`"]);
+    contains(&said, &["joined rollout r42", "follow it: `deployinator watch r42 --service web`"]);
 }

@@ -71,7 +71,7 @@ async fn a_roll_back_is_followed_and_the_last_lines_of_the_failure_are_shown() {
     let agent = agent(vec![event(8, failed), wave(9), Play::Say(Item::Ended(last))]).await;
     let said = run(&[&agent], &WATCH).await;
     assert_eq!(said.code, Some(1), "{}{}", said.out, said.err);
-    assert!(said.out.contains("roll back r9: completed"), "{}", said.out);
+    assert!(said.out.contains("rollback r9: completed"), "{}", said.out);
     assert!(said.out.contains("exited with code 3"), "{}", said.out);
     assert!(said.out.contains("│ line 40") && said.out.contains("│ line 26"), "{}", said.out);
     assert!(!said.out.contains("│ line 25"), "{}", said.out);
@@ -114,7 +114,7 @@ async fn the_timeout_gives_up_and_says_that_the_rollout_goes_on() {
     let agent = agent(vec![wave(8), Play::Stay]).await;
     let said = run(&[&agent], &[&WATCH[..], &["--timeout", "300ms"]].concat()).await;
     assert_eq!(said.code, Some(75), "{}{}", said.out, said.err);
-    assert!(said.err.contains("the rollout goes on"), "{}", said.err);
+    assert!(said.err.contains("the rollout continues"), "{}", said.err);
 }
 
 #[tokio::test]
@@ -129,7 +129,7 @@ async fn ctrl_c_leaves_the_rollout_going_and_says_so() {
     rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
     let said = ended(child).await;
     assert_eq!(said.code, Some(130), "{}", said.err);
-    assert!(said.err.contains("the rollout goes on"), "{}", said.err);
+    assert!(said.err.contains("the rollout continues"), "{}", said.err);
 }
 
 #[tokio::test]
@@ -198,7 +198,7 @@ async fn what_is_refused_ends_with_five_and_the_next_step() {
     let said = run(&[&agent], &["push", dir.path().to_str().unwrap(), "--service", "web", "--wait"]).await;
     assert_eq!(said.code, Some(5), "{}", said.err);
     assert!(said.err.contains("release abc is quarantined: exited"), "{}", said.err);
-    assert!(said.err.contains("quarantine release abc"), "{}", said.err);
+    assert!(said.err.contains("quarantine lift abc"), "{}", said.err);
 
     let missing = dir.path().join("missing");
     let said = run(&[&agent], &["push", missing.to_str().unwrap(), "--service", "web"]).await;
@@ -260,7 +260,11 @@ async fn until_canary_ends_with_zero_while_the_rollout_goes_on() {
     let agent = agent(vec![canary_soaked(), past_canary(RolloutWord::Rolling), Play::Stay]).await;
     let said = run(&[&agent], &push).await;
     assert_eq!(said.code, Some(0), "{}{}", said.out, said.err);
-    assert!(said.out.contains("r7 goes on: `deployinator watch r7 --service web`"), "{}", said.out);
+    assert!(
+        said.out.contains("r7 continues; follow it: `deployinator watch r7 --service web`"),
+        "{}",
+        said.out
+    );
 
     let failed = self::agent(vec![the_end(Outcome::RolledBack)]).await;
     assert_eq!(run(&[&failed], &push).await.code, Some(1), "it failed before the canary wave had soaked");

@@ -26,7 +26,7 @@ fn check(kind: &'static str, value: &str) -> Result<(), InvalidId> {
     } else if value.len() > NAME_LIMIT_BYTES {
         "must be at most 63 bytes long"
     } else if !value.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.')) {
-        "may hold only letters, digits, `-`, `_` and `.`"
+        "may contain only letters, digits, `-`, `_` and `.`"
     } else if !value.starts_with(|c: char| c.is_ascii_alphanumeric()) {
         "must start with a letter or a digit"
     } else {

@@ -56,7 +56,7 @@ impl Signature {
     pub fn check_form(&self) -> Result<(), &'static str> {
         check_content(&self.content)?;
         if SIGNATURE_LIMIT_BYTES < self.armored.len() {
-            return Err("a signature may have 4096 bytes at most");
+            return Err("a signature must be at most 4096 bytes long");
         }
         if !self.armored.starts_with("-----BEGIN SSH SIGNATURE-----") {
             return Err("a signature must be the output of `ssh-keygen -Y sign`");
@@ -71,7 +71,7 @@ impl Signature {
 /// It is not.
 pub fn check_content(content: &str) -> Result<(), &'static str> {
     let fits = (1..=255).contains(&content.len()) && content.bytes().all(|byte| byte.is_ascii_graphic());
-    if fits { Ok(()) } else { Err("the content must be a digest: one word of 255 characters at most") }
+    if fits { Ok(()) } else { Err("the content must be a digest: one word of at most 255 characters") }
 }
 
 /// Who has signed so far, if a host's reason for not staging a release is that too few have.

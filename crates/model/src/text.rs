@@ -7,16 +7,16 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NotText {
     /// Neither UTF-8 nor marked as anything else.
-    #[error("must be UTF-8 text, and line {line} is in another encoding: save it as UTF-8")]
+    #[error("must be UTF-8 text, but line {line} is in another encoding: save it as UTF-8")]
     Encoding {
         /// Where the first byte stands that is none of UTF-8; counts from 1.
         line: usize,
     },
     /// It begins with the mark of UTF-16, and is none.
-    #[error("must be UTF-8 text; it is marked as UTF-16, and is damaged: save it as UTF-8")]
+    #[error("must be UTF-8 text, but is damaged UTF-16: save it as UTF-8")]
     Damaged,
     /// Every other byte is zero.
-    #[error("must be UTF-8 text, and looks like UTF-16 without a byte-order mark: save it as UTF-8")]
+    #[error("must be UTF-8 text, but looks like UTF-16 without a byte-order mark: save it as UTF-8")]
     Unmarked,
 }
 

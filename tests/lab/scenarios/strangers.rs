@@ -48,7 +48,7 @@ async fn s17_only_people_of_the_account_and_instances_of_the_fleet_are_let_in() 
         let thief = || NewKey::session("host", &first);
         for (who, words, code, says) in [
             (NewKey::user("engineer"), "whoami", 0, "engineer, admin"),
-            (NewKey::user("guest"), "status", 0, "steady on"),
+            (NewKey::user("guest"), "status", 0, "rollout slots"),
             (NewKey::user("guest"), "restart web", 5, "aws.guest is known here as viewer"),
             (thief(), "status", 5, "and this comes from"),
             (thief().of_account(ELSEWHERE), "status", 5, ELSEWHERE),

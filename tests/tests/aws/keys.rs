@@ -1,4 +1,4 @@
-//! Hosts and people that are known by AWS: the life of their keys.
+//! Hosts and people that are authenticated by AWS: the life of their keys.
 
 use std::{
     fs::{self, File},
@@ -162,7 +162,7 @@ async fn without_sts_keys_are_renewed_and_known_everywhere_and_a_certificate_get
     let mut job = world.user(&[("DEPLOYINATOR_TLS", &hosts), ("DEPLOYINATOR_OIDC", "github")]);
     job.extend(world.issuer.github_environment(&[("repository_id", "7")]));
     ends_with(&world.stage, &job, 1, "whoami", (0, "ci, deployer")).await?;
-    ends_with(&world.stage, &job, 1, &format!("whoami --tls {hosts}2"), (5, "--tls names another one"))
+    ends_with(&world.stage, &job, 1, &format!("whoami --tls {hosts}2"), (5, "--tls names another role"))
         .await?;
     let thief = world.cloud.control.make_key(&NewKey::session("host", "engineer")).await?;
     let token = thief.token.unwrap_or_default();
@@ -173,7 +173,7 @@ async fn without_sts_keys_are_renewed_and_known_everywhere_and_a_certificate_get
     ]);
     ends_with(&world.stage, &thief, 1, "whoami", (5, "its session is named")).await?;
     let calls = world.sts_calls().await?;
-    ends_with(&world.stage, &world.admin, 0, "status", (0, "steady on")).await?;
+    ends_with(&world.stage, &world.admin, 0, "status", (0, "rollout slots")).await?;
     assert_eq!(world.sts_calls().await?, calls, "a known key costs no call");
 
     world.cloud.control.add_fault(&Fault::of("sts:*", FaultKind::Unavailable)).await?;
@@ -197,9 +197,15 @@ async fn without_sts_keys_are_renewed_and_known_everywhere_and_a_certificate_get
     world.push(&world.admin, 0, "release-2").await?;
 
     let key = world.key(5).await?;
-    ends_with(&world.stage, &world.admin, 5, &format!("whoami --agent-key {key}"), (0, "known by aws"))
-        .await?;
-    ends_with(&world.stage, &[], 0, "whoami", (0, "known by certificate")).await?;
+    ends_with(
+        &world.stage,
+        &world.admin,
+        5,
+        &format!("whoami --agent-key {key}"),
+        (0, "authenticated by aws"),
+    )
+    .await?;
+    ends_with(&world.stage, &[], 0, "whoami", (0, "authenticated by certificate")).await?;
     println!("{}", ends_with(&world.stage, &[], 5, "whoami", (5, &format!("--agent-key {key}"))).await?);
     ends_with(&world.stage, &[], 5, &format!("cluster require-tls --agent-key {key}"), (0, "")).await?;
 

@@ -66,7 +66,7 @@ async fn a_ban_ends_streams_on_voters_and_followers_and_only_root_on_a_voter_lif
     };
     as_root(follower, "ban lift --person ann", (5, "only on a voter")).await?;
     as_root(voter, "ban add --person guest", (5, "this needs admin")).await?;
-    as_root(voter, "ban lift --person anne", (5, "there is none")).await?;
+    as_root(voter, "ban lift --person anne", (5, "no such ban")).await?;
     let leader = show(&stage, voter).await?.leader;
     let other = *voters
         .iter()

@@ -30,7 +30,7 @@ async fn expiries_are_announced_and_a_ca_is_replaced_without_locking_anyone_out(
         done(&stage, &[], &format!("ca new demo --ca {}/{name}", dir.display())).await?;
     }
     let person = format!("person {}", trust::PERSON);
-    ensure!(ca(&stage, "host h1 --days 3650", "old", "out").await?.contains("the CA expires first"));
+    ensure!(ca(&stage, "host h1 --days 3650", "old", "out").await?.contains("the CA expires earlier"));
     ca(&stage, "host h2 --days 29", "old", "out").await?;
     ca(&stage, &format!("{person} --days 29"), "old", "out").await?;
     install("out", &["ca.crt", "tls.crt", "tls.key"])?;

@@ -24,8 +24,8 @@ async fn a_role_counts_for_its_services_and_only_if_the_leader_gives_it_too() ->
     stage.wait_at(door, "its roles differ", |status| status.other_roles == [name.as_str()]).await?;
 
     for (who, arguments, end) in [
-        ("bob", "status", (0, "1 with other roles than the leader")),
-        ("bob", "whoami", (0, "bob, admin of web, known by certificate")),
+        ("bob", "status", (0, "1 with roles that differ from the leader's")),
+        ("bob", "whoami", (0, "bob, admin of web, authenticated by certificate")),
         ("bob", "restart web", (0, "")),
         ("bob", "restart db", (5, "bob is known here as admin of web, and this needs deployer of db")),
         ("bob", "cluster require-tls", (5, "this needs admin of all services")),
@@ -71,7 +71,7 @@ async fn a_job_pushes_with_its_token_which_is_of_no_use_to_anyone_afterwards() -
     let push = format!("push {} --service web --wait", stage.release(&Recipe::good("release-2"))?);
     for (who, at, arguments, end) in [
         (job("runner", "github", issuer.github_environment(&main)), door, &*push, (0, "completed")),
-        (gitlab("runner", &token), door, "whoami", (0, "ci, deployer, known by oidc")),
+        (gitlab("runner", &token), door, "whoami", (0, "ci, deployer, authenticated by oidc")),
         (gitlab("runner", &token), third, "restart web", (0, "")),
         (gitlab("runner", &token), third, "hosts drain h1", (5, "this needs operator")),
         (gitlab("thief", &token), third, "status", (5, "token was used before")),

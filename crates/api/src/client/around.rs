@@ -104,7 +104,7 @@ impl Client {
             tries.attempts.push(self.agents.attempt(agent, reason));
         }
         for agent in waiting {
-            tries.attempts.push(self.agents.attempt(agent, "not tried, as the time was up"));
+            tries.attempts.push(self.agents.attempt(agent, "not tried: timed out"));
         }
         Err(tries.error(attempted))
     }

@@ -65,7 +65,7 @@ impl Client {
     /// It does not know him, or no agent answers.
     pub async fn who_am_i(&self) -> Result<v1::WhoAmIResponse, ClientError> {
         let call = async |mut wire: Wire<Signing>| wire.who_am_i(v1::WhoAmIRequest {}).await;
-        self.call(Attempted::question(Call::WhoAmI, "say who asks".into()), call).await
+        self.call(Attempted::question(Call::WhoAmI, "identify the caller".into()), call).await
     }
 
     /// The banned people, hosts and keys.
@@ -82,7 +82,7 @@ impl Client {
     /// # Errors
     /// The agent does not have the release, or no agent answers.
     pub async fn statement(&self, asked: v1::StatementRequest) -> Result<v1::StatementResponse, ClientError> {
-        let what = format!("ask what to sign for {}", asked.release);
+        let what = format!("get the statement to sign for {}", asked.release);
         let call = async |mut wire: Wire<Signing>| wire.statement(asked.clone()).await;
         self.call(Attempted::question(Call::Statement, what), call).await
     }
@@ -198,7 +198,7 @@ impl Client {
             // Cut off in the middle of its own search for a leader, an agent could no longer say that it has not done it.
             let too_late = repeat != Repeat::Question && tries.no_quorum.is_some() && left < SEARCH;
             if left.is_zero() || too_late {
-                tries.attempts.push(self.agents.attempt(agent, "not tried, as the time was up"));
+                tries.attempts.push(self.agents.attempt(agent, "not tried: timed out"));
                 continue;
             }
             let share = left / u32::try_from(in_turn.len()).unwrap_or(u32::MAX).saturating_sub(turn).max(1);

@@ -30,7 +30,7 @@ pub enum ClientError {
         attempts: Vec<Attempt>,
     },
     /// Agents answer, but no majority of voters is there.
-    #[error("{attempted}: {reason} (says {address})")]
+    #[error("{attempted}: {reason} (reported by {address})")]
     NoQuorum {
         /// What was attempted.
         attempted: String,
@@ -56,7 +56,7 @@ pub enum ClientError {
         next: Option<String>,
     },
     /// It was sent, and the answer was lost: it may still be done.
-    #[error("{attempted}: it may still be done; the answer of {address} was lost: {reason}")]
+    #[error("{attempted}: the result is unknown; the response from {address} was lost: {reason}")]
     AnswerLost {
         /// What was attempted.
         attempted: String,
@@ -87,22 +87,22 @@ impl ClientError {
         match self {
             Self::Refused { next, .. } | Self::NoQuorum { next, .. } => next.clone(),
             Self::Unreachable { .. } => Some(
-                "name agents that are up with --agent or DEPLOYINATOR_AGENTS; any of the fleet will do"
+                "name a running agent with --agent or DEPLOYINATOR_AGENTS; any agent of the fleet will do"
                     .into(),
             ),
             Self::AnswerLost { look, again: false, .. } => {
-                Some(format!("look at {look} before you ask again: what was done once would be done twice"))
+                Some(format!("a retry could apply it twice, so check first: {look}"))
             }
             Self::AnswerLost { look, again: true, .. } => {
-                Some(format!("ask again, which is the same as asking once, or look at {look}"))
+                Some(format!("it is safe to retry, or check the result: {look}"))
             }
         }
     }
 }
 
 /// What somebody can do whom the agents do not know.
-pub const SHOW_WHO_YOU_ARE: &str =
-    "show who you are with `--tls`: a folder that `deployinator ca person NAME` made, or aws:CLUSTER";
+pub const SHOW_WHO_YOU_ARE: &str = "authenticate with `--tls FOLDER` or `--tls aws:CLUSTER`; to create the folder: \
+     `deployinator ca person NAME`";
 
 fn list(attempts: &[Attempt]) -> String {
     if attempts.is_empty() {
@@ -161,7 +161,7 @@ pub(super) fn meaning(status: &tonic::Status) -> Meaning {
         }
         (None, Code::Unimplemented) => {
             let next =
-                Some("the agent does not know this call: update it, or use an older command line".into());
+                Some("the agent does not support this call: upgrade it, or use an older command line".into());
             Meaning::No { reason: reason(), exit: Exit::Rejected, next }
         }
         (None, _) => Meaning::No { reason: reason(), exit: Exit::Rejected, next },

@@ -29,10 +29,12 @@ impl Client {
                     None => (),
                 }
             }
-            let about = about.ok_or_else(|| Status::unavailable("the answer does not say what it is"))?;
+            let about = about.ok_or_else(|| Status::unavailable("the response has no backup header"))?;
             if usize::try_from(about.bytes).ok() != Some(file.len()) {
                 let (got, of) = (file.len(), about.bytes);
-                return Err(Status::unavailable(format!("the backup was cut off: {got} of {of} bytes came")));
+                return Err(Status::unavailable(format!(
+                    "the backup is truncated: received {got} of {of} bytes"
+                )));
             }
             Ok(Response::new((about, file)))
         };
@@ -50,7 +52,7 @@ impl Client {
         backup: Option<&[u8]>,
     ) -> Result<v1::ClusterRecoverResponse, ClientError> {
         let attempted = if asked.dry_run {
-            Attempted::question(Call::ClusterRecover, "look what a recovery would do".to_owned())
+            Attempted::question(Call::ClusterRecover, "preview the recovery".to_owned())
         } else {
             let (what, look) = ("rebuild the cluster".to_owned(), "`deployinator cluster show`".to_owned());
             Attempted::change(Call::ClusterRecover, what, look)

@@ -29,10 +29,10 @@ const FIRST: Duration = Duration::from_secs(2);
 const NEWS: Duration = Duration::from_secs(5);
 
 /// What to do when there is no quorum.
-const QUORUM_NEXT: &str =
-    "the rollout goes on once a majority of the voters is back; `deployinator status` names who is missing";
+const QUORUM_NEXT: &str = "the rollout continues when a majority of the voters is back; see which are missing: \
+     `deployinator status`";
 /// What to do when an agent has yet to see the rollout. It may be alone in that.
-const BEHIND_NEXT: &str = "this says nothing about the rollout: watch it at another agent, with --agent";
+const BEHIND_NEXT: &str = "the rollout may still be running: watch it through another agent, with --agent";
 
 /// What comes next from a stream.
 #[derive(Debug, Clone, PartialEq)]
@@ -368,7 +368,7 @@ impl<S: Source> Resuming<S> {
         left: Duration,
     ) -> Result<Result<Streaming<S::Message>, Attempt>, ClientError> {
         if left.is_zero() {
-            return Ok(Err(self.client.agents.attempt(agent, "not tried, as the time was up")));
+            return Ok(Err(self.client.agents.attempt(agent, "not tried: timed out")));
         }
         let wire = match self.client.agents.connect(agent, left).await {
             Ok(wire) => wire,

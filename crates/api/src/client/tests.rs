@@ -87,7 +87,7 @@ async fn a_refusal_is_final_and_keeps_its_next_step() {
     let error = client(&[no.address(), other.address()]).push(push()).await.unwrap_err();
     assert_eq!(error.exit(), Exit::Rejected);
     assert_eq!(error.to_string(), "push /srv/web to web: release abc is quarantined: exited");
-    assert!(error.next().unwrap().contains("quarantine release abc"));
+    assert!(error.next().unwrap().contains("quarantine lift abc"));
     assert!(other.script().pushed.is_empty(), "another agent was asked after a refusal");
 }
 
@@ -118,7 +118,7 @@ async fn a_roll_back_whose_answer_is_lost_is_not_sent_again() {
     let client = client(&[lost.address(), other.address()]);
     let error = client.rollback(&"web".parse().unwrap(), Default::default(), None).await.unwrap_err();
     assert!(matches!(error, ClientError::AnswerLost { again: false, .. }), "{error:?}");
-    assert!(error.to_string().contains("it may still be done"), "{error}");
+    assert!(error.to_string().contains("the result is unknown"), "{error}");
     assert!(error.next().unwrap().contains("`deployinator history --service web`"), "{error:?}");
     assert_eq!(error.exit(), Exit::Unavailable);
     assert!(other.script().rolled_back.is_empty(), "it was sent to another agent");

@@ -63,12 +63,12 @@ fn text(field: &str, value: String, limit_bytes: usize) -> Result<String, Invali
     if value.len() <= limit_bytes {
         return Ok(value);
     }
-    Err(Invalid::new(field, format!("must be at most {limit_bytes} bytes long, and has {}", value.len())))
+    Err(Invalid::new(field, format!("must be at most {limit_bytes} bytes long, but is {}", value.len())))
 }
 
 /// Takes a message that must be there.
 pub(crate) fn needed<T>(field: &str, value: Option<T>) -> Result<T, Invalid> {
-    value.ok_or_else(|| Invalid::new(field, "must be present"))
+    value.ok_or_else(|| Invalid::new(field, "is required"))
 }
 
 /// Reads a message that must be there.

@@ -25,7 +25,7 @@ fn what_is_too_long_or_too_large_is_refused_with_its_field() {
         (v1::PushRequest { service: long.clone(), ..push() }, "service: "),
         (
             v1::PushRequest { source: long.clone(), ..push() },
-            "source: must be at most 4096 bytes long, and has 5242880",
+            "source: must be at most 4096 bytes long, but is 5242880",
         ),
         (v1::PushRequest { by: by(&long, ""), ..push() }, "by.name: must be at most 256 bytes long"),
         (v1::PushRequest { by: by("", &long), ..push() }, "by.reason: must be at most 2048 bytes long"),
@@ -98,5 +98,5 @@ fn words_are_the_same_on_the_wire_and_in_the_model() {
         assert_eq!(crate::word::<v1::HostPhase>(phase.write()), phase.word());
     }
     assert_eq!(Verdict::read("verdict", Verdict::Retry.write()), Ok(Verdict::Retry));
-    assert!(Verdict::read("verdict", 0).unwrap_err().to_string().contains("must be given"));
+    assert!(Verdict::read("verdict", 0).unwrap_err().to_string().contains("is required"));
 }

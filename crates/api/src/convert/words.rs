@@ -45,7 +45,7 @@ macro_rules! given {
             fn read(field: &str, raw: i32) -> Result<Self, Invalid> {
                 match <$wire>::try_from(raw) {
                     $(Ok(<$wire>::$theirs) => Ok(Self::$ours),)+
-                    Ok(_) => Err(Invalid::new(field, "must be given")),
+                    Ok(_) => Err(Invalid::new(field, "is required")),
                     Err(_) => Err(Invalid::new(field, format!("{raw} is not known to this version"))),
                 }
             }

@@ -70,18 +70,18 @@ pub(super) async fn rollback(context: &mut Context, args: Rollback) -> Result<u8
         }
         if let Some(pushed) = newer.find(|it| is_plain && it.kind() == RolloutKind::Push && !goes_back(it)) {
             let text = format!(
-                "roll back {service}: {} was pushed at the same moment, and nothing was changed",
+                "roll back {service}: {} was pushed at the same time; nothing was changed",
                 RolloutId(pushed.id)
             );
             return Err(Failure::new(
                 Exit::Rejected,
                 text,
-                Some(&format!("look at `deployinator status {service}`, then decide again")),
+                Some(&format!("check the new state before you retry: `deployinator status {service}`")),
             ));
         }
         // Another caller was first. Leaving the same release again is what this one meant; going one further back is not.
         from = from.or(meant.filter(|_| is_plain));
-        context.printer.going(&format!("{service} has changed meanwhile"));
+        context.printer.going(&format!("{service} changed in the meantime"));
     }
 }
 
@@ -160,17 +160,17 @@ async fn push(
         answer => return Ok(answer?),
     }
     let push = PushRequest { source: source.clone(), ..push };
-    let what = format!("roll back {service} to {id}: the agent knows it only by where it came from");
+    let what = format!("roll back {service} to {id}: the agent can only find it by its source");
     let found = context.client.preview_push(push.clone()).await.map_err(|error| {
         let Failure { exit, text, next } = error.into();
         Failure { exit, text: format!("{what}: {text}"), next }
     })?;
     let found = found.release.unwrap_or_default().id;
     if found != *id {
-        let next = "push a directory with the content that it had, or upgrade the agents first";
+        let next = "push a directory with the same content, or upgrade the agents first";
         return Err(Failure::new(
             Exit::Rejected,
-            format!("{what}, and {source} is {found} by now"),
+            format!("{what}, and {source} now contains {found}"),
             Some(next),
         ));
     }

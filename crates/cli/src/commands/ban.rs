@@ -27,16 +27,17 @@ pub(super) async fn run(context: &mut Context, args: args::Ban) -> Result<u8, Fa
 async fn add(context: &Context, change: BanChange) -> Result<Done, Failure> {
     let (ban, request) = read(change);
     let revision = context.client.operate(Operation::AddBan(request)).await?;
-    let mut done = done("ban add", revision).says(format!("{ban} is banned, on all hosts within 15 s"));
+    let mut done =
+        done("ban add", revision).says(format!("{ban} is banned; all hosts apply this within 15 s"));
     // The note reveals a misspelt name. A caller who has banned itself cannot read it.
     let list = context.client.bans().await.unwrap_or_default();
     if let Some(entry) = find(&list, &ban).filter(|entry| !entry.note.is_empty()) {
         done = done.says(format!("{}: {}", entry.name, entry.note));
     }
     Ok(match ban {
-        Ban::Host(host) => done
-            .says("its services run on, and it keeps its locks")
-            .next(format!("shut the machine down, then `deployinator hosts remove {host} --reason WHY`")),
+        Ban::Host(host) => done.says("its services keep running, and it keeps its locks").next(format!(
+            "shut the machine down, then remove it: `deployinator hosts remove {host} --reason WHY`"
+        )),
         Ban::Person(_) | Ban::Key(_) => done,
     })
 }
@@ -45,11 +46,12 @@ async fn lift(context: &Context, change: BanChange) -> Result<Done, Failure> {
     let (ban, request) = read(change);
     let list = context.client.bans().await?;
     if !list.stale && find(&list, &ban).is_none() {
-        let text = format!("lift the ban of {ban}: there is none");
-        return Err(Failure::new(Exit::Rejected, text, Some("`deployinator ban list` shows the bans")));
+        let text = format!("lift the ban of {ban}: no such ban");
+        return Err(Failure::new(Exit::Rejected, text, Some("list the bans: `deployinator ban list`")));
     }
     let revision = context.client.operate(Operation::LiftBan(request)).await?;
-    Ok(done("ban lift", revision).says(format!("the ban of {ban} is lifted, on all hosts within 15 s")))
+    Ok(done("ban lift", revision)
+        .says(format!("the ban of {ban} is lifted; all hosts apply this within 15 s")))
 }
 
 fn read(change: BanChange) -> (Ban, v1::BanRequest) {

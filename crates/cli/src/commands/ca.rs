@@ -26,17 +26,23 @@ pub(super) fn run(printer: &mut Printer, args: args::Ca) -> Result<u8, Failure> 
                 _ => failed(&error, "choose another folder with `--ca FOLDER`"),
             })?;
             let folder = ca.display();
-            Done::plain("ca new").says(format!("the CA of {name} is in {folder}; keep {folder}/ca.key to yourself")).next(
-                "`deployinator ca host HOST...` makes certificates for hosts, `deployinator ca person NAME` for people",
-            )
+            Done::plain("ca new")
+                .says(format!("created the CA of {name} in {folder}; keep {folder}/ca.key secret"))
+                .next(
+                    "issue certificates for hosts: `deployinator ca host HOST...`; and for people: \
+                 `deployinator ca person NAME`",
+                )
         }
         args::Ca::Host(args) => {
             let done = issue("ca host", Kind::Host, &args.issue, args.addresses)?;
-            done.next("copy each folder to its host, and name it there as transport.tls")
+            done.next("copy each folder to its host, and set transport.tls to its path")
         }
         args::Ca::Person(args) => {
             let done = issue("ca person", Kind::Person, &args, Vec::new())?;
-            done.next("give each folder to its owner, who names it with `--tls FOLDER`; people.NAME.role on the hosts says what each may do")
+            done.next(
+                "give each folder to its owner, to use with `--tls FOLDER`; set their permissions with \
+                 people.NAME.role on the hosts",
+            )
         }
     };
     printer.done(&done);
@@ -49,7 +55,7 @@ fn issue(
     args: &args::Issue,
     addresses: Vec<tls::Address>,
 ) -> Result<Done, Failure> {
-    let next = format!("`deployinator ca new FLEET --ca {}` makes a CA", args.ca.display());
+    let next = format!("create a CA: `deployinator ca new FLEET --ca {}`", args.ca.display());
     let authority =
         Authority::open(&args.ca).map_err(|error| failed(&error, &next))?.with_addresses(addresses);
     let (mut done, until) =
@@ -59,7 +65,7 @@ fn issue(
         return Err(Failure::new(
             Exit::Usage,
             text,
-            Some("make another one with `deployinator ca new FLEET --ca FOLDER`"),
+            Some("create a new one: `deployinator ca new FLEET --ca FOLDER`"),
         ));
     }
     for name in &args.names {
@@ -67,11 +73,11 @@ fn issue(
         let Issued { name, folder, renewed } =
             issued.map_err(|error| failed(&error, "choose another folder with `--into FOLDER`"))?;
         let what = if renewed { "has a new certificate for its key" } else { "has a key and a certificate" };
-        done = done.says(format!("{name} {what} in {}, for {} days", folder.display(), args.days));
+        done = done.says(format!("{name} {what} in {}, valid for {} days", folder.display(), args.days));
     }
     if let Some(expiry) = authority.expiry().filter(|expiry| expiry.0 < until) {
         done = done.says(format!(
-            "the CA expires first, on {}, and its certificates with it: replace it before then",
+            "the CA expires earlier, on {}, and so do its certificates: replace it before then",
             expiry.date()
         ));
     }

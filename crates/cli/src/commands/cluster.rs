@@ -27,10 +27,10 @@ async fn require_tls(context: &mut Context, undo: bool, by: By) -> Result<u8, Fa
         .await?;
     let done = Done::plain("cluster require-tls");
     context.printer.done(&if undo {
-        done.says("within 10 s, agents with transport.insecure take plaintext from hosts again".to_owned())
+        done.says("within 10 s, agents with transport.insecure accept plaintext from hosts again".to_owned())
     } else {
-        let next = "take transport.insecure out of the configuration of new hosts";
-        done.says("within 10 s, no agent speaks plaintext any more".to_owned()).next(next.to_owned())
+        let next = "remove transport.insecure from the configuration of new hosts";
+        done.says("all agents stop using plaintext within 10 s".to_owned()).next(next.to_owned())
     });
     Ok(0)
 }
@@ -48,13 +48,15 @@ async fn bootstrap(context: &mut Context, args: Bootstrap) -> Result<u8, Failure
     Override {
         what: format!("form a cluster without {names}"),
         now: Vec::new(),
-        replaces: format!("the answer of {names} that it holds no cluster"),
-        risk: "if one of them holds a cluster, or is in one later, there are two, and no promise holds between them".into(),
+        assumes: format!("{names} never joined a cluster"),
+        risk: "if one of them is in another cluster, now or later, the two clusters act independently and \
+             no safety guarantee holds between them"
+            .into(),
     }
     .confirm(word.yes)?;
     context.client.bootstrap_without(&without, word.operator()).await?;
-    let text = format!("the agent that was asked goes on without {names}");
-    let next = "`deployinator cluster show` answers once the cluster has formed; until then it says what it waits for";
+    let text = format!("the agent continues without {names}");
+    let next = "check whether the cluster has formed: `deployinator cluster show`";
     context.printer.done(&Done::plain("cluster bootstrap").says(text).next(next.to_owned()));
     Ok(0)
 }

@@ -10,8 +10,8 @@ pub(super) fn explain(context: &mut Context, args: &Explain) -> Result<u8, Failu
         None => context.printer.holds(&holds::all().collect::<Vec<_>>()),
         Some(hold) => {
             let Some((name, text)) = holds::explained(hold) else {
-                let next = "`deployinator explain` lists all holds";
-                return Err(Failure::new(Exit::Usage, format!("no hold is called {hold}"), Some(next)));
+                let next = "list all holds: `deployinator explain`";
+                return Err(Failure::new(Exit::Usage, format!("unknown hold: {hold}"), Some(next)));
             };
             context.printer.explained(name, &text);
         }

@@ -27,10 +27,10 @@ pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &Common) ->
             let agents = args::typed_agents(&common.agents).map_err(misread)?;
             if agents.is_empty() {
                 let next =
-                    format!("`deployinator fleets add {fleet} --agent ADDRESS`; any of its agents will do");
+                    format!("name any of its agents: `deployinator fleets add {fleet} --agent ADDRESS`");
                 return Err(Failure::new(
                     Exit::Usage,
-                    format!("add {fleet}: no agent is named"),
+                    format!("add {fleet}: --agent is required"),
                     Some(&next),
                 ));
             }
@@ -43,32 +43,34 @@ pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &Common) ->
             }
             let tls = tls.map(|shown| shown.to_string());
             fleets.add(&fleet, &Known { agents: agents.iter().map(ToString::to_string).collect(), tls })?;
-            let done = Done::plain("fleets add").says(format!("{fleet} is known here"));
+            let done = Done::plain("fleets add").says(format!("added fleet {fleet}"));
             let done = match before {
                 Some(before) => {
                     let agents = before.agents.join(", ");
-                    done.says(format!("in place of what had its name, with {agents}"))
+                    done.says(format!("it replaces the entry of that name, which had {agents}"))
                 }
                 None => done,
             };
             done.next(format!(
-                "`deployinator --fleet {fleet} status`; after `deployinator fleets use {fleet}` it needs no name"
+                "try it: `deployinator --fleet {fleet} status`; or make it the default: \
+                 `deployinator fleets use {fleet}`"
             ))
         }
         args::Fleets::Use(FleetName { fleet }) => {
             fleets.make_used(&fleet)?;
             let done = Done::plain("fleets use");
-            let done = done.says(format!("{fleet} is asked where no fleet and no agent is named"));
+            let done = done.says(format!("{fleet} is now the default fleet"));
             match args::environment().filter(|listed| !listed.trim().is_empty()) {
                 Some(listed) => {
-                    done.says(format!("but DEPLOYINATOR_AGENTS is set, and goes first: {listed}"))
+                    done.says(format!("but DEPLOYINATOR_AGENTS is set and takes precedence: {listed}"))
                 }
                 None => done,
             }
         }
         args::Fleets::Remove(FleetName { fleet }) => {
             fleets.remove(&fleet)?;
-            Done::plain("fleets remove").says(format!("{fleet} is forgotten here; nothing was done to it"))
+            Done::plain("fleets remove")
+                .says(format!("removed {fleet} from your list; the fleet itself is unchanged"))
         }
     };
     printer.done(&done);
@@ -96,7 +98,7 @@ pub(super) fn client(common: &Common) -> Result<Client, Failure> {
 
 fn warn_of(expiries: tls::Expiries) {
     if let Some(expiry) = expiries.certificate {
-        warn(&format!("your certificate {expiry}: renew it with `deployinator ca person NAME`"));
+        warn(&format!("your certificate {expiry}; renew it: `deployinator ca person NAME`"));
     }
     if let Some(expiry) = expiries.ca {
         warn(&format!(
@@ -163,7 +165,7 @@ fn typed_folder(common: &Common) -> String {
 
 fn kept() -> Result<Fleets, Failure> {
     let next = "set HOME, or name agents with `--agent ADDRESS`";
-    let text = "this user has no folder that fleets could be kept in";
+    let text = "no configuration folder to store fleets in";
     Fleets::of_user().ok_or_else(|| Failure::new(Exit::Usage, text, Some(next)))
 }
 

@@ -34,10 +34,11 @@ fn watched(
             Watched::Service(named) => service.replace(named).is_some(),
         };
         if twice {
-            let next = "`deployinator watch r12 --service SERVICE` follows one, `deployinator watch SERVICE` the last";
+            let next = "follow one rollout: `deployinator watch r12 --service SERVICE`; or the latest: \
+                 `deployinator watch SERVICE`";
             return Err(Failure::new(
                 Exit::Usage,
-                "watch: one rollout of one service can be followed",
+                "watch: name at most one rollout and one service",
                 Some(next),
             ));
         }
@@ -94,14 +95,14 @@ pub(super) async fn follow(
         _ = tokio::signal::ctrl_c() => Exit::Interrupted,
     };
     context.printer.leave();
-    let again = format!("`{}` follows it again", what.again());
+    let again = format!("keep watching: `{}`", what.again());
     let (code, why) = match (code, missing.quorum.or(missing.agent)) {
         (Exit::GaveUp, Some(missing)) => {
-            let why = format!("the time-out has passed, and the status is unknown: {missing}");
+            let why = format!("timed out, and the status is unknown: {missing}");
             (Exit::Unavailable, why)
         }
-        (Exit::GaveUp, None) => (code, "the time-out has passed; the rollout goes on".to_owned()),
-        _ => (code, "interrupted; the rollout goes on".to_owned()),
+        (Exit::GaveUp, None) => (code, "timed out; the rollout continues".to_owned()),
+        _ => (code, "interrupted; the rollout continues".to_owned()),
     };
     Err(Failure::new(code, format!("watch {}: {why}", what.service), Some(&again)))
 }
@@ -156,7 +157,7 @@ async fn to_the_end(
             return Ok(Exit::Done.code());
         }
     }
-    let next = format!("`deployinator status --service {service}` says how it stands");
+    let next = format!("check its state: `deployinator status --service {service}`");
     Err(Failure::new(
         Exit::Unavailable,
         format!("watch {service}: the stream ended before the rollout did"),

@@ -40,8 +40,8 @@ async fn include(context: &mut Context, args: HostBy) -> Result<u8, Failure> {
     let HostBy { host, service, by } = args;
     let (services, _) = services(context, &host, service).await?;
     let revision = each(context, &services, &super::operator(by), &host, Operation::IncludeHost).await?;
-    let text = format!("{host} takes part again in {}, and counts", list(&services));
-    let next = "`deployinator status` shows how it gets to the completed release".to_owned();
+    let text = format!("{host} is included in {} again, and counts toward max_unavailable", list(&services));
+    let next = "follow it as it catches up: `deployinator status`".to_owned();
     let done = Done::of_all("hosts include", services, revision).says(text).next(next);
     context.printer.done(&Done { host: Some(host), ..done });
     Ok(0)
@@ -56,15 +56,17 @@ async fn act(context: &mut Context, args: HostAct, goal: Goal) -> Result<u8, Fai
         Goal::Out => {
             let revision = drain(context, &services, &by, &host).await?;
             let done = Done::of_all("hosts drain", services.clone(), revision);
-            let done = done.says(format!("{host} leaves {named} as soon as it has a slot, and stays out"));
-            let waits = format!("`deployinator hosts admit {host}` brings it back");
+            let done = done.says(format!(
+                "draining {host} ({named}) as soon as it gets a slot; it stays out of service"
+            ));
+            let waits = format!("return it to service: `deployinator hosts admit {host}`");
             done.next(waits)
         }
         Goal::In => {
             let revision = each(context, &services, &by, &host, Operation::AdmitHost).await?;
             let done = Done::of_all("hosts admit", services.clone(), revision);
-            let done = done.says(format!("{host} starts {named} again and joins"));
-            done.next("`deployinator status` shows how far it is".to_owned())
+            let done = done.says(format!("{host} is starting {named} and returning to service"));
+            done.next("check its progress: `deployinator status`".to_owned())
         }
     };
     // A wait reads the status by itself.
@@ -76,7 +78,7 @@ async fn act(context: &mut Context, args: HostAct, goal: Goal) -> Result<u8, Fai
     for service in services.iter().filter_map(|name| now.service(name.as_str())) {
         let name = &service.service;
         if goal == Goal::In && service.stopped.is_some() {
-            done = done.says(format!("{name} stays stopped until `deployinator start {name}`"));
+            done = done.says(format!("{name} is stopped; to start it: `deployinator start {name}`"));
         }
     }
     context.printer.done(&Done { host: Some(host.clone()), ..done });
@@ -135,11 +137,7 @@ fn pending(
         let service = status.service(name.as_str());
         let Some((service, found)) = service.and_then(|it| Some((it, it.host(host.as_str())?))) else {
             let text = format!("wait for {host}: it does not declare {name}");
-            return Err(Failure::new(
-                Exit::Failed,
-                text,
-                Some("`deployinator hosts list` shows who is there"),
-            ));
+            return Err(Failure::new(Exit::Failed, text, Some("list the hosts: `deployinator hosts list`")));
         };
         if found.parked.is_some() != (goal == Goal::Out) {
             return Err(waiting::reversed(host.as_str(), name.as_str()));
@@ -149,7 +147,7 @@ fn pending(
             return Err(Failure::new(
                 Exit::Failed,
                 text,
-                Some(&format!("`deployinator start {name}` starts it")),
+                Some(&format!("start it: `deployinator start {name}`")),
             ));
         }
         pending.extend(goal.pending(service, found));
@@ -176,7 +174,7 @@ pub(super) async fn services(
         return Err(Failure::new(
             Exit::Rejected,
             format!("host {host} is not in the fleet, or does not declare {of}"),
-            Some("`deployinator hosts list` lists them"),
+            Some("list the hosts: `deployinator hosts list`"),
         ));
     }
     Ok((services, now))
@@ -199,7 +197,7 @@ pub(super) async fn each(
             Err(error) if at == 0 => return Err(error.into()),
             Err(error) => {
                 let mut failure = Failure::from(error);
-                failure.text = format!("{} (it was done for {})", failure.text, list(&services[..at]));
+                failure.text = format!("{} (already done for {})", failure.text, list(&services[..at]));
                 return Err(failure);
             }
         }

@@ -44,14 +44,15 @@ async fn break_it(context: &mut Context, args: Break) -> Result<u8, Failure> {
     let revision = context.client.operate(Operation::BreakLock(broken)).await?;
     let (text, next) = match &host {
         Some(host) => (
-            format!("the slot of {host} for {service} is free"),
-            format!("`deployinator status --service {service}` shows who has it next"),
+            format!("released the slot of {host} for {service}"),
+            format!("see which host is next: `deployinator status --service {service}`"),
         ),
         None => (
-            format!("the migration lock of {service} is free, and what became of the migration is unknown"),
+            format!("released the migration lock of {service}; the migration's result is unknown"),
             match &held.release {
                 Some(release) => format!(
-                    "say how it ended: `deployinator migration resolve {release} succeeded|failed|retry --service {service} --reason WHY`"
+                    "find out the result, then record it: \
+                     `deployinator migration resolve {release} succeeded|failed|retry --service {service} --reason WHY`"
                 ),
                 None => format!("`deployinator migration show --service {service}`"),
             },
@@ -73,10 +74,10 @@ fn not_held(lock: &Lock, service: &ServiceName) -> Failure {
     let text = match lock {
         Lock::SlotOf(host) => format!("break the slot of {host} for {service}: {host} holds no slot"),
         Lock::Migration(_) => {
-            format!("break the migration lock of {service}: nobody holds it")
+            format!("break the migration lock of {service}: it is not held")
         }
     };
-    let next = format!("`deployinator locks list --service {service}` shows which locks are held");
+    let next = format!("list the locks: `deployinator locks list --service {service}`");
     Failure::new(Exit::Rejected, text, Some(&next))
 }
 
@@ -87,19 +88,19 @@ fn asks(held: &render::Lock, service: &ServiceName) -> Override {
         return Override {
             what: format!("break the migration lock of {service}"),
             now,
-            replaces: format!("evidence that bin/migrate on {holder} has ended"),
+            assumes: format!("bin/migrate is not running on {holder}"),
             risk: format!(
-                "if {holder} is alive, bin/migrate may still run there: the next migration would run beside it, and you answer for that"
+                "if bin/migrate is still running on {holder}, the next migration may run at the same time"
             ),
         };
     }
     Override {
         what: format!("break the slot of {holder} for {service}"),
         now,
-        replaces: format!("evidence that {holder} is done with its change, or gone"),
+        assumes: format!("{holder} is down, or has finished its change"),
         risk: format!(
-            "if {holder} is alive, it goes on with its change while another host has the slot: more hosts than max_unavailable allows may be \
-             out of service at once, and you answer for that"
+            "if {holder} is still running, it continues its change while another host has the slot, so \
+             more hosts than max_unavailable allows may be out of service at once"
         ),
     }
 }

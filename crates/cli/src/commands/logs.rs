@@ -9,7 +9,7 @@ use api::{
 use model::ServiceName;
 
 use super::{Context, naming};
-use crate::{args::Logs, failure::Failure};
+use crate::{args::Logs, failure::Failure, render};
 
 pub(super) async fn logs(context: &mut Context, args: Logs) -> Result<u8, Failure> {
     let follow = args.follow;
@@ -65,9 +65,9 @@ pub(super) async fn logs(context: &mut Context, args: Logs) -> Result<u8, Failur
 /// store path.
 async fn whole(context: &Context, service: &ServiceName, typed: String) -> String {
     let (now, history) = (context.look(service).await, context.client.history(service, 0).await);
-    let Ok(history) = history else { return typed };
+    let Ok(history) = history else { return render::prefix(&typed).to_owned() };
     let known = naming::releases(now.as_ref(), &history).map(|release| &release.id);
-    naming::release(known, &typed, "", "").unwrap_or(typed)
+    naming::release(known, &typed, "", "").unwrap_or_else(|_| render::prefix(&typed).to_owned())
 }
 
 /// A host that is reached, and was, is no news; nor is one that still is not.

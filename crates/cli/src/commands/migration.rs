@@ -22,7 +22,7 @@ pub(super) async fn run(context: &mut Context, args: Migration) -> Result<u8, Fa
 
 async fn show(context: &mut Context, args: MigrationShow) -> Result<u8, Failure> {
     let mut status = context.client.status(args.service.as_ref()).await?;
-    let mut none = "no migration is known".to_owned();
+    let mut none = "no migrations".to_owned();
     if let Some(typed) = &args.of {
         if status.services.iter().any(|service| service.service == *typed) {
             status.services.retain(|service| service.service == *typed);
@@ -40,7 +40,7 @@ async fn show(context: &mut Context, args: MigrationShow) -> Result<u8, Failure>
 /// Whoever has mistyped a name must not take it for an answer that there is nothing.
 fn no_such(typed: &str, of: Option<&ServiceName>, status: &StatusResponse) -> String {
     if let Some(service) = of {
-        return format!("{typed:?} is no release of {service} with a migration");
+        return format!("{service} has no release {typed:?} with a migration");
     }
     let services: Vec<&str> = status.services.iter().map(|service| &*service.service).collect();
     let services = if services.is_empty() { "none".to_owned() } else { services.join(", ") };
@@ -52,32 +52,31 @@ async fn resolve(context: &mut Context, args: Resolve) -> Result<u8, Failure> {
     let service = context.service(service).await?;
     let now = context.client.status(Some(&service)).await?.services;
     let known = || now.iter().flat_map(|now| &now.migrations);
-    let look =
-        format!("`deployinator migration show --service {service}` lists the migrations that are known");
+    let look = format!("list the migrations: `deployinator migration show --service {service}`");
     let what = format!("resolve a migration of {service}");
     let release = naming::release(known().map(|known| &known.release), &release, &what, &look)?;
     let known = known().filter(|known| known.release == release);
     let (verdict, risk) = match verdict {
         args::Verdict::Succeeded => (
             Verdict::Succeeded,
-            "if it did not do all it should, hosts start the release all the same, and you answer for what it does to the data",
+            "hosts start the release; if the migration was incomplete, the release may damage data",
         ),
         args::Verdict::Failed => {
-            (Verdict::Failed, "the release is quarantined, and its rollout fails; no host is disturbed")
+            (Verdict::Failed, "the release is quarantined and its rollout fails; no host is changed")
         }
         args::Verdict::Retry => (
             Verdict::Retry,
-            "it runs once more: if it still runs, or must not run twice, you answer for what that does to the data",
+            "the migration runs again; if it is still running, or is not safe to repeat, it may damage data",
         ),
     };
     let word_of = match verdict {
-        Verdict::Retry => "to be tried again".to_owned(),
+        Verdict::Retry => "to be retried".to_owned(),
         verdict => verdict.to_string(),
     };
     Override {
-        what: format!("say that the migration of {release} of {service} is {word_of}"),
+        what: format!("mark the migration of {release} of {service} as {word_of}"),
         now: known.map(crate::render::migration_line).collect(),
-        replaces: "the end of bin/migrate, which nobody saw".into(),
+        assumes: "you have checked what bin/migrate did".into(),
         risk: risk.into(),
     }
     .confirm(word.yes)?;
@@ -88,8 +87,8 @@ async fn resolve(context: &mut Context, args: Resolve) -> Result<u8, Failure> {
         verdict: verdict.into(),
     };
     let revision = context.client.operate(Operation::ResolveMigration(resolved)).await?;
-    let text = format!("the migration of {release} of {service} is {word_of}, on your word");
-    let next = format!("`deployinator watch --service {service}` follows what comes of it");
+    let text = format!("marked the migration of {release} of {service} as {word_of}");
+    let next = format!("follow the rollout: `deployinator watch --service {service}`");
     let done = Done::of("migration resolve", service, revision).says(text).next(next);
     context.printer.done(&Done { release: Some(release), ..done });
     Ok(0)

@@ -23,11 +23,11 @@ impl Context {
         let next = match names[..] {
             [only] => return only.parse().map_err(|error| unknown(&error)),
             [] => "declare a service in the configuration of the hosts",
-            _ => "name one of them: as the last word, or with --service",
+            _ => "name one, as the last argument or with --service",
         };
         let text = match names.is_empty() {
-            true => "the fleet has no service yet".to_owned(),
-            false => format!("which service is meant? The fleet has {}", names.join(", ")),
+            true => "the fleet has no services yet".to_owned(),
+            false => format!("a service is required; the fleet has {}", names.join(", ")),
         };
         Err(Failure::new(Exit::Usage, text, Some(next)))
     }
@@ -35,7 +35,11 @@ impl Context {
 
 /// A name that an agent gives, and that this version does not take for one.
 pub(super) fn unknown(error: &InvalidId) -> Failure {
-    Failure::new(Exit::Unavailable, error.to_string(), Some("use a command line as new as the agents"))
+    Failure::new(
+        Exit::Unavailable,
+        error.to_string(),
+        Some("upgrade the command line to the agents' version"),
+    )
 }
 
 /// Whether somebody who types this may mean that release: by the beginning of its id, or of what `status` prints of it.
@@ -64,11 +68,12 @@ pub(super) fn release<'a>(
     let refused = |text: String, next: &str| Err(Failure::new(Exit::Rejected, text, Some(next)));
     match &found[..] {
         [one] => Ok((*one).clone()),
-        [] => refused(format!("{what}: no release that is known here begins with {typed:?}"), look),
+        [] => refused(format!("{what}: no release matches {typed:?}"), look),
         several => {
             let names = several.iter().map(|release| release.as_str()).collect::<Vec<_>>().join(", ");
-            let text = format!("{what}: {typed:?} is the beginning of {} releases: {names}", several.len());
-            refused(text, "type more letters of the one that you mean")
+            let text =
+                format!("{what}: {typed:?} is ambiguous; it matches {} releases: {names}", several.len());
+            refused(text, "type more characters of the id")
         }
     }
 }
@@ -177,6 +182,6 @@ mod tests {
     fn what_fits_none_or_several_is_refused_with_those_that_fit() {
         let several = meant("dir-").unwrap_err();
         assert!(several.contains("3 releases") && several.contains("dir-0199999999999999"), "{several}");
-        assert!(meant("dir-02").unwrap_err().contains("no release that is known here"));
+        assert!(meant("dir-02").unwrap_err().contains("no release matches"));
     }
 }

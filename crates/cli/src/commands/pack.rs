@@ -31,8 +31,8 @@ pub(super) fn pack(context: &mut Context, args: &Pack) -> Result<u8, Failure> {
         move |error: io::Error| Failure::new(Exit::Failed, format!("write {path}: {error}"), None)
     };
     if here(&folder).canonicalize().map_err(written(&folder))?.starts_with(&root) {
-        let text = "pack: the archive would lie in the directory that it is made of";
-        return Err(Failure::new(Exit::Usage, text, Some("name a place outside of it with --to FILE")));
+        let text = "pack: the archive would be inside the directory being packed";
+        return Err(Failure::new(Exit::Usage, text, Some("choose a path outside it with --to FILE")));
     }
     // It is not known by its name before it is whole.
     let draft = folder.join(format!(".{}.{}.new", stem(&root), std::process::id()));

@@ -36,14 +36,14 @@ async fn set(context: &mut Context, args: PolicySet) -> Result<u8, Failure> {
     let rollout = context.look(&service).await.and_then(|now| now.active).map(|active| RolloutId(active.id));
     let text = match rollout {
         Some(rollout) => {
-            format!("set the policy of {service}; it holds for {rollout}, which is under way, as well")
+            format!("set the policy of {service}; it also applies to {rollout}, which is in progress")
         }
-        None => format!("set the policy of {service}, from the next rollout on"),
+        None => format!("set the policy of {service}; it applies from the next rollout"),
     };
-    let next = format!("`deployinator policy show --service {service}` shows it");
+    let next = format!("review it: `deployinator policy show --service {service}`");
     let mut done = Done { rollout, ..Done::of("policy set", service, revision).says(text).next(next) };
     match changes.as_deref() {
-        Some([]) => done = done.says("it is what it was before"),
+        Some([]) => done = done.says("the policy is unchanged"),
         changes => done.says.extend(changes.into_iter().flatten().cloned()),
     }
     context.printer.done(&done);
@@ -57,12 +57,11 @@ pub(super) fn read(path: &Path) -> Result<Policy, Failure> {
     let text = input::text(path)
         .map_err(|why| Failure::new(Exit::Usage, format!("read the policy {named}: {why}"), None))?;
     if text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#')) {
-        render::warn(&format!("the policy {named} is empty: every key goes back to its default"));
+        render::warn(&format!("the policy {named} is empty: every key is reset to its default"));
     }
     config::policy(&text, &named).map_err(|problems| {
         let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
-        let next =
-            "`deployinator policy show` prints the present one, with every key: change that, and set it";
+        let next = "edit a copy of the current policy, which has every key: `deployinator policy show`";
         Failure::new(Exit::Usage, problems.join("\n  "), Some(next))
     })
 }

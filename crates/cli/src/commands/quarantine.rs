@@ -27,15 +27,16 @@ async fn release(context: &mut Context, args: QuarantineRelease) -> Result<u8, F
     let service = context.service(service).await?;
     let now = context.client.status(Some(&service)).await?.services;
     let kept = || now.iter().flat_map(|now| &now.quarantine);
-    let look = format!("`deployinator quarantine list --service {service}` lists those that are quarantined");
-    let what = format!("release from the quarantine of {service}");
+    let look = format!("list the quarantined releases: `deployinator quarantine list --service {service}`");
+    let what = format!("lift a quarantine of {service}");
     let release = naming::release(kept().map(|kept| &kept.release), &release, &what, &look)?;
     let kept = kept().filter(|kept| kept.release == release);
     Override {
-        what: format!("release {release} of {service} from quarantine"),
-        now: kept.map(|kept| format!("quarantined, as it failed: {}", kept.reason)).collect(),
-        replaces: "the evidence that the release fails".into(),
-        risk: "it may be pushed, rolled back to and started on new hosts again; if it still fails, you answer for that".into(),
+        what: format!("lift the quarantine of {release} of {service}"),
+        now: kept.map(|kept| format!("quarantined: {}", kept.reason)).collect(),
+        assumes: "the cause of the failure is fixed".into(),
+        risk: "this release failed before; it can be pushed, rolled back to and started on new hosts again"
+            .into(),
     }
     .confirm(word.yes)?;
     let released = ReleaseQuarantineRequest {
@@ -44,8 +45,9 @@ async fn release(context: &mut Context, args: QuarantineRelease) -> Result<u8, F
         release: release.clone(),
     };
     let revision = context.client.operate(Operation::ReleaseQuarantine(released)).await?;
-    let text = format!("{release} of {service} may be used again; nothing is moved to it by that");
-    let next = format!("push it, or go on with what was halted: `deployinator resume --service {service}`");
+    let text = format!("{release} of {service} can be deployed again; this does not deploy it");
+    let next =
+        format!("push it again, or resume a halted rollout: `deployinator resume --service {service}`");
     let done = Done::of("quarantine release", service, revision).says(text).next(next);
     context.printer.done(&Done { release: Some(release), ..done });
     Ok(0)

@@ -29,13 +29,14 @@ const LOOK: Duration = Duration::from_millis(250);
 pub(super) async fn backup(context: &mut Context, args: Backup) -> Result<u8, Failure> {
     let Backup { to } = args;
     if to.is_none() && (context.json || io::stdout().is_terminal()) {
-        let text = "back up the cluster: the file itself would be printed here";
-        return Err(Failure::new(Exit::Usage, text, Some("add --to FILE, or send it to a file of your own")));
+        let text = "back up the cluster: refusing to write the backup to a terminal";
+        return Err(Failure::new(Exit::Usage, text, Some("add --to FILE, or redirect standard output")));
     }
     let (about, file) = context.client.backup().await?;
     if String::from_utf8_lossy(&file).contains("?redacted") {
         render::warn(
-            "the backup has addresses without their tokens: after a recovery, new hosts need store.headers to fetch those releases",
+            "the backup omits the tokens in release addresses: after a recovery, new hosts need \
+             store.headers to fetch those releases",
         );
     }
     let exit = stale(about.stale);
@@ -49,7 +50,7 @@ pub(super) async fn backup(context: &mut Context, args: Backup) -> Result<u8, Fa
         None => {
             // A reader who has gone wants no more of it, but must not believe that it is whole.
             io::stdout().lock().write_all(&file).map_err(|error| {
-                Failure::new(Exit::Usage, format!("write the backup to the standard output: {error}"), None)
+                Failure::new(Exit::Usage, format!("write the backup to standard output: {error}"), None)
             })?;
             eprintln!("{}", render::for_errors(&render::saved(&about)));
         }
@@ -95,7 +96,7 @@ pub(super) async fn recover(context: &mut Context, args: Recover) -> Result<u8, 
     Override {
         what: format!("rebuild cluster {} without {names}", would.lost_cluster),
         now: render::what_is_lost(&would),
-        replaces: format!("the answer of {names}, which together could say what else was acknowledged"),
+        assumes: format!("you cannot bring back {names}"),
         risk: risk(&would, &names),
     }
     .confirm(word.yes)?;
@@ -107,13 +108,14 @@ pub(super) async fn recover(context: &mut Context, args: Recover) -> Result<u8, 
 
 fn risk(would: &ClusterRecoverResponse, names: &str) -> String {
     let own = if would.taken_at_ms.is_some() {
-        "hosts that ran something newer than the backup are moved back to what it knows; what was acknowledged since may be lost, and a migration \
-         may run twice; you answer for that"
+        "hosts that run a release newer than the backup are rolled back, changes since the backup may be \
+         lost, and a migration may run twice"
     } else {
-        "what was acknowledged last may be lost, and a migration may run twice; you answer for that"
+        "the latest acknowledged changes may be lost, and a migration may run twice"
     };
     format!(
-        "if a majority of the old cluster is alive somewhere, it goes on by itself until it hears of the new one, and drops what it was told then; {own}: stop the agents of {names}, if you can"
+        "{own}. If a majority of the old cluster is still running, it acts on its own until it reaches \
+         the new one, then discards its changes: stop the agents on {names} if you can"
     )
 }
 
@@ -125,7 +127,7 @@ fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     let opened = File::open(path).and_then(|opened| opened.take(limit + 1).read_to_end(&mut file));
     opened.map_err(|error| wrong(error.to_string()))?;
     if limit < file.len() as u64 {
-        return Err(wrong(format!("it has more than {limit} bytes, and no backup is written with more")));
+        return Err(wrong(format!("it is larger than {limit} bytes, the limit for a backup")));
     }
     Ok(file)
 }

@@ -30,7 +30,7 @@ const FETCH_STALLS: Duration = Duration::from_secs(120);
 pub(super) async fn push(context: &mut Context, args: Push) -> Result<u8, Failure> {
     if input::is_standard(&args.source) && args.policy.as_deref().is_some_and(input::is_standard) {
         let text = "push: release and policy cannot both be on standard input";
-        return Err(Failure::new(Exit::Usage, text, Some("put one of them in a file, and name it")));
+        return Err(Failure::new(Exit::Usage, text, Some("pass one of them as a file")));
     }
     let source = source::of(&args.source, args.sha256.as_deref())?;
     if !Archive::is_named(&source) && !source::is_store_path(Path::new(&source)) {
@@ -38,7 +38,8 @@ pub(super) async fn push(context: &mut Context, args: Push) -> Result<u8, Failur
     }
     if model::output::has_token(&source) {
         crate::render::warn(
-            "the address has a token in its query. It is not shown, but every voter stores it: use store.headers on the hosts",
+            "the address has a token in its query. The token is hidden in output, but every voter stores \
+             it: use store.headers on the hosts instead",
         );
     }
     let policy = args.policy.as_deref().map(policy::read).transpose()?;
@@ -83,10 +84,10 @@ async fn fetched(context: &Context, service: &ServiceName, source: &str) -> Resu
         }
         // One agent after the other may begin, and fail while the next one is asked.
         if FETCH_STALLS < since.elapsed() {
-            let next = "push again with a single --agent, which says why";
+            let next = "push again with a single --agent to see the cause";
             return Err(Failure::new(
                 Exit::Unavailable,
-                "push: no agent gets more of the archive",
+                "push: the archive download has stalled on every agent",
                 Some(next),
             ));
         }

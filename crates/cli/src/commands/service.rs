@@ -24,12 +24,12 @@ pub(super) async fn stop(context: &mut Context, args: Stop) -> Result<u8, Failur
     let request = ServiceRequest { service: service.to_string(), by: Some(args.word.operator().into()) };
     let revision = context.client.operate(Operation::Stop(request)).await?;
     let done = Done::of("stop", service.clone(), revision)
-        .says(format!("{service} drains and stops on all hosts, and stays stopped"))
-        .next(format!("`deployinator start {service}` starts it again"));
+        .says(format!("{service} is draining and stopping on all hosts, and stays stopped"))
+        .next(format!("to start it again: `deployinator start {service}`"));
     let hosts = context.look(&service).await.map(|now| now.hosts).unwrap_or_default();
     let silent = hosts.iter().filter(|host| host.silent_ms.is_some());
     let done = silent.fold(done, |done, host| {
-        done.says(format!("{} is silent, and may run it until its agent is back", host.host))
+        done.says(format!("{} is silent, and may keep running it until its agent is reachable", host.host))
     });
     context.printer.done(&done);
     wait(context, service, &args.wait, Goal::Out).await
@@ -39,9 +39,9 @@ async fn confirm_stop(context: &Context, service: &ServiceName) -> Result<(), Fa
     let status = context.client.status(Some(service)).await?;
     let hosts = status.service(service.as_str()).map_or(0, |found| found.hosts.len());
     let what = format!("stop {service}");
-    let effect = format!("{what}: it would stop on all of its hosts ({hosts}), and answer no request");
+    let effect = format!("{what}: this stops it on all of its hosts ({hosts}), so it serves no requests");
     if !confirm::can_ask() {
-        return Err(Failure::new(Exit::Usage, effect, Some("add --yes, if you are sure")));
+        return Err(Failure::new(Exit::Usage, effect, Some("add --yes to confirm")));
     }
     render::warn(&effect);
     confirm::ask(&what)
@@ -52,10 +52,10 @@ pub(super) async fn start(context: &mut Context, args: Start) -> Result<u8, Fail
     let was_running = context.look(&service).await.is_some_and(|before| before.stopped.is_none());
     let request = ServiceRequest { service: service.to_string(), by: Some(operator(args.by).into()) };
     let revision = context.client.operate(Operation::Start(request)).await?;
-    let text = if was_running { "was not stopped" } else { "starts on all hosts that are not drained" };
+    let text = if was_running { "was not stopped" } else { "is starting on all hosts that are not drained" };
     let done = Done::of("start", service.clone(), revision)
         .says(format!("{service} {text}"))
-        .next(format!("`deployinator status {service}` shows its hosts"));
+        .next(format!("check its hosts: `deployinator status {service}`"));
     context.printer.done(&done);
     wait(context, service, &args.wait, Goal::In).await
 }
@@ -85,15 +85,15 @@ fn pending(status: &StatusResponse, name: &ServiceName, goal: Goal) -> Result<Ve
         |host: &&HostStatus| goal == Goal::Out || (host.parked.is_none() && host.excluded.is_none());
     let hosts: Vec<&HostStatus> = service.hosts.iter().filter(takes_part).collect();
     let why = match hosts.iter().find(|host| host.phase() == Some(HostPhase::Stuck)) {
-        Some(stuck) if goal == Goal::In => format!("it does not start on {}", stuck.host),
+        Some(stuck) if goal == Goal::In => format!("it fails to start on {}", stuck.host),
         None if goal == Goal::In && hosts.is_empty() => {
-            "all of its hosts are drained, excluded or gone".to_owned()
+            "all of its hosts are drained, excluded or removed".to_owned()
         }
         _ => return Ok(hosts.into_iter().filter_map(|host| goal.pending(service, host)).collect()),
     };
     Err(Failure::new(
         Exit::Failed,
         format!("wait for {name}: {why}"),
-        Some(&format!("look at `deployinator status {name}`")),
+        Some(&format!("see why: `deployinator status {name}`")),
     ))
 }

@@ -42,7 +42,7 @@ pub(super) async fn sign(context: &mut Context, args: Sign) -> Result<u8, Failur
             let next = "name the rollout or the release, and add --yes";
             return Err(Failure::new(
                 Exit::Usage,
-                format!("{what}: there is no terminal to confirm it at"),
+                format!("{what}: confirmation is required, and there is no terminal to ask on"),
                 Some(next),
             ));
         }
@@ -50,8 +50,8 @@ pub(super) async fn sign(context: &mut Context, args: Sign) -> Result<u8, Failur
     }
     let signature = keygen(&args.key, &statement).map_err(|error| {
         let next = match error.kind() {
-            io::ErrorKind::NotFound => "install OpenSSH's client",
-            _ => "give --key your private SSH key, or a public one whose private key is in ssh-agent",
+            io::ErrorKind::NotFound => "install the OpenSSH client",
+            _ => "set --key to your private SSH key, or to a public key whose private key is in ssh-agent",
         };
         Failure::new(Exit::Rejected, format!("{what}: run ssh-keygen: {error}"), Some(next))
     })?;
@@ -64,8 +64,7 @@ pub(super) async fn sign(context: &mut Context, args: Sign) -> Result<u8, Failur
     };
     let revision = context.client.operate(Operation::Sign(request)).await?;
     let text = format!("signed {release} of {service}");
-    let next =
-        format!("`deployinator status --service {service}` shows whether a host needs more signatures");
+    let next = format!("see whether more signatures are needed: `deployinator status --service {service}`");
     let done = Done::of("sign", service, revision).says(text).next(next);
     context.printer.done(&Done { release: Some(release), ..done });
     Ok(0)
@@ -74,12 +73,12 @@ pub(super) async fn sign(context: &mut Context, args: Sign) -> Result<u8, Failur
 /// The id of the release that is meant.
 fn meant(typed: Option<&str>, now: &ServiceStatus, rollouts: &[Rollout]) -> Result<String, Failure> {
     let what = format!("sign a release of {}", now.service);
-    let look = format!("`deployinator history --service {}` lists what was pushed", now.service);
+    let look = format!("list past pushes: `deployinator history --service {}`", now.service);
     let none = |why: String| Failure::new(Exit::Rejected, format!("{what}: {why}"), Some(&look));
     let Some(typed) = typed else {
         let open = now.next.iter().chain(&now.active).find_map(|rollout| rollout.target.as_ref());
         let release = open.or(now.completed.as_ref()).map(|release| release.id.clone());
-        return release.ok_or_else(|| none("none runs or is rolled out".into()));
+        return release.ok_or_else(|| none("no release is deployed or being rolled out".into()));
     };
     if typed.starts_with('r')
         && let Ok(RolloutId(id)) = typed.parse()
@@ -88,7 +87,7 @@ fn meant(typed: Option<&str>, now: &ServiceStatus, rollouts: &[Rollout]) -> Resu
             rollouts.iter().find(|rollout| rollout.id == id).and_then(|rollout| rollout.target.as_ref());
         return target
             .map(|release| release.id.clone())
-            .ok_or_else(|| none(format!("it has no rollout {typed} to a release")));
+            .ok_or_else(|| none(format!("there is no rollout {typed} with a release")));
     }
     let known = rollouts.iter().filter_map(|rollout| rollout.target.as_ref()).chain(&now.completed);
     naming::release(known.map(|release| &release.id), typed, &what, &look)
@@ -96,7 +95,7 @@ fn meant(typed: Option<&str>, now: &ServiceStatus, rollouts: &[Rollout]) -> Resu
 
 fn show(statement: &Statement, now: &ServiceStatus, rollouts: &[Rollout]) {
     let pusher;
-    let mut told = vec![("runs now", now.completed.as_ref().map_or("nothing", |release| &release.id))];
+    let mut told = vec![("current release", now.completed.as_ref().map_or("none", |release| &release.id))];
     let mut pushes = rollouts.iter().filter_map(|rollout| Some((rollout, rollout.target.as_ref()?)));
     if let Some((rollout, target)) = pushes.find(|(_, target)| target.id == statement.release.as_str()) {
         told.push(("source", &target.source));
@@ -106,12 +105,12 @@ fn show(statement: &Statement, now: &ServiceStatus, rollouts: &[Rollout]) {
             told.extend([("revision", &*from.git_rev), ("author", &*from.author), ("CI run", &*from.ci_run)]);
         }
     }
-    eprintln!("the fleet says (not signed):");
+    eprintln!("unverified details, not covered by your signature:");
     for (name, value) in told.into_iter().filter(|(_, value)| !value.is_empty()) {
         // The pusher wrote these: control characters could hide the statement.
         eprintln!("  {name} {}", model::output::neutral(value));
     }
-    eprintln!("you sign:");
+    eprintln!("statement to sign:");
     for line in statement.to_string().lines() {
         eprintln!("  {line}");
     }

@@ -22,15 +22,15 @@ pub(super) fn of(argument: &Path, sha256: Option<&str>) -> Result<String, Failur
     if let Some(address) = argument.to_str().filter(|address| Archive::is_named(address)) {
         let source = sha256.map_or(address.to_owned(), |digest| Archive::with_digest(address, digest));
         return Archive::read(&source).map(|_| source).map_err(|why| {
-            let next =
-                "`deployinator pack DIR` names an archive by its digest; or give that with --sha256 HEX";
+            let next = "pass the digest with --sha256 HEX, or use an archive that is named by its digest: \
+                 `deployinator pack DIR`";
             Failure::new(Exit::Rejected, format!("push {address}: {why}"), Some(next))
         });
     }
     if sha256.is_some() {
         let text =
             format!("push {}: --sha256 is for an archive in a bucket or on a web server", argument.display());
-        return Err(Failure::new(Exit::Usage, text, Some("leave it out, or push an address")));
+        return Err(Failure::new(Exit::Usage, text, Some("omit it, or push an archive's address")));
     }
     let failed = |why: String| {
         let next = "push a directory with an executable bin/serve, a Nix store path, or a link to one";
@@ -38,8 +38,8 @@ pub(super) fn of(argument: &Path, sha256: Option<&str>) -> Result<String, Failur
     };
     if input::is_standard(argument) {
         return input::text(argument).and_then(|text| piped(&text)).map_err(|why| {
-            let next = "pipe a path into it, or the output of `nix build --json` of one package";
-            Failure::new(Exit::Rejected, format!("push what is on standard input: {why}"), Some(next))
+            let next = "pipe in a path, or the output of `nix build --json` for one package";
+            Failure::new(Exit::Rejected, format!("push from standard input: {why}"), Some(next))
         });
     }
     let found = absolute(argument).map_err(failed)?;
@@ -84,7 +84,7 @@ fn piped(text: &str) -> Result<String, String> {
         return built(text);
     }
     if text.contains('\n') {
-        return Err(format!("it has {} lines, and one release can be pushed", text.lines().count()));
+        return Err(format!("it has {} lines, but only one release can be pushed", text.lines().count()));
     }
     let found = absolute(Path::new(text)).map_err(|why| format!("{text}: {why}"))?;
     found.into_os_string().into_string().map_err(|_| "the path is not valid UTF-8".into())
@@ -93,16 +93,18 @@ fn piped(text: &str) -> Result<String, String> {
 /// The one store path that `nix build --json` says it has built.
 fn built(json: &str) -> Result<String, String> {
     if json.trim().is_empty() {
-        return Err("there is nothing".into());
+        return Err("it is empty".into());
     }
     let value: Value = serde_json::from_str(json)
-        .map_err(|error| format!("it is no JSON of `nix build --json`: {error}"))?;
-    let Value::Array(built) = value else { return Err("it is no list, as `nix build --json` prints".into()) };
+        .map_err(|error| format!("it is not the JSON of `nix build --json`: {error}"))?;
+    let Value::Array(built) = value else {
+        return Err("it is not a list, as `nix build --json` prints".into());
+    };
     let [one] = built.as_slice() else {
-        return Err(format!("it names {} packages, and one release can be pushed", built.len()));
+        return Err(format!("it names {} packages, but only one release can be pushed", built.len()));
     };
     let outputs = one.get("outputs").and_then(Value::as_object);
-    let outputs = outputs.ok_or("it says nothing of outputs, as `nix build --json` does")?;
+    let outputs = outputs.ok_or("it lacks the outputs that `nix build --json` prints")?;
     let out = match outputs.get("out") {
         None if outputs.len() == 1 => outputs.values().next(),
         out => out,
@@ -184,9 +186,9 @@ mod tests {
         assert_eq!(of(&format!(r#"{out},"dev":"/nix/store/y""#)).unwrap(), STORE_PATH);
         assert_eq!(of(&format!(r#""bin":"{STORE_PATH}""#)).unwrap(), STORE_PATH);
         assert!(of(r#""bin":"/a","dev":"/b""#).unwrap_err().contains("only bin, dev"));
-        assert!(built("").unwrap_err().contains("nothing"));
-        assert!(built("error: x").unwrap_err().contains("no JSON"));
+        assert!(built("").unwrap_err().contains("empty"));
+        assert!(built("error: x").unwrap_err().contains("not the JSON"));
         assert!(built("[]").unwrap_err().contains("0 packages"));
-        assert!(built("{}").unwrap_err().contains("no list"));
+        assert!(built("{}").unwrap_err().contains("not a list"));
     }
 }

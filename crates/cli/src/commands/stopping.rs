@@ -2,10 +2,7 @@
 
 use api::{
     Operation,
-    v1::{
-        AbortRequest, HostPhase, PartState, PauseRequest, ResumeRequest, Rollout, RolloutWord, ServiceStatus,
-    },
-    word,
+    v1::{AbortRequest, PartState, PauseRequest, ResumeRequest, Rollout, RolloutWord, ServiceStatus},
 };
 use model::RolloutId;
 
@@ -13,7 +10,7 @@ use super::{Context, follow::watching, operator};
 use crate::{
     args::{Abort, Of},
     failure::Failure,
-    render::{Done, short},
+    render::{Done, host_phase, short},
 };
 
 pub(super) async fn pause(context: &mut Context, args: Of) -> Result<u8, Failure> {
@@ -33,7 +30,8 @@ pub(super) async fn pause(context: &mut Context, args: Of) -> Result<u8, Failure
         done = done.says(line);
     }
     let next = format!(
-        "`deployinator resume --service {service}` goes on, `deployinator abort --service {service}` gives it up"
+        "to continue: `deployinator resume --service {service}`; or to roll back: \
+         `deployinator abort --service {service}`"
     );
     context.printer.done(&done.next(next));
     Ok(0)
@@ -41,16 +39,14 @@ pub(super) async fn pause(context: &mut Context, args: Of) -> Result<u8, Failure
 
 /// What a pause leaves as it is.
 fn stays(now: &ServiceStatus) -> Vec<String> {
-    let mut lines = vec!["its deadlines are frozen; no other host starts".to_owned()];
+    let mut lines = vec!["its deadlines are suspended, and no other host starts updating".to_owned()];
     let changing: Vec<String> = now
         .hosts
         .iter()
-        .filter_map(|host| {
-            Some(format!("{} ({})", host.host, word::<HostPhase>(host.change.as_ref()?.phase)))
-        })
+        .filter_map(|host| Some(format!("{} ({})", host.host, host_phase(host.change.as_ref()?.phase))))
         .collect();
     if !changing.is_empty() {
-        lines.push(format!("in mid-step, and finish or go back by themselves: {}", changing.join(", ")));
+        lines.push(format!("these hosts finish or roll back their current change: {}", changing.join(", ")));
     }
     if let Some(active) = &now.active {
         let changed = count(active, PartState::Changed);
@@ -79,11 +75,11 @@ pub(super) async fn resume(context: &mut Context, args: Of) -> Result<u8, Failur
     let (text, rollout) = match active {
         Some(active) => {
             let rollout = RolloutId(active.id);
-            (format!("{rollout} of {service} goes on: it is {}", active.state()), Some(rollout))
+            (format!("resumed {rollout} of {service}: it is {}", active.state()), Some(rollout))
         }
-        None => (format!("the rollout of {service} goes on"), None),
+        None => (format!("resumed the rollout of {service}"), None),
     };
-    let next = format!("`{}` follows it", watching(&service, rollout));
+    let next = format!("follow it: `{}`", watching(&service, rollout));
     context.printer.done(&Done { rollout, ..Done::of("resume", service, revision).says(text).next(next) });
     Ok(0)
 }
@@ -106,25 +102,25 @@ pub(super) async fn abort(context: &mut Context, args: Abort) -> Result<u8, Fail
     done.rollout = given_up;
     done.rollback = back.map(|back| RolloutId(back.id));
     let (text, next) = if let Some(back) = back {
-        let to = back.target.as_ref().map_or_else(|| "nothing".to_owned(), |to| short(&to.id));
+        let to = back.target.as_ref().map_or_else(|| "no release".to_owned(), |to| short(&to.id));
         let left = all(back) - count(back, PartState::Changed);
         let hosts = if left == 1 { "1 host".to_owned() } else { format!("{left} hosts") };
         (
-            format!("gave up {named} of {service}: {} takes {hosts} back to {to}", RolloutId(back.id)),
+            format!("aborted {named} of {service}: {} rolls {hosts} back to {to}", RolloutId(back.id)),
             format!(
-                "`{}` follows it: exit code 1 when all are back, 2 when not",
+                "follow it (exit code 1 if the rollback succeeds, 2 if it fails): `{}`",
                 watching(&service, given_up)
             ),
         )
     } else if now.as_ref().is_some_and(|now| now.mixed) {
         (
-            format!("gave up {named} of {service}, and left its hosts as they are: the fleet is mixed"),
-            "push the release that all of them shall run".to_owned(),
+            format!("aborted {named} of {service} without a rollback: hosts run different releases"),
+            "push the release that all hosts should run".to_owned(),
         )
     } else {
         (
             untouched(&named, &service, before.as_ref()),
-            format!("`deployinator history --service {service}` shows it"),
+            format!("review it: `deployinator history --service {service}`"),
         )
     };
     context.printer.done(&done.says(text).next(next));
@@ -134,8 +130,8 @@ pub(super) async fn abort(context: &mut Context, args: Abort) -> Result<u8, Fail
 fn untouched(named: &str, service: &model::ServiceName, before: Option<&Rollout>) -> String {
     match before.map(Rollout::phase_word) {
         Some(RolloutWord::Queued | RolloutWord::Staging | RolloutWord::Migrating) => {
-            format!("gave up {named} of {service}; no host had been touched")
+            format!("aborted {named} of {service}; no host was changed")
         }
-        _ => format!("gave up {named} of {service}"),
+        _ => format!("aborted {named} of {service}"),
     }
 }

@@ -5,19 +5,18 @@ use std::{collections::BTreeSet, time::Duration};
 use api::{
     ClientError, Exit,
     v1::{Availability, HostPhase, HostStatus, ServiceStatus, StatusResponse},
-    word,
 };
 use tokio::time::{Instant, sleep};
 
 use super::Context;
-use crate::failure::Failure;
+use crate::{failure::Failure, render::host_phase};
 
 /// Time between two status requests.
 const LOOK: Duration = Duration::from_millis(500);
 /// Longest time without an answer, when there is no time-out.
 const NO_ANSWER: Duration = Duration::from_secs(60);
 /// Advice after an unfinished wait.
-const WAITS: &str = "`deployinator status` says what it waits for, and who is missing";
+const WAITS: &str = "see what is blocking it: `deployinator status`";
 
 /// Where a host is to be.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -57,10 +56,10 @@ impl Goal {
         });
         let why = match (&host.change, hold) {
             _ if reached => return None,
-            _ if migrates && self == Self::Out => "bin/migrate still runs there".to_owned(),
-            (Some(change), _) => format!("{}{}", word::<HostPhase>(change.phase), after(&host.waits_for)),
+            _ if migrates && self == Self::Out => "bin/migrate is still running there".to_owned(),
+            (Some(change), _) => format!("{}{}", host_phase(change.phase), awaited(&host.waits_for)),
             (None, Some(hold)) => hold.text.clone(),
-            (None, None) => format!("waits for its turn{}", after(&host.trouble)),
+            (None, None) => format!("waiting for its turn{}", after(&host.trouble)),
         };
         Some(Pending { host: host.host.clone(), service: service.service.clone(), why })
     }
@@ -70,14 +69,18 @@ pub(super) fn migrates(service: &ServiceStatus, host: &str) -> bool {
     service.migration_lock.as_ref().is_some_and(|lock| lock.host == host)
 }
 
+fn awaited(what: &str) -> String {
+    if what.is_empty() { String::new() } else { format!(", waiting for {what}") }
+}
+
 fn after(words: &str) -> String {
     if words.is_empty() { String::new() } else { format!(": {words}") }
 }
 
 /// The failure when another operator has undone what is waited for.
 pub(super) fn reversed(subject: &str, service: &str) -> Failure {
-    let text = format!("wait for {subject}: another operator has asked for the opposite meanwhile");
-    Failure::new(Exit::Failed, text, Some(&format!("`deployinator events --service {service}` says who")))
+    let text = format!("wait for {subject}: another operator has reversed the request");
+    Failure::new(Exit::Failed, text, Some(&format!("see who: `deployinator events --service {service}`")))
 }
 
 /// Reads the status until nothing is pending, and prints what changes meanwhile.
@@ -101,12 +104,12 @@ pub(super) async fn until(
     };
     let (code, why) = match (code, heard.lacks()) {
         (Exit::GaveUp, Some(missing)) => {
-            (Exit::Unavailable, format!("the time-out has passed, and the status is unknown: {missing}"))
+            (Exit::Unavailable, format!("timed out, and the status is unknown: {missing}"))
         }
-        (Exit::GaveUp, None) => (code, "the time-out has passed".to_owned()),
+        (Exit::GaveUp, None) => (code, "timed out".to_owned()),
         _ => (code, "interrupted".to_owned()),
     };
-    Err(Failure::new(code, format!("wait for {subject}: {why}; what was asked for still holds"), Some(WAITS)))
+    Err(Failure::new(code, format!("wait for {subject}: {why}; the request stays in effect"), Some(WAITS)))
 }
 
 async fn poll(
@@ -176,7 +179,7 @@ impl Heard {
     /// Records a failed request; an error when there has been no answer for too long.
     fn nothing(&mut self, subject: &str, why: String) -> Result<(), Failure> {
         if self.gives_up && NO_ANSWER <= self.at.elapsed() {
-            let text = format!("wait for {subject}: {why}; what was asked for still holds");
+            let text = format!("wait for {subject}: {why}; the request stays in effect");
             return Err(Failure::new(Exit::Unavailable, text, Some(WAITS)));
         }
         self.missing = Some(why);

@@ -51,7 +51,7 @@ impl Account {
         let caller = caller.map_err(|error| Chain(&error).to_string())?;
         let (name, instance) = match &caller.principal {
             Principal::Role { name, session, .. } if aws::is_instance_id(session) => (name, session),
-            other => return Err(format!("it is {other}, and no instance")),
+            other => return Err(format!("it is {other}, not an EC2 instance")),
         };
         let fits = match &self.hosts {
             Hosts::Of(role) => role.is(&caller.partition, &caller.account, true, name),
@@ -62,7 +62,7 @@ impl Account {
         };
         if !fits {
             return Err(format!(
-                "it has the role {name} of account {}, and --tls names another one",
+                "it has the role {name} of account {}, but --tls names another role",
                 caller.account
             ));
         }
@@ -85,7 +85,7 @@ impl Account {
     async fn sign(&self, binding: &proof::Binding) -> Result<Proof, String> {
         let (session, sts) = self.session().await;
         let credentials = session.own_credentials().await.map_err(|fault| Chain(&fault).to_string())?;
-        let region = session.region().ok_or("no region is known to ask STS in: set AWS_REGION")?;
+        let region = session.region().ok_or("no region for STS: set AWS_REGION")?;
         let proof = sts.prove(credentials, region, SystemTime::now(), binding);
         proof.map_err(|fault| Chain(&fault).to_string())
     }
@@ -98,10 +98,10 @@ impl Account {
             sts.verify(&proof, &binding).await.map_err(|error| Chain(&error).to_string())
         };
         let own = self.own.get_or_try_init(own).await;
-        let own = own.map_err(|why| format!("AWS does not say who you are: {why}"))?;
+        let own = own.map_err(|why| format!("cannot get your AWS identity: {why}"))?;
         if (&caller.partition, &caller.account) != (&own.partition, &own.account) {
             return Err(format!(
-                "it is in account {}, and you are in {}: name its role, as `--tls aws:CLUSTER/ARN`",
+                "it is in account {}, but you are in {}: name its role with `--tls aws:CLUSTER/ARN`",
                 caller.account, own.account
             ));
         }

@@ -18,7 +18,7 @@ mod account {
 
     impl Account {
         pub(crate) fn new(_: &str, _: Option<&str>) -> Result<Self, String> {
-            Err("this build has no AWS in it: install it with `--features aws`".into())
+            Err("this build has no AWS support: install it with `--features aws`".into())
         }
 
         pub(super) async fn prove(&self, _: tls::Binding) -> Result<String, String> {
@@ -50,7 +50,7 @@ impl FromStr for Token {
                     .ok()
                     .map(|token| token.trim().to_owned())
                     .filter(|token| !token.is_empty());
-                token.map(Self::Given).ok_or_else(|| "the variable that it names is not set".into())
+                token.map(Self::Given).ok_or_else(|| "the variable is not set".into())
             }
             None if source == "github" => Ok(Self::GitHub(env::var("ACTIONS_ID_TOKEN_REQUEST_TOKEN").ok())),
             // It is not repeated: it may be the token itself.
@@ -93,7 +93,7 @@ impl Notary for UserNotary {
     fn verify(&self, proof: Proof, binding: Binding, address: IpAddr) -> Answer<'_, Result<(), String>> {
         Box::pin(async move {
             let (Proof::Aws(proof), Some(aws)) = (proof, &self.aws) else {
-                return Err("its proof is none of AWS".into());
+                return Err("its proof is not an AWS proof".into());
             };
             let host = aws.verify(&proof, binding).await?;
             self.book

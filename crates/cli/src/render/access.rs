@@ -14,7 +14,8 @@ impl Printer {
         let key = part("\nyour key is ", key);
         let text = || {
             format!(
-                "{name}, {role}{of}, known by {known_by}: {identity}{key}\nsays {answered_by}{agent_key}\n"
+                "{name}, {role}{of}, authenticated by {known_by}: {identity}{key}\nreported by \
+                 {answered_by}{agent_key}\n"
             )
         };
         self.answer(|| json::plain(known).into(), |_| text());
@@ -32,5 +33,5 @@ fn bans(list: &ListBansResponse, paint: Paint) -> String {
         let by = ban.by.as_ref().map(text::by).unwrap_or_default();
         table.row([format!("{} {}{note}", ban.kind, ban.name), text::date(ban.at_ms), by]);
     }
-    if table.is_empty() { "no ban".to_owned() } else { table.text(paint) }
+    if table.is_empty() { "no bans".to_owned() } else { table.text(paint) }
 }

@@ -9,8 +9,7 @@ type Named = (Result<Known, Failure>, String);
 
 pub(super) fn text(fleets: &[Named], used: Option<&str>, paint: Paint) -> String {
     if fleets.is_empty() {
-        return "no fleet has a name here; `deployinator fleets add NAME --agent ADDRESS` gives it one"
-            .into();
+        return "no fleets are saved; add one: `deployinator fleets add NAME --agent ADDRESS`".into();
     }
     let mut table = Table::new(["fleet", "agents", ""]);
     for (known, name) in fleets {
@@ -18,7 +17,7 @@ pub(super) fn text(fleets: &[Named], used: Option<&str>, paint: Paint) -> String
             Ok(known) => known.agents.join(", "),
             Err(failure) => paint.bad(&failure.text),
         };
-        let is_used = if used == Some(name) { paint.good("in use") } else { String::new() };
+        let is_used = if used == Some(name) { paint.good("default") } else { String::new() };
         table.row([name.clone(), agents, is_used]);
     }
     table.text(paint)

@@ -41,8 +41,8 @@ fn up(health: &Health, paint: Paint) -> String {
     if let [instance] = &health.instances[..] {
         let words = match (instance.pid, &instance.ended) {
             (Some(pid), _) => paint.faint(&format!("up, pid {pid}")),
-            (None, Some(ended)) => paint.bad(&format!("not up: {ended}")),
-            (None, None) => paint.bad("not up"),
+            (None, Some(ended)) => paint.bad(&format!("down: {ended}")),
+            (None, None) => paint.bad("down"),
         };
         return format!("{words}{restarted}");
     }
@@ -59,7 +59,7 @@ fn up(health: &Health, paint: Paint) -> String {
 fn down_words(number: usize, instance: &Instance) -> String {
     match &instance.ended {
         Some(ended) => format!("instance {number} {ended}"),
-        None => format!("instance {number} does not run"),
+        None => format!("instance {number} is not running"),
     }
 }
 
@@ -76,21 +76,21 @@ fn healthy(probe: Option<&Probe>, paint: Paint) -> String {
     match probe {
         None => paint.faint("not probed"),
         Some(probe) if probe.passed => paint.faint(&format!("healthy {} ago", seconds(probe.ago_ms))),
-        Some(probe) => paint.bad(&format!("not healthy {} ago: {}", seconds(probe.ago_ms), probe.reason)),
+        Some(probe) => paint.bad(&format!("unhealthy {} ago: {}", seconds(probe.ago_ms), probe.reason)),
     }
 }
 
 fn standing(standing: Option<&str>, paint: Paint) -> Option<String> {
     standing.map(|standing| match standing {
         IN_SERVICE => paint.faint(IN_SERVICE),
-        other => paint.bad(&format!("the balancer says {other}")),
+        other => paint.bad(&format!("balancer: {other}")),
     })
 }
 
 fn wanted_words(wanted: u32) -> String {
     match wanted {
-        1 => "1 instance from the next start on".to_owned(),
-        wanted => format!("{wanted} instances from the next start on"),
+        1 => "1 instance after the next start".to_owned(),
+        wanted => format!("{wanted} instances after the next start"),
     }
 }
 
@@ -137,24 +137,24 @@ mod tests {
                     probe: failed("the service has not said READY=1 yet"),
                     ..good()
                 },
-                "up, pid 77, not ready, not healthy 12 s ago: the service has not said READY=1 yet, in service",
+                "up, pid 77, not ready, unhealthy 12 s ago: the service has not said READY=1 yet, in service",
             ),
             (
                 Health { probe: failed("GET / answered 503"), standing: Some("initial".into()), ..good() },
-                "up, pid 77, not healthy 12 s ago: GET / answered 503, the balancer says initial",
+                "up, pid 77, unhealthy 12 s ago: GET / answered 503, balancer: initial",
             ),
             (
                 Health { probe: None, ..one(Instance { pid: None, restarts: 1, ended }) },
-                "not up: exited with code 3 restarted once, not probed, in service",
+                "down: exited with code 3 restarted once, not probed, in service",
             ),
             (
                 Health { instances: vec![first.clone(), second, third], ..good() },
-                "1 of 3 up: instance 1 exited with code 3; instance 2 does not run restarted 4 times, \
+                "1 of 3 up: instance 1 exited with code 3; instance 2 is not running restarted 4 times, \
                  healthy 0.4 s ago, in service",
             ),
             (
                 Health { instances: vec![first.clone(), first], instances_wanted: Some(3), ..good() },
-                "2 of 2 up, healthy 0.4 s ago, in service, 3 instances from the next start on",
+                "2 of 2 up, healthy 0.4 s ago, in service, 3 instances after the next start",
             ),
         ] {
             assert_eq!(said(health), words);

@@ -5,9 +5,10 @@ use std::fmt::Write as _;
 use api::v1::{Hold, ServiceStatus};
 
 use super::{
+    ids::shortened,
     paint::wrap,
     status::How,
-    text::{seconds, some_of, with_short_ids},
+    text::{seconds, some_of},
 };
 use crate::holds;
 
@@ -36,16 +37,21 @@ pub(super) fn lines(service: &ServiceStatus, how: How, text: &mut String) {
     let paint = how.paint;
     for group in groups(&service.holds) {
         let hold = group.first;
-        let waits = if is_normal(hold) { paint.busy("waits:") } else { paint.bad("waits:") };
+        let waits = if is_normal(hold) { paint.busy("waiting:") } else { paint.bad("waiting:") };
         let others = others(&group.others);
         let ends = hold.ends_in_ms.map(|ends| format!(", {} left", seconds(ends))).unwrap_or_default();
-        let why = with_short_ids(&hold.text, how.width);
+        let why = shortened(&hold.text);
         let line = format!("  {waits} {why}{others} ({}{ends})", seconds(hold.lasted_ms));
-        let _ = writeln!(text, "{}", wrap(&line, how.width, 9));
+        let _ = writeln!(text, "{}", wrap(&line, how.width, 4));
         if how.whole || !is_normal(hold) {
-            let _ = writeln!(text, "{}", wrap(&format!("         until {}", hold.ends_when), how.width, 11));
+            let _ = writeln!(
+                text,
+                "{}",
+                wrap(&shortened(&format!("    until {}", hold.ends_when)), how.width, 4)
+            );
             if how.whole && !is_normal(hold) && holds::explained(&hold.name).is_some() {
-                let _ = writeln!(text, "         more: `deployinator explain {}`", hold.name);
+                let help = format!("    for more help: `deployinator explain {}`", hold.name);
+                let _ = writeln!(text, "{}", wrap(&help, how.width, 4));
             }
         }
     }
@@ -84,5 +90,5 @@ fn others(hosts: &[&str]) -> String {
     if hosts.is_empty() {
         return String::new();
     }
-    format!("; the same of {}", some_of(hosts, NAMED))
+    format!("; also {}", some_of(hosts, NAMED))
 }

@@ -13,9 +13,10 @@ use model::notice::Taker;
 
 use super::{
     health,
-    paint::{Paint, columns, pad, wrap},
+    ids::{short, shortened},
+    paint::{Paint, columns, has_command, pad, wrap},
     status::How,
-    text::{failed, seconds, short, some_of},
+    text::{failed, seconds, some_of},
 };
 
 /// The steps of a change, as marks.
@@ -46,9 +47,13 @@ pub(super) fn lines(service: &ServiceStatus, how: How, text: &mut String) {
     let lines = folded(service, how);
     let width = lines.iter().map(|line| columns(&line.name)).max().unwrap_or(0);
     for line in &lines {
-        let told = format!("  {}  {}", pad(&line.name, width), line.text);
+        let told = shortened(&format!("  {}  {}", pad(&line.name, width), line.text));
         // In a watch each host keeps to one line, which is cut.
-        let _ = writeln!(text, "{}", wrap(told.trim_end(), how.width.filter(|_| how.whole), width + 13));
+        let _ = writeln!(
+            text,
+            "{}",
+            wrap(told.trim_end(), how.width.filter(|_| how.whole || has_command(&told)), width + 13)
+        );
         let [host] = line.hosts[..] else { continue };
         if !how.whole {
             continue;
@@ -125,7 +130,7 @@ fn host_words(host: &HostStatus, target: Option<&str>, holds: &[Hold], paint: Pa
     if !host.trouble.is_empty() && !counts_signatures(&host.trouble) {
         parts.push(paint.bad(&host.trouble));
     } else if !host.waits_for.is_empty() && !is_parked(host) {
-        parts.push(paint.faint(&format!("waits for {}", host.waits_for)));
+        parts.push(paint.faint(&format!("waiting for {}", host.waits_for)));
     }
     parts.join("  ").trim_end().to_owned()
 }
@@ -160,10 +165,10 @@ fn is_parked(host: &HostStatus) -> bool {
 /// What a host does, or why it does nothing.
 fn doing(host: &HostStatus, target: Option<&str>, paint: Paint) -> Option<String> {
     if let Some(by) = host.excluded.as_ref().filter(|by| Taker::named(&by.attribution()).is_some()) {
-        return Some(paint.busy(&said("taken out", by)));
+        return Some(paint.busy(&said("taken out of service", by)));
     }
     if let Some(by) = &host.excluded {
-        let ends = format!("`deployinator hosts include {}` ends that", host.host);
+        let ends = format!("to undo: `deployinator hosts include {}`", host.host);
         return Some(format!("{}; {ends}", paint.busy(&said("excluded", by))));
     }
     let current = host.current.as_ref().map(|release| &*release.id);
@@ -173,16 +178,16 @@ fn doing(host: &HostStatus, target: Option<&str>, paint: Paint) -> Option<String
         }
         Some(change) if change.phase() == HostPhase::Parked => {
             let by = host.parked.clone().unwrap_or_default();
-            let ends = format!("`deployinator hosts admit {}` ends that", host.host);
+            let ends = format!("to undo: `deployinator hosts admit {}`", host.host);
             format!("{}, {}; {ends}", paint.busy(&said("drained", &by)), since(change))
         }
         Some(change) => change_words(change, paint),
         None if host.parked.is_some() => {
             let by = host.parked.clone().unwrap_or_default();
-            paint.busy(&said("to be drained", &by))
+            paint.busy(&said("drain requested", &by))
         }
         None if host.part() == PartState::Failed => paint.bad("failed"),
-        None if target.is_some() && host.part() == PartState::Pending => paint.faint("waits for its turn"),
+        None if target.is_some() && host.part() == PartState::Pending => paint.faint("waiting for its turn"),
         None if target.is_some() && target == current => paint.good("done"),
         None => return None,
     };
@@ -198,7 +203,7 @@ fn since(change: &Change) -> String {
 }
 
 fn change_words(change: &Change, paint: Paint) -> String {
-    let to = change.to.as_ref().map_or_else(|| "nothing".to_owned(), |release| short(&release.id));
+    let to = change.to.as_ref().map_or_else(|| "no release".to_owned(), |release| short(&release.id));
     let steps = if change.beside { &STEPS[2..] } else { &STEPS[..] };
     let at = steps.iter().position(|step| *step == change.phase());
     let mark = |at: usize, step: usize| match step.cmp(&at) {
@@ -207,7 +212,7 @@ fn change_words(change: &Change, paint: Paint) -> String {
         std::cmp::Ordering::Greater => '○',
     };
     let marks = at.map(|at| format!(" {}", (0..steps.len()).map(|step| mark(at, step)).collect::<String>()));
-    let phase = word::<HostPhase>(change.phase);
+    let phase = super::host_phase(change.phase);
     let phase = match change.phase() {
         HostPhase::Reverting | HostPhase::Stuck | HostPhase::Aborting => paint.bad(&phase),
         _ => paint.busy(&phase),
@@ -225,8 +230,8 @@ fn failure_words(service: &ServiceStatus, failure: &HostFailure, paint: Paint) -
         return format!("  {}", failed(failure, paint));
     }
     let release = failure.release.as_deref().map_or_else(|| "a release".to_owned(), short);
-    let (phase, reason) = (word::<HostPhase>(failure.phase), &failure.reason);
-    paint.faint(&format!("    {release} failed here before, while {phase}: {reason}"))
+    let (phase, reason) = (super::host_phase(failure.phase), &failure.reason);
+    paint.faint(&format!("    {release} failed here earlier, while {phase}: {reason}"))
 }
 
 #[cfg(test)]

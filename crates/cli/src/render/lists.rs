@@ -13,9 +13,10 @@ use model::RolloutId;
 
 use super::{
     hosts::availability,
+    ids::short,
     paint::{Paint, columns},
     table::Table,
-    text::{seconds, short, tail},
+    text::{seconds, tail},
 };
 
 /// What is put before an answer that may be old, with what helps.
@@ -32,7 +33,7 @@ pub(super) fn stale(answer: &impl Dated, paint: Paint) -> String {
 pub(super) fn marked(answer: &impl Dated, paint: Paint) -> String {
     let Some(stale) = answer.why_stale() else { return String::new() };
     let who = answer.answered_by();
-    let who = if who.is_empty() { String::new() } else { format!(", as {who} knew it last") };
+    let who = if who.is_empty() { String::new() } else { format!(" (last known state of {who})") };
     let mut text = format!("{}\n", paint.bad(&format!("STALE{who}: {}", stale.reason)));
     if !stale.missing.is_empty() {
         let _ = writeln!(text, "  missing: {}", stale.missing.join(", "));
@@ -58,7 +59,7 @@ fn hosts_table(cluster: &ClusterShowResponse, status: &StatusResponse, paint: Pa
         "address",
         "zone",
         "role",
-        "heard of",
+        "reachable",
         "level",
         if wide { "services" } else { "" },
     ]);
@@ -71,7 +72,7 @@ fn hosts_table(cluster: &ClusterShowResponse, status: &StatusResponse, paint: Pa
             }
             Some(_) => paint.good("yes"),
             None if cluster.stale => "unknown".to_owned(),
-            None => paint.bad("never by this leader"),
+            None => paint.bad("not since the election"),
         };
         let services: Vec<String> =
             status.services.iter().filter_map(|service| on_host(service, &host.host, paint)).collect();
@@ -102,17 +103,17 @@ fn on_host(service: &ServiceStatus, host: &str, paint: Paint) -> Option<String> 
 /// A host of a service in a few words: availability, release, and what is special about it.
 fn stands(host: &HostStatus, paint: Paint) -> String {
     let release =
-        host.current.as_ref().map_or_else(|| "(no release)".to_owned(), |release| short(&release.id));
+        host.current.as_ref().map_or_else(|| "(not deployed)".to_owned(), |release| short(&release.id));
     let mut text = format!("{} {release}", availability(host, paint));
     let is_parked = host.phase() == Some(HostPhase::Parked);
     if let Some(change) = host.change.as_ref().filter(|_| !is_parked) {
-        let _ = write!(text, ", {}", paint.busy(&word::<HostPhase>(change.phase)));
+        let _ = write!(text, ", {}", paint.busy(&super::host_phase(change.phase)));
     }
     if let Some(by) = &host.excluded {
         let _ = write!(text, ", {}", paint.busy(&format!("excluded by {}", super::text::by(by))));
     }
     if let Some(by) = &host.parked {
-        let drained = if is_parked { "drained" } else { "to be drained" };
+        let drained = if is_parked { "drained" } else { "drain requested" };
         let _ = write!(text, ", {}", paint.busy(&format!("{drained} by {}", super::text::by(by))));
     }
     text
@@ -121,7 +122,7 @@ fn stands(host: &HostStatus, paint: Paint) -> String {
 /// How a service stands on a host, as a sentence.
 pub(crate) fn host_sentence(service: &ServiceStatus, host: &HostStatus) -> String {
     let silent = host.silent_ms.map(|silent| format!(", silent for {}", seconds(silent))).unwrap_or_default();
-    format!("{} of {}: {}{silent}", host.host, service.service, stands(host, Paint { colored: false }))
+    format!("{} for {}: {}{silent}", host.host, service.service, stands(host, Paint { colored: false }))
 }
 
 /// What is known of a migration, in one line.
@@ -131,9 +132,9 @@ pub(crate) fn migration_line(known: &Migration) -> String {
     let (host, reason) = (state.host.as_deref().unwrap_or_default(), &state.reason);
     let how = match state.word() {
         MigrationWord::Running if state.started => format!("running on {host}"),
-        MigrationWord::Running => format!("granted to {host}, not started yet"),
+        MigrationWord::Running => format!("assigned to {host}, not started yet"),
         MigrationWord::Failed => format!("failed: {reason}"),
-        MigrationWord::Unknown => format!("unknown on {host}: {reason}"),
+        MigrationWord::Unknown => format!("result unknown on {host}: {reason}"),
         _ => word::<MigrationWord>(state.word),
     };
     format!("migration of {}{of}: {how}", known.release)
@@ -160,7 +161,8 @@ pub(super) fn migrations(status: &StatusResponse, none: &str, paint: Paint) -> S
             if known.word() == MigrationWord::Unknown {
                 let _ = writeln!(
                     text,
-                    "  next: find out how it ended, then `deployinator migration resolve {} succeeded|failed|retry --service {} --reason WHY`",
+                    "  next: find out the result, then record it: \
+                     `deployinator migration resolve {} succeeded|failed|retry --service {} --reason WHY`",
                     known.release, service.service
                 );
             }
@@ -174,12 +176,12 @@ pub(super) fn migrations(status: &StatusResponse, none: &str, paint: Paint) -> S
 
 pub(super) fn quarantine(status: &StatusResponse, paint: Paint) -> String {
     let mut text = stale(status, paint);
-    let mut table = Table::new(["service", "release", "in", "why"]);
+    let mut table = Table::new(["service", "release", "rollout", "reason"]);
     for service in &status.services {
         for kept in &service.quarantine {
             let rollout =
                 kept.rollout.map_or_else(|| "-".to_owned(), |rollout| RolloutId(rollout).to_string());
-            table.row([service.service.clone(), kept.release.clone(), rollout, kept.reason.clone()]);
+            table.row([service.service.clone(), short(&kept.release), rollout, kept.reason.clone()]);
         }
     }
     if table.is_empty() {
@@ -187,7 +189,10 @@ pub(super) fn quarantine(status: &StatusResponse, paint: Paint) -> String {
         return text;
     }
     text.push_str(&table.text(paint));
-    text.push_str("\n  next: push a release that works; `deployinator quarantine release RELEASE --service SERVICE --reason WHY` lets one be used again");
+    text.push_str(
+        "\n  next: push a fixed release, or allow one again: \
+         `deployinator quarantine lift RELEASE --service SERVICE --reason WHY`",
+    );
     text
 }
 
@@ -198,27 +203,28 @@ pub(super) fn cluster(cluster: &ClusterShowResponse, paint: Paint) -> String {
     let _ = writeln!(
         text,
         "cluster {}  leader {leader}  revision {}  level {}",
-        paint.strong(&cluster.cluster),
+        paint.strong(super::ids::without_long_uuid(&cluster.cluster)),
         cluster.revision,
         cluster.fleet_level
     );
-    let _ = writeln!(
-        text,
-        "{voters} voters, of which {} must answer; {} hosts",
-        voters / 2 + 1,
-        cluster.hosts.len()
-    );
+    let _ = writeln!(text, "{voters} voters (quorum {}), {} hosts", voters / 2 + 1, cluster.hosts.len());
     let mut table = Table::new(["host", "role", "address", "node", ""]);
     for member in cluster.voters.iter().chain(&cluster.learners) {
         let silent = if cluster.stale && cluster.missing.contains(&member.host) {
-            paint.bad("does not answer")
+            paint.bad("unreachable")
         } else if cluster.silent.contains(&member.host) {
             paint.bad("silent")
         } else {
             String::new()
         };
         let role = cluster.role_of(&member.host).to_owned();
-        table.row([member.host.clone(), role, member.address.clone(), member.node.clone(), silent]);
+        table.row([
+            member.host.clone(),
+            role,
+            member.address.clone(),
+            super::ids::without_long_uuid(&member.node).to_owned(),
+            silent,
+        ]);
     }
     text.push_str(&table.text(paint));
     let followers = cluster.silent.iter().filter(|host| cluster.role_of(host) == "follower");

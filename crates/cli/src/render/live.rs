@@ -4,7 +4,7 @@ use std::{io::Write as _, os::fd::AsFd};
 
 use rustix::termios::tcgetwinsize;
 
-use super::paint::{columns, cut};
+use super::paint::{columns, cut, has_command};
 
 /// Width where the terminal does not say.
 const WIDTH: usize = 100;
@@ -52,7 +52,7 @@ impl Live {
         self.drawn = 0;
         for line in self.picture.lines() {
             // The terminal wraps a command by itself, and it can still be pasted.
-            let line = if line.contains('`') { line.to_owned() } else { cut(line, width) };
+            let line = if has_command(line) { line.to_owned() } else { cut(line, width) };
             let rows = columns(&line).div_ceil(width).max(1);
             // Higher than the screen it could not be erased again.
             if height.saturating_sub(2) < self.drawn + rows {

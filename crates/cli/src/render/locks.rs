@@ -3,15 +3,15 @@
 use api::{
     Dated as _,
     v1::{Fence, Hold, HostPhase, MigrationWord, ServiceStatus, StatusResponse},
-    word,
 };
 use serde_json::{Value, json};
 
 use super::{
+    ids::short,
     lists,
     paint::Paint,
     table::Table,
-    text::{date, seconds, short},
+    text::{date, seconds},
 };
 
 /// One lock that is held.
@@ -44,9 +44,9 @@ impl Lock {
         let since = self.since_ms.map(|since| format!(" since {} UTC", date(since))).unwrap_or_default();
         let silent = match self.silent_ms {
             Some(silent) => format!("silent for {}", seconds(silent)),
-            None => "heard of".to_owned(),
+            None => "reachable".to_owned(),
         };
-        format!("{} has it{since} (fence {}), {}, and is {silent}", self.holder, self.fence, self.does)
+        format!("held by {}{since} (fence {}); {}; {silent}", self.holder, self.fence, self.does)
     }
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn locks_of(service: &ServiceStatus) -> Vec<Lock> {
         since_ms: lock.granted_at_ms,
         does: migrates(service, &lock.host),
         silent_ms: silent_ms(&lock.host),
-        ends_when: ends(&lock.host, "bin/migrate ends, or its deadline passes"),
+        ends_when: ends(&lock.host, "bin/migrate exits or times out"),
     });
     let slots = service.hosts.iter().filter_map(|host| {
         let change = host.change.as_ref()?;
@@ -78,13 +78,13 @@ pub(crate) fn locks_of(service: &ServiceStatus) -> Vec<Lock> {
             fence: change.fence.unwrap_or_default(),
             release: change.to.as_ref().map(|to| to.id.clone()),
             since_ms: change.granted_at_ms,
-            does: format!("{}{}", word::<HostPhase>(change.phase), since.unwrap_or_default()),
+            does: format!("{}{}", super::host_phase(change.phase), since.unwrap_or_default()),
             silent_ms: host.silent_ms,
             ends_when: match change.phase() {
                 HostPhase::Parked => {
-                    format!("the maintenance is over: `deployinator hosts admit {}`", host.host)
+                    format!("you end the maintenance: `deployinator hosts admit {}`", host.host)
                 }
-                _ => ends(&host.host, "its steps end; each has a deadline"),
+                _ => ends(&host.host, "the host finishes, or a step times out"),
             },
         })
     });
@@ -102,9 +102,9 @@ fn migrates(service: &ServiceStatus, holder: &str) -> String {
     let states = service.migrations.iter().filter_map(|known| known.state.as_ref());
     let mut running = states.filter(|state| state.word() == MigrationWord::Running);
     match running.find(|state| state.host.as_deref() == Some(holder)).map(|state| state.started) {
-        Some(true) => "runs bin/migrate".to_owned(),
-        Some(false) => "has not started bin/migrate".to_owned(),
-        None => "holds it".to_owned(),
+        Some(true) => "running bin/migrate".to_owned(),
+        Some(false) => "bin/migrate not started".to_owned(),
+        None => "holding the lock".to_owned(),
     }
 }
 
@@ -114,14 +114,13 @@ pub(super) fn text(status: &StatusResponse, paint: Paint) -> String {
     if locks.is_empty() {
         return format!("{stale}no lock is held");
     }
-    let mut table =
-        Table::new(["service", "lock", "holder", "fence", "release", "since (UTC)", "the holder"]);
+    let mut table = Table::new(["service", "lock", "holder", "fence", "release", "since (UTC)", "state"]);
     for lock in &locks {
         let does = match lock.silent_ms {
             Some(silent) => paint.bad(&format!("{}, silent for {}", lock.does, seconds(silent))),
             None => lock.does.clone(),
         };
-        let release = lock.release.as_deref().map_or_else(|| "nothing".to_owned(), short);
+        let release = lock.release.as_deref().map_or_else(|| "none".to_owned(), short);
         let since = lock.since_ms.map_or_else(|| "-".to_owned(), date);
         table.row([
             lock.service.clone(),

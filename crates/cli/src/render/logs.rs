@@ -12,9 +12,9 @@ use serde_json::json;
 
 use super::{
     Printer,
+    ids::short,
     json::{log_gap, log_lines},
     paint::{Paint, pad},
-    text::short,
 };
 
 /// Columns of a release's name.
@@ -74,13 +74,13 @@ impl Printer {
             return self.write(&text.to_string());
         }
         let next = if follow {
-            format!("it is asked again as long as it declares {service}")
+            format!("retrying while it declares {service}")
         } else {
-            "its lines are missing here".to_owned()
+            "its lines are missing".to_owned()
         };
         match host.reached {
-            true => eprintln!("{}: reached again", host.host),
-            false => eprintln!("{}: not reached, {}; {next}", host.host, host.reason),
+            true => eprintln!("{}: reachable again", host.host),
+            false => eprintln!("{}: unreachable, {}; {next}", host.host, host.reason),
         }
     }
 
@@ -90,7 +90,7 @@ impl Printer {
                 json!({ "item": "lost", "agent": attempt.address.to_string(), "reason": attempt.reason });
             return self.write(&text.to_string());
         }
-        eprintln!("(lost {}: {}; another agent is asked)", attempt.address, attempt.reason);
+        eprintln!("(lost {}: {}; trying another agent)", attempt.address, attempt.reason);
     }
 
     /// No agent answers at present. Beside the lines, too.
@@ -103,7 +103,7 @@ impl Printer {
 
     pub(crate) fn log_nothing(&mut self, service: &ServiceName) {
         if !self.json {
-            eprintln!("no line of {service} is kept that is asked for");
+            eprintln!("no log lines of {service} match");
         }
     }
 }
@@ -148,7 +148,7 @@ fn line_text(line: &LogLine, restored: bool, paint: Paint) -> String {
         shown.insert_str(0, &paint.faint("… "));
     }
     if line.cut {
-        shown.push_str(&paint.faint(" … (cut: longer than 16 KiB)"));
+        shown.push_str(&paint.faint(" … (truncated: longer than 16 KiB)"));
     }
     shown
 }
@@ -159,7 +159,7 @@ fn gap_text(gap: &LogGap) -> String {
     match gap.lost_bytes {
         Some(lost) => format!("(gap: {lost} bytes of {stream} #{} are no longer kept)", to.attempt),
         None if from.attempt == to.attempt => {
-            format!("(gap: {stream} #{} was cut, nobody knows by how much)", to.attempt)
+            format!("(gap: an unknown amount of {stream} #{} is missing)", to.attempt)
         }
         None => format!("(gap: {stream} before #{} is no longer kept)", to.attempt),
     }
@@ -207,7 +207,7 @@ mod tests {
         assert_eq!(line_text(&line("x"), false, paint), "x");
         let marked = LogLine { cut: true, continued: true, ..line("x") };
         let plain = Paint { colored: false };
-        assert_eq!(line_text(&marked, false, plain), "… x … (cut: longer than 16 KiB)");
+        assert_eq!(line_text(&marked, false, plain), "… x … (truncated: longer than 16 KiB)");
     }
 
     #[test]

@@ -7,6 +7,7 @@ mod fleets;
 mod health;
 mod holds;
 mod hosts;
+mod ids;
 mod json;
 mod lists;
 mod live;
@@ -36,12 +37,13 @@ use serde_json::{Value, json};
 pub(crate) use self::{
     again::suggest_with,
     done::Done,
+    ids::{prefix, short},
     lists::{host_sentence, migration_line},
     locks::{Lock, locks_of},
     meter::Meter,
     policies::changes,
     recovery::{Rebuilt, Saved, saved, what_is_lost},
-    text::{date, short, some_of},
+    text::{date, host_phase, some_of},
 };
 use self::{again::suggested, live::Live, paint::Paint};
 use crate::{
@@ -53,8 +55,12 @@ use crate::{
 /// A line for people who see errors, broken where their terminal ends.
 pub(crate) fn for_errors(line: &str) -> String {
     let line = output::neutral_lines(&output::redact(line));
-    output::without_commands(&paint::wrap(&suggested(&line), live::columns_of(std::io::stderr()), 4))
-        .into_owned()
+    output::without_commands(&laid_out(&line, live::columns_of(std::io::stderr()), 4)).into_owned()
+}
+
+/// Text for people: short ids, and on a terminal wrapped lines, with each suggested command on its own.
+fn laid_out(text: &str, width: Option<usize>, indent: usize) -> String {
+    paint::copyable(&paint::wrap(&suggested(&ids::shortened(text)), width, indent), width)
 }
 
 /// Prints a warning to standard error.
@@ -105,8 +111,7 @@ impl Printer {
 
     /// A line of what goes on; on a terminal what is too long goes on `indent` columns further in.
     fn line_in(&mut self, text: &str, indent: usize) {
-        let text = paint::wrap(&suggested(text), live::width().filter(|_| !self.json), indent);
-        self.line(&text);
+        self.line(&laid_out(text, live::width().filter(|_| !self.json), indent));
     }
 
     fn line(&mut self, text: &str) {
@@ -131,11 +136,7 @@ impl Printer {
 
     /// Prints one answer: as one object, or as text.
     fn answer(&mut self, json: impl FnOnce() -> Value, text: impl FnOnce(Paint) -> String) {
-        let text = if self.json {
-            json().to_string()
-        } else {
-            paint::wrap(&suggested(&text(self.paint)), live::width(), 4)
-        };
+        let text = if self.json { json().to_string() } else { laid_out(&text(self.paint), live::width(), 4) };
         self.write(text.trim_end());
     }
 
@@ -192,8 +193,9 @@ impl Printer {
         let Archived { path, packed } = archived;
         let directory::Packed { sha256, bytes, release } = packed;
         let file = path.display().to_string();
-        let json = || json!({ "item": "archive", "file": file, "sha256": sha256, "bytes": bytes, "release": release });
-        self.answer(json, |_| file.clone());
+        let json =
+            json!({ "item": "archive", "file": file, "sha256": sha256, "bytes": bytes, "release": release });
+        self.write(&if self.json { json.to_string() } else { file });
     }
 
     pub(crate) fn saved(&mut self, saved: &Saved) {
@@ -230,7 +232,8 @@ impl Printer {
         let json = || json!({ "item": "reached", "host": host, "services": services, "state": state });
         let subject =
             host.map(HostId::as_str).or(services.first().map(ServiceName::as_str)).unwrap_or_default();
-        self.answer(json, |paint| format!("{subject} is {}", paint.good(state)));
+        let shown = if state == "parked" { "drained" } else { state };
+        self.answer(json, |paint| format!("{subject} is {}", paint.good(shown)));
     }
 
     pub(crate) fn rollback_plan(&mut self, plan: &RollbackPlan, dry_run: bool) {
@@ -249,7 +252,7 @@ impl Printer {
         };
         self.answer(json, |paint| {
             let named = rollout.map_or_else(|| "the rollout".to_owned(), |rollout| rollout.to_string());
-            format!("\n{}; {named} goes on: `{again}` follows it", paint.good("the canary wave has soaked"))
+            format!("\n{}; {named} continues; follow it: `{again}`", paint.good("the canary wave has soaked"))
         });
     }
 
@@ -261,7 +264,7 @@ impl Printer {
         if self.json {
             self.write(&json::begun(service.as_str(), pushed).to_string());
         } else {
-            self.line(&text::begun(service, pushed, waits));
+            self.line_in(&text::begun(service, pushed, waits), 2);
         }
     }
 
@@ -281,7 +284,7 @@ impl Printer {
     pub(crate) fn runs_already(&mut self, service: &ServiceName, pushed: &PushResponse) {
         let release = pushed.release.as_ref().map_or("this release", |release| &release.id);
         let text = format!(
-            "{service} runs {release} already: {} has completed, and nothing is left to do",
+            "{service} already runs {release}: {} has completed, nothing to do",
             RolloutId(pushed.rollout)
         );
         self.line_in(&text, 4);
@@ -291,7 +294,7 @@ impl Printer {
         if self.json {
             self.write(&json::event(event).to_string());
         } else {
-            let sentence = text::with_short_ids(&event.text, live::width());
+            let sentence = ids::shortened(&event.text);
             let text = text::event(&Event { text: sentence, ..event.clone() }, self.paint);
             self.line_in(&text, text::EVENT_INDENT);
         }
@@ -308,7 +311,8 @@ impl Printer {
 
     pub(crate) fn picture(&mut self, service: &ServiceName, status: &StatusResponse) {
         if let Some(live) = &mut self.live {
-            live.draw(&suggested(&status::watched(status, service.as_str(), self.paint, live::width())));
+            let picture = status::watched(status, service.as_str(), self.paint, live::width());
+            live.draw(&paint::copyable(&suggested(&picture), live::width()));
         }
     }
 
@@ -318,7 +322,7 @@ impl Printer {
             return self
                 .write(&json!({ "item": "lost", "agent": agent, "reason": attempt.reason }).to_string());
         }
-        self.line(&format!("(lost {}: {}; another agent is asked)", attempt.address, attempt.reason));
+        self.line(&format!("(lost {}: {}; trying another agent)", attempt.address, attempt.reason));
     }
 
     /// Nobody can say how it goes at present.
@@ -332,8 +336,8 @@ impl Printer {
             return;
         }
         let trying = match left {
-            Some(left) => format!("trying for {} more", text::seconds(api::millis(*left))),
-            None => "trying until the time-out".to_owned(),
+            Some(left) => format!("retrying for another {}", text::seconds(api::millis(*left))),
+            None => "retrying until the timeout".to_owned(),
         };
         let line = self.paint.bad(&format!("({reason}; {trying})"));
         self.line_in(&line, 4);
@@ -344,7 +348,7 @@ impl Printer {
         if self.json {
             self.write(&json::ended(ended).to_string());
         } else {
-            let text = paint::wrap(&suggested(&text::ended(ended, self.paint)), live::width(), 6);
+            let text = laid_out(&text::ended(ended, self.paint), live::width(), 6);
             self.write(text.trim_end());
         }
     }

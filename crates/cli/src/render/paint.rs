@@ -1,5 +1,10 @@
 //! Colours, where they are wanted.
 
+/// Marks the lines that a service or a migration wrote.
+pub(super) const GUTTER: char = '│';
+/// The start of a suggested command.
+const COMMAND: &str = "deployinator ";
+
 /// Paints text, or leaves it as it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Paint {
@@ -73,35 +78,67 @@ pub(crate) fn cut(text: &str, width: usize) -> String {
     out
 }
 
-/// Breaks lines that are wider than the terminal at spaces; what follows is indented. A word that is too long for a line has one of its own.
+/// Breaks lines that are wider than the terminal at spaces, and indents the rest. A suggested command gets a line of its own, as does a word
+/// that is too long.
 pub(crate) fn wrap(text: &str, width: Option<usize>, indent: usize) -> String {
     let Some(width) = width.filter(|width| indent + 20 < *width) else { return text.to_owned() };
     text.split('\n').map(|line| wrap_line(line, width, indent)).collect::<Vec<_>>().join("\n")
 }
 
 fn wrap_line(line: &str, width: usize, indent: usize) -> String {
-    if columns(line) <= width {
+    let suggests = !line.contains(GUTTER) && words(line).any(|word| command(word).is_some());
+    if (columns(line) <= width && !suggests) || command(line.trim_start()).is_some() {
         return line.to_owned();
     }
     let (mut out, mut used, mut fresh) = (String::new(), 0, true);
     for word in words(line) {
+        let command = command(word).filter(|_| suggests);
         let needed = columns(word) + usize::from(!fresh);
-        if !out.trim().is_empty() && width < used + needed && 0 < columns(word) {
+        let is_full = width < used + needed && 0 < columns(word);
+        if !out.trim().is_empty() && (is_full || command.is_some()) {
             let kept = out.trim_end_matches(' ').len();
             out.truncate(kept);
             out.push('\n');
-            out.push_str(&" ".repeat(indent));
+            out.push_str(&" ".repeat(indent + if command.is_some() { 2 } else { 0 }));
             (used, fresh) = (indent, true);
         }
         if !fresh {
             out.push(' ');
             used += 1;
         }
-        out.push_str(word);
-        used += columns(word);
+        if let Some((command, colors)) = command {
+            out.extend(["`", command, "`", colors]);
+            used = width;
+        } else {
+            out.push_str(word);
+            used += columns(word);
+        }
         fresh = false;
     }
     out
+}
+
+/// A suggested command without its backticks and the punctuation after it, and the escape sequences that follow.
+fn command(word: &str) -> Option<(&str, &str)> {
+    let (command, rest) = word.strip_prefix('`').filter(|rest| rest.starts_with(COMMAND))?.split_once('`')?;
+    let colors = rest.trim_start_matches([',', ';', '.']);
+    (columns(colors) == 0).then_some((command, colors))
+}
+
+/// Makes the commands that [`wrap`] set apart ready to copy: no backticks, and no more indentation than fits the terminal.
+pub(super) fn copyable(text: &str, width: Option<usize>) -> String {
+    let Some(width) = width else { return text.to_owned() };
+    let bare = |line: &str| {
+        let Some((command, colors)) = command(line.trim_start()) else { return line.to_owned() };
+        let indent = (line.len() - line.trim_start().len()).min(width.saturating_sub(columns(command)));
+        format!("{}{command}{colors}", " ".repeat(indent))
+    };
+    text.split('\n').map(bare).collect::<Vec<_>>().join("\n")
+}
+
+/// Whether a line has a suggested command, before or after [`copyable`].
+pub(super) fn has_command(line: &str) -> bool {
+    line.split('`').any(|part| part.trim_start().starts_with(COMMAND))
 }
 
 /// Splits at spaces, but not inside backticks: a command that is broken over lines cannot be pasted.
@@ -138,10 +175,26 @@ mod tests {
     #[test]
     fn a_command_is_never_broken() {
         let command = "`deployinator rollback web --to dir-0123456789abcdef`";
-        assert_eq!(wrap(&format!("run {command} now"), Some(30), 2), format!("run\n  {command}\n  now"));
+        assert_eq!(wrap(&format!("run {command} now"), Some(30), 2), format!("run\n    {command}\n  now"));
         assert_eq!(wrap(&format!("    {command}"), Some(30), 2), format!("    {command}"));
         assert!(
             wrap(&format!("it`s open {}", "x ".repeat(30)), Some(30), 2).lines().all(|line| line.len() <= 30)
+        );
+    }
+
+    #[test]
+    fn a_command_has_its_own_line_and_is_indented_only_as_far_as_it_fits() {
+        let shown = |text: &str| copyable(&wrap(&wrap(text, Some(40), 8), Some(40), 4), Some(40));
+        assert_eq!(
+            shown("see `deployinator status`; or wait"),
+            "see\n          deployinator status\n        or wait"
+        );
+        let long = "deployinator hosts remove h2 --reason W";
+        assert_eq!(shown(&format!("gone: `{long}`")), format!("gone:\n {long}"));
+        assert_eq!(
+            shown("  │ run `deployinator status`"),
+            "  │ run `deployinator status`",
+            "a program's output"
         );
     }
 

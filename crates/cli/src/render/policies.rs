@@ -12,7 +12,7 @@ use api::{
 pub(super) fn files(status: &StatusResponse) -> String {
     let mut text = String::new();
     if let Some(stale) = status.why_stale() {
-        let _ = writeln!(text, "# STALE, as {} knew it last: {}", status.answered_by, stale.reason);
+        let _ = writeln!(text, "# STALE (last known state of {}): {}", status.answered_by, stale.reason);
     }
     for service in &status.services {
         let _ = writeln!(text, "# the policy of {}\n{}", service.service, file(&service.whole_policy()));
@@ -54,7 +54,7 @@ pub(super) fn file(policy: &Policy) -> String {
     let _ = writeln!(text, "canary = {}", count(policy.canary));
     let _ = match policy.wave {
         Some(wave) => writeln!(text, "wave = {wave}"),
-        None => writeln!(text, "# wave = all that are left"),
+        None => writeln!(text, "# wave = all remaining hosts"),
     };
     let _ = writeln!(text, "soak = {}", time(policy.soak_ms));
     let _ = writeln!(text, "wave_soak = {}", time(policy.wave_soak_ms));
@@ -109,7 +109,7 @@ mod tests {
         after.deadlines.healthy = Duration::from_secs(20);
         let soak = humantime::format_duration(before.soak);
         let told = changes(&before.clone().into(), &after.clone().into());
-        assert_eq!(told[0], "wave: all that are left → 3");
+        assert_eq!(told[0], "wave: all remaining hosts → 3");
         assert_eq!(told[1], format!("soak: \"{soak}\" → \"300ms\""));
         assert!(told[2].starts_with("deadlines.healthy: ") && told.len() == 3, "{told:?}");
         let after = after.into();

@@ -4,16 +4,17 @@ use std::fmt::Write as _;
 
 use api::{
     v1::{
-        GoingAhead, Hold, HostBusy, HostPhase, HostReason, MigratePer, MigrationAhead, MigrationAheadWord,
-        Outcome, PreviewEnd, PreviewPushResponse, PreviewStart, TurnAhead, WaveAhead,
+        GoingAhead, Hold, HostBusy, HostReason, MigratePer, MigrationAhead, MigrationAheadWord, Outcome,
+        PreviewEnd, PreviewPushResponse, PreviewStart, TurnAhead, WaveAhead,
     },
     word,
 };
 use model::RolloutId;
 
 use super::{
+    ids::short,
     paint::{Paint, pad},
-    text::{short, some_of},
+    text::some_of,
 };
 
 /// Turns of one wave that people get to see one by one.
@@ -30,11 +31,10 @@ pub(crate) fn text(ahead: &PreviewPushResponse, paint: Paint) -> String {
             let _ = writeln!(text, "  {} {how}", pad(&paint.faint(what), 15));
         }
     };
-    line("release", release);
-    line("out now", &reasons(&ahead.out));
-    line("in mid-step", &busy(&ahead.busy));
-    line("has it", &some_of(&ahead.there, HOSTS_SHOWN));
-    line("fetch it", &some_of(&ahead.fetch, HOSTS_SHOWN));
+    line("out of service", &reasons(&ahead.out));
+    line("updating", &busy(&ahead.busy));
+    line("up to date", &some_of(&ahead.there, HOSTS_SHOWN));
+    line("will fetch", &some_of(&ahead.fetch, HOSTS_SHOWN));
     line("migration", &ahead.migration.as_ref().map(migration).unwrap_or_default());
     for wave in &ahead.waves {
         let canary = if wave.canary { " (canary)" } else { "" };
@@ -44,23 +44,23 @@ pub(crate) fn text(ahead: &PreviewPushResponse, paint: Paint) -> String {
         }
         let more = wave.turns.len().saturating_sub(TURNS_SHOWN);
         if 0 < more {
-            line("", &paint.faint(&format!("and {more} turns more like these")));
+            line("", &paint.faint(&format!("and {more} more batches")));
         }
         if !wave.waiting.is_empty() && !wave.turns.is_empty() {
             line("", &paint.busy(&format!("{} would wait", some_of(&wave.waiting, HOSTS_SHOWN))));
         }
         if wave.soak_ms != 0 {
-            line("", &paint.faint(&format!("then {} in service before the next wave", time(wave.soak_ms))));
+            line("", &paint.faint(&format!("then soak for {} before the next wave", time(wave.soak_ms))));
         }
     }
-    line("left out", &reasons(&ahead.left_out));
+    line("skipped", &reasons(&ahead.left_out));
     for hold in &ahead.holds {
         let _ = writeln!(text, "  {}", hold_words(hold, paint));
     }
     for HostReason { host, reason } in &ahead.troubles {
-        let _ = writeln!(text, "  {} {host} says: {reason}", paint.busy("note:"));
+        let _ = writeln!(text, "  {} {host} reports: {reason}", paint.busy("note:"));
     }
-    let _ = write!(text, "{}\n{}", end(ahead, paint), paint.faint("a dry run: nothing was changed"));
+    let _ = write!(text, "{}\n{}", end(ahead, paint), paint.faint("nothing was changed (dry run)"));
     text
 }
 
@@ -68,17 +68,17 @@ fn begins(ahead: &PreviewPushResponse) -> String {
     let rollout = RolloutId(ahead.other.unwrap_or_default());
     let is_over = ahead.waves.is_empty() && ahead.end() == PreviewEnd::Over;
     let mut text = match ahead.start() {
-        PreviewStart::Now => "would begin at once".to_owned(),
-        PreviewStart::Joins if is_over => format!("is there already, as {rollout} left it"),
-        PreviewStart::Joins => format!("would join {rollout}, which goes to it already"),
+        PreviewStart::Now => "would start immediately".to_owned(),
+        PreviewStart::Joins if is_over => format!("already deployed by {rollout}"),
+        PreviewStart::Joins => format!("would join {rollout}, which is already deploying it"),
         PreviewStart::Supersedes => {
-            format!("would take the place of {rollout}, once it is staged on all hosts")
+            format!("would supersede {rollout} once it is staged on all hosts")
         }
-        PreviewStart::Waits => format!("would wait until {rollout} is over"),
-        PreviewStart::Unspecified => format!("would begin: {}", word::<PreviewStart>(ahead.start)),
+        PreviewStart::Waits => format!("would wait for {rollout} to finish"),
+        PreviewStart::Unspecified => format!("would start: {}", word::<PreviewStart>(ahead.start)),
     };
     if let Some(replaced) = ahead.replaces {
-        let _ = write!(text, "; {}, which waits now, would be superseded", RolloutId(replaced));
+        let _ = write!(text, "; {}, which is queued, would be superseded", RolloutId(replaced));
     }
     text
 }
@@ -89,7 +89,7 @@ fn reasons(hosts: &[HostReason]) -> String {
 }
 
 fn busy(hosts: &[HostBusy]) -> String {
-    let busy = |it: &HostBusy| format!("{} ({})", it.host, word::<HostPhase>(it.phase));
+    let busy = |it: &HostBusy| format!("{} ({})", it.host, super::host_phase(it.phase));
     some_of(&hosts.iter().map(busy).collect::<Vec<_>>(), HOSTS_SHOWN)
 }
 
@@ -97,10 +97,10 @@ fn migration(ahead: &MigrationAhead) -> String {
     let hosts = some_of(&ahead.hosts, HOSTS_SHOWN);
     match (ahead.word(), ahead.per()) {
         (MigrationAheadWord::NotNeeded, _) => String::new(),
-        (MigrationAheadWord::Done, _) => "bin/migrate has run before".to_owned(),
+        (MigrationAheadWord::Done, _) => "bin/migrate has already run".to_owned(),
         (MigrationAheadWord::NotReached, _) => "bin/migrate would not be reached".to_owned(),
         (MigrationAheadWord::Runs, MigratePer::Host) => {
-            format!("bin/migrate would run on each, one after the other: {hosts}")
+            format!("bin/migrate would run on each host in turn: {hosts}")
         }
         (MigrationAheadWord::Runs, _) => format!("bin/migrate would run once, on {hosts}"),
         (MigrationAheadWord::Unspecified, _) => word::<MigrationAheadWord>(ahead.word),
@@ -116,7 +116,7 @@ fn first_turn(wave: &WaveAhead, limit: u32) -> String {
 
 fn turn_words(turn: &TurnAhead, limit: u32) -> String {
     let host = |going: &GoingAhead| match (going.sick, going.beside) {
-        (true, _) => format!("{} (out already)", going.host),
+        (true, _) => format!("{} (already out)", going.host),
         (false, true) => format!("{} (starts beside)", going.host),
         (false, false) => going.host.clone(),
     };
@@ -126,8 +126,8 @@ fn turn_words(turn: &TurnAhead, limit: u32) -> String {
 }
 
 fn hold_words(hold: &Hold, paint: Paint) -> String {
-    let ends = hold.ends_in_ms.map(|ends| format!(", for {} at most", time(ends))).unwrap_or_default();
-    let line = format!("{} {}{ends}", paint.busy("against it:"), hold.text);
+    let ends = hold.ends_in_ms.map(|ends| format!(", up to {}", time(ends))).unwrap_or_default();
+    let line = format!("{} {}{ends}", paint.busy("blocked by:"), hold.text);
     format!("{line}\n              until {}", hold.ends_when)
 }
 
@@ -145,10 +145,10 @@ fn end(ahead: &PreviewPushResponse, paint: Paint) -> String {
         PreviewEnd::Over if ahead.exit_code != 0 => {
             paint.bad(&format!("would end: {}", word::<Outcome>(ahead.outcome)))
         }
-        PreviewEnd::Over if ahead.waves.is_empty() => paint.good("nothing would be left to do"),
-        PreviewEnd::Over => paint.good("if every host stages it and gets healthy: would complete"),
-        PreviewEnd::Cut => paint.busy("too many hosts to show it to the end; the rest goes on like this"),
-        PreviewEnd::Held => paint.bad("would wait there: nothing that is known ends that by itself"),
+        PreviewEnd::Over if ahead.waves.is_empty() => paint.good("nothing to do"),
+        PreviewEnd::Over => paint.good("would complete, if every host stages it and becomes healthy"),
+        PreviewEnd::Cut => paint.busy("too many hosts to preview in full; the rest follows the same pattern"),
+        PreviewEnd::Held => paint.bad("would be blocked there until an operator acts"),
         PreviewEnd::Unspecified => paint.busy(&format!("would end: {}", word::<PreviewEnd>(ahead.end))),
     }
 }
@@ -186,7 +186,7 @@ mod tests {
             left_out: vec![reason(9, "excluded by ann")],
             holds: vec![Hold {
                 name: "budget_spent".into(),
-                text: "as many hosts are out as may be (1): h9: silent".into(),
+                text: "max_unavailable (1) is reached; out of service: h9: silent".into(),
                 ends_when: "a host is back".into(),
                 ..Hold::default()
             }],
@@ -202,21 +202,20 @@ mod tests {
         let text = text(&preview(3, &End::Held), Paint { colored: false });
         assert_eq!(
             text,
-            "r2 to web: would begin at once\n\
-             \x20 release         r2\n\
-             \x20 out now         h1 (silent)\n\
-             \x20 fetch it        h1, h2\n\
+            "r2 to web: would start immediately\n\
+             \x20 out of service  h1 (silent)\n\
+             \x20 will fetch      h1, h2\n\
              \x20 migration       bin/migrate would run once, on h1\n\
-             \x20 wave 0 (canary) h1 (out already)         1 of 1 out\n\
-             \x20                 then 90 s in service before the next wave\n\
+             \x20 wave 0 (canary) h1 (already out)         1 of 1 out\n\
+             \x20                 then soak for 90 s before the next wave\n\
              \x20 wave 1          h2                       1 of 1 out\n\
              \x20                 h3                       1 of 1 out\n\
-             \x20 left out        h9 (excluded by ann)\n\
-             \x20 against it: as many hosts are out as may be (1): h9: silent\n\
+             \x20 skipped         h9 (excluded by ann)\n\
+             \x20 blocked by: max_unavailable (1) is reached; out of service: h9: silent\n\
              \x20             until a host is back\n\
-             \x20 note: h2 says: throttled\n\
-             would wait there: nothing that is known ends that by itself\n\
-             a dry run: nothing was changed"
+             \x20 note: h2 reports: throttled\n\
+             would be blocked there until an operator acts\n\
+             nothing was changed (dry run)"
         );
     }
 
@@ -224,7 +223,7 @@ mod tests {
     fn a_large_fleet_is_summed_up_for_people_and_whole_for_programs() {
         let preview = preview(300, &End::Over(model::fleet::Outcome::Completed));
         let text = text(&preview, Paint { colored: false });
-        assert!(text.contains("and 287 turns more like these"), "{text}");
+        assert!(text.contains("and 287 more batches"), "{text}");
         assert!(text.lines().count() < 40, "{text}");
         let json = crate::render::json::preview(&preview);
         assert_eq!(json["waves"][1]["turns"].as_array().unwrap().len(), 299);

@@ -33,7 +33,7 @@ pub(crate) fn saved(about: &Backup) -> String {
         voters.join(", ")
     );
     if about.stale {
-        text.push_str(&format!("\nit may lack what was done last: {}", about.stale_reason));
+        text.push_str(&format!("\nit may lack the latest changes: {}", about.stale_reason));
     }
     text
 }
@@ -45,29 +45,36 @@ pub(crate) fn what_is_lost(would: &ClusterRecoverResponse) -> Vec<String> {
     for voter in &would.voters {
         let RecoveredVoter { host, address, answers, revision } = voter;
         lines.push(match answers {
-            true => format!("{host} answers, and holds everything up to revision {revision}"),
-            false => format!("{host} ({address}) does not answer"),
+            true => format!("{host} is reachable, and has the log up to revision {revision}"),
+            false => format!("{host} ({address}) is unreachable"),
         });
     }
     match would.taken_at_ms {
         Some(at) => {
             lines.push(format!("the backup was made at {} UTC, at revision {revision}", date(at)));
-            lines.push(format!("whatever was done after revision {revision} is lost; the hosts that are left tell what they run"));
+            lines.push(format!(
+                "changes after revision {revision} are lost; the remaining hosts report what they run"
+            ));
         }
         None => {
-            lines.push(format!("{host} rebuilds it as of revision {revision}; the last one known to have been acknowledged is {acknowledged}"));
-            lines.push(format!("what the lost ones may have acknowledged after revision {revision} is lost"));
+            lines.push(format!(
+                "{host} rebuilds it as of revision {revision}; the last revision known to be \
+                 acknowledged is {acknowledged}"
+            ));
+            lines.push(format!(
+                "any changes that the lost voters acknowledged after revision {revision} are lost"
+            ));
         }
     }
     if !would.replaces.is_empty() {
         let cluster = &would.replaces;
         lines.push(format!(
-            "cluster {cluster}, which {host} is in now, gives way; whatever was done in it is lost"
+            "cluster {cluster}, which {host} is in now, is superseded; all of its changes are lost"
         ));
     }
     for paused in &would.paused {
         let (rollout, service) = (RolloutId(paused.rollout), &paused.service);
-        lines.push(format!("{rollout} of {service} is under way, and will be paused"));
+        lines.push(format!("{rollout} of {service} is in progress, and will be paused"));
     }
     lines
 }
@@ -78,7 +85,8 @@ pub(super) fn saved_text(Saved { about, path }: &Saved, paint: Paint) -> String 
         *stale = format!("  {}", paint.bad(stale));
     }
     format!(
-        "{}\n  {} keep {} where no host of this fleet keeps its own; `deployinator cluster recover --from FILE --lost HOST --reason WHY` reads it",
+        "{}\n  {} store {} outside this fleet; to restore it: \
+         `deployinator cluster recover --from FILE --lost HOST --reason WHY`",
         lines.join("\n"),
         paint.faint("next:"),
         path.display()
@@ -88,24 +96,30 @@ pub(super) fn saved_text(Saved { about, path }: &Saved, paint: Paint) -> String 
 /// How to go on.
 pub(super) fn next(Rebuilt { recovery, answers }: &Rebuilt) -> Vec<String> {
     if recovery.cluster.is_empty() {
-        return vec!["the same without --dry-run does it".into()];
+        return vec!["to rebuild the cluster, run the same command without --dry-run".into()];
     }
     let mut next = Vec::new();
     if !answers {
-        next.push("the new cluster does not answer yet: `deployinator cluster show` tells when, and the log of its host why not".into());
+        next.push(
+            "the new cluster does not answer yet; read its host's log, and check again: \
+             `deployinator cluster show`"
+                .into(),
+        );
     }
-    next.push("`deployinator status` shows what each host runs".into());
+    next.push("see what each host runs: `deployinator status`".into());
     if recovery.taken_at_ms.is_none() {
         let lost = recovery.voters.iter().find(|voter| !voter.answers);
         if let Some(RecoveredVoter { host, .. }) = lost {
             next.push(format!(
-                "`deployinator hosts remove {host} --reason WHY`, for each host that is gone for good: until then it counts as out"
+                "remove each permanently lost host, or it counts as out of service: \
+                 `deployinator hosts remove {host} --reason WHY`"
             ));
         }
     }
     let resume = |service: &str| {
         format!(
-            "`deployinator resume --service {service}` or `deployinator abort --service {service}`, once you have looked"
+            "review the paused rollout, then resume it: `deployinator resume --service {service}`; or \
+             abort it: `deployinator abort --service {service}`"
         )
     };
     next.extend(recovery.paused.iter().map(|paused| resume(&paused.service)));
@@ -117,15 +131,15 @@ pub(super) fn rebuilt_text(rebuilt: &Rebuilt, paint: Paint) -> String {
     let mut text = match cluster.is_empty() {
         false => format!(
             "cluster {lost_cluster} was rebuilt on {host} as {}, as of revision {revision}; every fence is raised\n",
-            paint.strong(cluster)
+            paint.strong(super::ids::without_long_uuid(cluster))
         ),
         true => {
             let mut text = format!("{host} would rebuild cluster {lost_cluster}\n");
-            let mut table = Table::new(["voter", "address", "holds"]);
+            let mut table = Table::new(["voter", "address", "log"]);
             for voter in voters {
                 let holds = match voter.answers {
                     true => format!("up to revision {}", voter.revision),
-                    false => paint.bad("does not answer"),
+                    false => paint.bad("unreachable"),
                 };
                 table.row([voter.host.clone(), voter.address.clone(), holds]);
             }

@@ -4,18 +4,23 @@ use std::fmt::Write as _;
 
 use api::{
     Condition,
-    v1::{Channel, MigrationWord, PartState, Rollout, RolloutKind, ServiceStatus, StatusResponse},
+    v1::{
+        Availability, Channel, HostStatus, MigrationWord, PartState, Rollout, RolloutKind, ServiceStatus,
+        StatusResponse,
+    },
     word,
 };
 use model::RolloutId;
 
 use super::{
-    holds, hosts, lists,
+    holds, hosts,
+    ids::{short, shortened},
+    lists,
     paint::{Paint, wrap},
-    text::{self, date, short, some_of, with_short_ids},
+    text::{self, date, some_of},
 };
 
-/// Releases in quarantine that are told, the newest first; they are kept for good.
+/// Releases in quarantine that are told, the newest first; they never expire.
 const QUARANTINES: usize = 3;
 /// Hosts named in a notice.
 const NAMED: usize = 6;
@@ -35,12 +40,15 @@ pub(crate) struct How {
 pub(crate) fn status(status: &StatusResponse, how: How) -> String {
     let paint = how.paint;
     let leader = status.leader.as_deref().unwrap_or("no leader");
-    let mut text =
-        format!("cluster {}  leader {leader}  revision {}\n", paint.strong(&status.cluster), status.revision);
+    let mut text = format!(
+        "cluster {}  leader {leader}  revision {}\n",
+        paint.strong(&shortened(&status.cluster)),
+        status.revision
+    );
     text.push_str(&lists::stale(status, paint));
     for (hosts, what) in [
-        (&status.plaintext, "still in plaintext"),
-        (&status.other_roles, "with other roles than the leader"),
+        (&status.plaintext, "still using plaintext"),
+        (&status.other_roles, "with roles that differ from the leader's"),
         (&status.wrong_clocks, "with a wrong clock"),
     ] {
         if !hosts.is_empty() {
@@ -48,14 +56,19 @@ pub(crate) fn status(status: &StatusResponse, how: How) -> String {
         }
     }
     for notice in &status.notices {
-        let line = format!("{} {}: {}", paint.busy("notice:"), some_of(&notice.hosts, NAMED), notice.text);
+        let line = format!(
+            "{} {}: {}",
+            paint.busy("notice:"),
+            some_of(&notice.hosts, NAMED),
+            shortened(&notice.text)
+        );
         let _ = writeln!(text, "{}", wrap(&line, how.width, 4));
     }
     for service in &status.services {
         let _ = write!(text, "\n{}", one(service, how));
     }
     if status.services.is_empty() {
-        text.push_str("no service\n");
+        text.push_str("no services\n");
     }
     text
 }
@@ -75,20 +88,59 @@ fn one(service: &ServiceStatus, how: How) -> String {
     }
     hosts::lines(service, how, &mut text);
     holds::lines(service, how, &mut text);
+    if how.whole {
+        for step in next_steps(service) {
+            let _ =
+                writeln!(text, "{}", wrap(&format!("  {} {step}", how.paint.faint("next:")), how.width, 4));
+        }
+    }
     text
+}
+
+/// Advice for hosts that should serve and do not, unless a hold already has some.
+fn next_steps(service: &ServiceStatus) -> Vec<String> {
+    if !service.capacity().condition.is_alarming() {
+        return Vec::new();
+    }
+    let is_held = |host: &HostStatus| service.holds.iter().any(|hold| hold.host.as_ref() == Some(&host.host));
+    let hosts = service.hosts.iter().filter(|host| host.parked.is_none() && host.excluded.is_none());
+    let (silent, reachable): (Vec<_>, Vec<_>) =
+        hosts.filter(|host| !is_held(host)).partition(|host| host.silent_ms.is_some());
+    let mut steps = Vec::new();
+    if let Some(HostStatus { host, .. }) = silent.first() {
+        steps.push(format!(
+            "{host} is unreachable: start the machine or its agent. If it is permanently gone, remove it: \
+             `deployinator hosts remove {host} --reason WHY`"
+        ));
+    }
+    let is_failing = |host: &&HostStatus| {
+        let is_looping = host.health.as_ref().is_some_and(|health| health.crash_loop);
+        host.change.is_none()
+            && host.current.is_some()
+            && (host.availability() != Availability::In || is_looping)
+    };
+    if let Some(HostStatus { host, .. }) = reachable.into_iter().find(is_failing) {
+        let name = &service.service;
+        steps.push(format!(
+            "{name} is failing on {host}; read its output: `deployinator logs --service {name} --host {host}`"
+        ));
+    }
+    steps
 }
 
 fn headline(service: &ServiceStatus, paint: Paint) -> String {
     let name = paint.strong(&service.service);
     let completed =
-        service.completed.as_ref().map_or_else(|| "nothing".to_owned(), |release| short(&release.id));
+        service.completed.as_ref().map_or_else(|| "no release".to_owned(), |release| short(&release.id));
     let capacity = service.capacity();
     let alarm = (capacity.condition != Condition::Ok).then(|| paint.bad(&capacity.to_string()));
     let Some(active) = &service.active else {
-        return format!(
-            "{name}  {} on {completed}\n",
-            alarm.map_or_else(|| "steady".to_owned(), |alarm| alarm + ",")
-        );
+        return match (alarm, &service.completed) {
+            (Some(alarm), Some(_)) => format!("{name}  {alarm}, on {completed}\n"),
+            (Some(alarm), None) => format!("{name}  {alarm}, not deployed yet\n"),
+            (None, Some(_)) => format!("{name}  running {completed}\n"),
+            (None, None) => format!("{name}  not deployed yet\n"),
+        };
     };
     let name = alarm.map_or(name.clone(), |alarm| format!("{name}  {alarm}"));
     let (done, all) = progress(active);
@@ -101,14 +153,15 @@ fn headline(service: &ServiceStatus, paint: Paint) -> String {
 
 /// Where a rollout goes from, to, and why.
 fn moves(rollout: &Rollout, completed: &str) -> String {
-    let target = rollout.target.as_ref().map_or_else(|| "nothing".to_owned(), |release| short(&release.id));
+    let target =
+        rollout.target.as_ref().map_or_else(|| "no release".to_owned(), |release| short(&release.id));
     match rollout.kind() {
-        RolloutKind::Rollback => format!("{completed} → {target} (roll back)"),
+        RolloutKind::Rollback => format!("{completed} → {target} (rollback)"),
         RolloutKind::RollbackOf => {
-            let aborted = if rollout.aborted { ", which was aborted," } else { "" };
-            format!("takes {}{aborted} back to {target}", rollout.followed())
+            let aborted = if rollout.aborted { " (aborted)" } else { "" };
+            format!("rollback of {}{aborted} to {target}", rollout.followed())
         }
-        RolloutKind::Restart => format!("restarts {target}"),
+        RolloutKind::Restart => format!("restart of {target}"),
         RolloutKind::Unspecified if rollout.kind != 0 => {
             format!("{completed} → {target} ({})", word::<RolloutKind>(rollout.kind))
         }
@@ -130,14 +183,14 @@ fn channel_line(channel: &Channel, how: How) -> String {
     match (refused, release) {
         (Some(why), _) => how.paint.bad(&format!("channel {url}: not pushed: {why}")),
         (None, Some(release)) => format!("channel {url}: {release}"),
-        (None, None) => format!("channel {url}: nothing yet"),
+        (None, None) => format!("channel {url}: no release yet"),
     }
 }
 
 fn details(service: &ServiceStatus, how: How, text: &mut String) {
     let paint = how.paint;
     let mut line = |line: &str| {
-        let _ = writeln!(text, "{}", wrap(&format!("  {}", with_short_ids(line, how.width)), how.width, 6));
+        let _ = writeln!(text, "{}", wrap(&format!("  {}", shortened(line)), how.width, 6));
     };
     if let Some(active) = &service.active {
         let by = active.by.as_ref().map(text::by).unwrap_or_default();
@@ -147,14 +200,14 @@ fn details(service: &ServiceStatus, how: How, text: &mut String) {
         }
     }
     if let Some(by) = &service.stopped {
-        line(&format!("stopped by {}; `deployinator start {}` ends that", text::by(by), service.service));
+        line(&format!("stopped by {}; to start it: `deployinator start {}`", text::by(by), service.service));
     }
     let slots = service.slots.clone().unwrap_or_default();
     let held = match slots.holders.is_empty() {
         true => "free".to_owned(),
         false => format!("held by {}", slots.holders.join(", ")),
     };
-    line(&format!("slots: {} ({held})", slots.limit));
+    line(&format!("rollout slots: {} ({held})", slots.limit));
     // A failure from before the last good push is history.
     let (mut quarantine, old): (Vec<_>, Vec<_>) = service
         .quarantine
@@ -182,6 +235,8 @@ fn details(service: &ServiceStatus, how: How, text: &mut String) {
         line(&channel_line(channel, how));
     }
     if service.mixed {
-        line(&paint.busy("an operator left the fleet mixed; push the release that all hosts shall run"));
+        line(
+            &paint.busy("hosts run different releases after an abort; push the release that all should run"),
+        );
     }
 }

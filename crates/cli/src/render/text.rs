@@ -9,9 +9,10 @@ use api::{
     },
     word,
 };
-use model::{RolloutId, ServiceName};
+use model::{RolloutId, ServiceName, fleet::PhaseKind};
 
 use super::{
+    ids::short,
     lists,
     paint::{Paint, pad},
     table::Table,
@@ -47,35 +48,13 @@ pub(crate) fn seconds(ms: u64) -> String {
     }
 }
 
-/// Enough of a release's name to know it again. A store path has its name and version behind a long hash.
-pub(crate) fn short(release: &str) -> String {
-    const HASH: usize = 32;
-    if let Some((hash, name)) = release.split_once('-').filter(|(hash, _)| hash.len() == HASH) {
-        let name: String = name.chars().take(20).collect();
-        return format!("{}-{name}", hash.chars().take(6).collect::<String>());
+/// The name of a host's phase on screens. JSON has the API's own.
+pub(crate) fn host_phase(phase: i32) -> String {
+    match HostPhase::try_from(phase) {
+        Ok(HostPhase::Steady) => PhaseKind::Steady.label().to_owned(),
+        Ok(HostPhase::Parked) => PhaseKind::Parked.label().to_owned(),
+        _ => word::<HostPhase>(phase),
     }
-    let cut = release.char_indices().nth(12).map_or(release.len(), |(at, _)| at);
-    release[..cut].to_owned()
-}
-
-/// Shortens the release ids in a sentence for a terminal. Logs keep them whole, and so do paths and commands.
-pub(super) fn with_short_ids(text: &str, terminal_width: Option<usize>) -> String {
-    if terminal_width.is_none() {
-        return text.to_owned();
-    }
-    let shorten = |word: &str| {
-        let id = word.trim_end_matches([' ', ',', ':', ';', '.', ')']);
-        let is_hash =
-            |text: &str, length| text.len() == length && text.bytes().all(|it| it.is_ascii_alphanumeric());
-        let is_id = id
-            .split_once('-')
-            .is_some_and(|(first, rest)| (first == "dir" && is_hash(rest, 40)) || is_hash(first, 32));
-        if is_id { short(id) + &word[id.len()..] } else { word.to_owned() }
-    };
-    let outside = |(at, part): (usize, &str)| {
-        if at % 2 == 0 { part.split_inclusive(' ').map(shorten).collect() } else { part.to_owned() }
-    };
-    text.split('`').enumerate().map(outside).collect::<Vec<String>>().join("`")
 }
 
 pub(crate) fn event(event: &Event, paint: Paint) -> String {
@@ -121,7 +100,7 @@ pub(crate) fn begun(service: &ServiceName, pushed: &PushResponse, waits: bool) -
     let hint = if waits {
         String::new()
     } else {
-        format!("\nfollow it with `deployinator watch {rollout} --service {service}`")
+        format!("\nfollow it: `deployinator watch {rollout} --service {service}`")
     };
     format!("{word} rollout {rollout} of {service}{release}{hint}")
 }
@@ -137,8 +116,8 @@ pub(crate) fn ended(ended: &Ended, paint: Paint) -> String {
         let _ = write!(text, ": {}", ended.reason);
     }
     if let Some(rollback) = ended.rollback {
-        let how = ended.rollback_outcome.map_or_else(|| "under way".to_owned(), word::<Outcome>);
-        let _ = write!(text, "\n  roll back {}: {how}", RolloutId(rollback));
+        let how = ended.rollback_outcome.map_or_else(|| "in progress".to_owned(), word::<Outcome>);
+        let _ = write!(text, "\n  rollback {}: {how}", RolloutId(rollback));
     }
     for failure in &ended.failures {
         let _ = write!(text, "\n{}", failed(failure, paint));
@@ -152,7 +131,7 @@ pub(crate) fn ended(ended: &Ended, paint: Paint) -> String {
 
 pub(crate) fn failed(failure: &HostFailure, paint: Paint) -> String {
     let HostFailure { host, phase, reason, tail: lines, .. } = failure;
-    format!("  {host} failed while {}: {reason}{}", word::<HostPhase>(*phase), tail(lines, paint))
+    format!("  {host} failed while {}: {reason}{}", host_phase(*phase), tail(lines, paint))
 }
 
 /// The caller, and the reason if there is one.
@@ -163,13 +142,12 @@ pub(super) fn by(by: &Operator) -> String {
 pub(crate) fn history(history: &HistoryResponse, paint: Paint) -> String {
     let mut text = lists::stale(history, paint);
     if history.rollouts.is_empty() {
-        text.push_str("no rollout yet");
+        text.push_str("no rollouts yet");
         return text;
     }
-    let mut table = Table::new(["", "began (UTC)", "why", "release", "state", "by"]);
+    let mut table = Table::new(["", "started (UTC)", "kind", "release", "state", "by"]);
     for rollout in &history.rollouts {
-        let release =
-            rollout.target.as_ref().map_or_else(|| "nothing".to_owned(), |release| short(&release.id));
+        let release = rollout.target.as_ref().map_or_else(|| "none".to_owned(), |release| short(&release.id));
         let state = rollout.state();
         let state = match rollout.exit_code() {
             Some(0) => paint.good(&state),
@@ -196,9 +174,9 @@ pub(crate) fn history(history: &HistoryResponse, paint: Paint) -> String {
 fn why(rollout: &Rollout) -> String {
     let of = RolloutId(rollout.rollback_of.unwrap_or_default());
     match (rollout.kind(), rollout.aborted) {
-        (RolloutKind::RollbackOf, false) => format!("roll back of {of}"),
+        (RolloutKind::RollbackOf, false) => format!("rollback of {of}"),
         (RolloutKind::RollbackOf, true) => format!("abort of {of}"),
-        (RolloutKind::Rollback, _) => "roll back".to_owned(),
+        (RolloutKind::Rollback, _) => "rollback".to_owned(),
         _ => word::<RolloutKind>(rollout.kind),
     }
 }
@@ -211,26 +189,6 @@ mod tests {
     fn times_are_those_of_utc() {
         assert_eq!(clock(86_400_000 + 3_723_004), "01:02:03.004");
         assert_eq!(date(0), "1970-01-01 00:00:00");
-    }
-
-    #[test]
-    fn a_release_is_known_by_the_beginning_of_its_hash_and_its_name() {
-        let shown = short;
-        assert_eq!(shown("dir-0123456789abcdef"), "dir-01234567");
-        assert_eq!(shown("mxgjd2a4zyan9szh09sv6kyxp21zyv6h-web-1.2"), "mxgjd2-web-1.2");
-        let long = format!("mxgjd2a4zyan9szh09sv6kyxp21zyv6h-{}", "n".repeat(40));
-        assert_eq!(shown(&long), format!("mxgjd2-{}", "n".repeat(20)));
-    }
-
-    #[test]
-    fn ids_are_short_on_a_terminal_except_in_commands() {
-        let id = format!("dir-{}", "0123456789".repeat(4));
-        let text = format!("staged {id}: run `deployinator rollback --to {id}`");
-        assert_eq!(
-            with_short_ids(&text, Some(80)),
-            format!("staged dir-01234567: run `deployinator rollback --to {id}`")
-        );
-        assert_eq!(with_short_ids(&text, None), text);
     }
 
     #[test]

@@ -290,16 +290,16 @@ impl fmt::Display for EventKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::RolloutBegan { release, why, by } => {
-                let release = release.as_ref().map_or("nothing", ReleaseId::as_str);
+                let release = release.as_ref().map_or("no release", ReleaseId::as_str);
                 match why {
                     RolloutKind::Push => write!(f, "push of {release}")?,
                     RolloutKind::RollbackOf { rollout, aborted: false } => {
-                        write!(f, "roll back of {rollout} to {release}")?;
+                        write!(f, "rollback of {rollout} to {release}")?;
                     }
                     RolloutKind::RollbackOf { rollout, aborted: true } => {
-                        write!(f, "{rollout} aborted, back to {release}")?;
+                        write!(f, "{rollout} aborted, rolling back to {release}")?;
                     }
-                    RolloutKind::Rollback => write!(f, "roll back to {release}")?,
+                    RolloutKind::Rollback => write!(f, "rollback to {release}")?,
                     RolloutKind::Restart => write!(f, "restart of {release}")?,
                 }
                 write_by(f, by)
@@ -319,34 +319,40 @@ impl fmt::Display for EventKind {
             }
             Self::WaveSoaked { wave } => write!(f, "wave {wave} has soaked"),
             Self::Staged { release } => write!(f, "staged {release}"),
-            Self::NotStaged { release, reason } => write!(f, "not staged {release}: {reason}"),
+            Self::NotStaged { release, reason } => write!(f, "could not stage {release}: {reason}"),
             Self::Dropped { reason } => write!(f, "dropped from the rollout: {reason}"),
             Self::Migration { release, state } => match state {
                 MigrationState::Failed { reason, .. } | MigrationState::Unknown { reason, .. } => {
                     write!(f, "migration of {release} {state}: {reason}")
                 }
-                MigrationState::Running { started: false, .. } => write!(f, "migration lock for {release}"),
+                MigrationState::Running { started: false, .. } => {
+                    write!(f, "migration lock granted for {release}")
+                }
                 _ => write!(f, "migration of {release} {state}"),
             },
             Self::Granted { fence, to } => match to {
                 Some(to) => write!(f, "slot granted for {to} (fence {fence})"),
                 None => write!(f, "slot granted (fence {fence})"),
             },
-            Self::HostMoved { from, to, reason: Some(reason) } => write!(f, "{from} → {to}: {reason}"),
-            Self::HostMoved { from, to, reason: None } => write!(f, "{from} → {to}"),
-            Self::Retiring { release } => write!(f, "{release} drains on the other port"),
+            Self::HostMoved { from, to, reason } => {
+                write!(f, "{} → {}", from.label(), to.label())?;
+                reason.iter().try_for_each(|reason| write!(f, ": {reason}"))
+            }
+            Self::Retiring { release } => write!(f, "{release} is draining on the other port"),
             Self::Retired { release } => write!(f, "{release} has drained and is stopped"),
             Self::HostFailed { release, failure } => {
-                let release = release.as_ref().map_or("nothing", ReleaseId::as_str);
+                let release = release.as_ref().map_or("the service", ReleaseId::as_str);
                 write!(f, "{release} failed while {}: {}", failure.phase, failure.reason)
             }
             Self::HostSettled { release, end } => {
-                let release = release.as_ref().map_or("nothing", ReleaseId::as_str);
+                let release = release.as_ref().map_or("no release", ReleaseId::as_str);
                 match end {
-                    Settled::Changed => write!(f, "done, serves {release}"),
-                    Settled::Reverted => write!(f, "reverted to {release}"),
-                    Settled::Abandoned { reason } => write!(f, "gave up, still serves {release}: {reason}"),
-                    Settled::Parked => f.write_str("out for maintenance"),
+                    Settled::Changed => write!(f, "done, serving {release}"),
+                    Settled::Reverted => write!(f, "rolled back to {release}"),
+                    Settled::Abandoned { reason } => {
+                        write!(f, "update abandoned, still serving {release}: {reason}")
+                    }
+                    Settled::Parked => f.write_str("drained for maintenance"),
                 }
             }
             Self::Availability { availability, reason, .. } => {
@@ -354,27 +360,28 @@ impl fmt::Display for EventKind {
             }
             Self::Quarantined { release, reason } => write!(f, "{release} quarantined: {reason}"),
             Self::QuarantineReleased { release, by } => {
-                write!(f, "{release} may be used again").and_then(|()| write_by(f, by))
+                write!(f, "quarantine of {release} lifted").and_then(|()| write_by(f, by))
             }
             Self::LockBroken { lock, by } => write!(f, "{lock} broken").and_then(|()| write_by(f, by)),
             Self::Asked { what, by } => f.write_str(what).and_then(|()| write_by(f, by)),
             Self::Enrolled => f.write_str("enrolled"),
             Self::Departed { evidence: Evidence::Terminated } => {
-                f.write_str("terminated, says the inventory")
+                f.write_str("terminated, according to the inventory")
             }
             Self::Departed { evidence: Evidence::Removed(by) } => {
                 f.write_str("removed").and_then(|()| write_by(f, by))
             }
             Self::Rebuilt { from, last, by } => {
-                write!(f, "cluster rebuilt from {from} as it was at revision {last}")
-                    .and_then(|()| write_by(f, by))
+                write!(f, "cluster rebuilt from {from} as of revision {last}").and_then(|()| write_by(f, by))
             }
             Self::ChannelRefused { channel, reason } => {
-                write!(f, "what channel {channel} says is not pushed: {reason}")
+                write!(f, "release from channel {channel} not pushed: {reason}")
             }
             Self::SecondKey { key } => write!(
                 f,
-                "a second key was refused, {key}: if the host has lost its state directory, `deployinator hosts remove HOST --reason WHY` admits it; otherwise another program uses its AWS credentials"
+                "a second key was refused, {key}: another program may be using the host's AWS \
+                 credentials. If the host lost its state directory, let it rejoin: \
+                 `deployinator hosts remove HOST --reason WHY`"
             ),
             Self::LevelRaised { level } => write!(f, "fleet level {level}"),
         }

@@ -265,6 +265,16 @@ impl PhaseKind {
             Self::Parked => "parked",
         }
     }
+
+    /// The name on screens. [`Self::word`] is part of replicated replies, and cannot change.
+    #[must_use]
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::Steady => "running",
+            Self::Parked => "drained",
+            other => other.word(),
+        }
+    }
 }
 
 impl fmt::Display for PhaseKind {

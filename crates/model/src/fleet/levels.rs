@@ -24,7 +24,8 @@ pub const LEVEL_3: u32 = 3;
 /// The fleet has moved on to rules that this build does not know.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this agent knows fleet level {knows}, the cluster is at {at}: install the release of deployinatord that the other hosts run, or a newer one"
+    "this agent supports fleet level {knows}, but the cluster is at {at}: install the version of \
+     deployinatord that the other hosts run, or a newer one"
 )]
 pub struct Outgrown {
     /// What this build knows.

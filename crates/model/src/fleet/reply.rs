@@ -29,7 +29,8 @@ pub enum Refusal {
     NotAllowed(String),
     /// The host has a key already.
     #[error(
-        "the fleet knows {host} by another key; if it has lost its state directory, `deployinator hosts remove {host} --reason WHY` admits the new one"
+        "the fleet knows {host} by another key; if it lost its state directory, let it rejoin: \
+         `deployinator hosts remove {host} --reason WHY`"
     )]
     SecondKey {
         /// The host.
@@ -61,7 +62,7 @@ pub enum Refusal {
         reason: String,
     },
     /// There is nothing to go back to.
-    #[error("there is no earlier completed release to go back to")]
+    #[error("there is no earlier completed release to roll back to")]
     NothingBefore,
     /// Something else is under way, which this would disturb.
     #[error("rollout {rollout} is {phase}")]
@@ -80,7 +81,7 @@ pub enum Refusal {
         actual: String,
     },
     /// P1: too many hosts would be out.
-    #[error("{out} hosts are out, {limit} may be")]
+    #[error("{out} hosts are out of service, and max_unavailable is {limit}")]
     Budget {
         /// Hosts that are out now.
         out: u32,
@@ -136,13 +137,13 @@ pub enum Refusal {
         offered: String,
     },
     /// The cloud has said that this very machine is no more; what comes late in its name is not it.
-    #[error("host {host} was terminated, says the inventory, and its state directory with it")]
+    #[error("the inventory reports host {host} as terminated, so its state directory cannot be reused")]
     Terminated {
         /// The name.
         host: HostId,
     },
     /// The host's agent does not know the behaviour that is switched on.
-    #[error("the agent of {host} knows fleet level {knows}, the cluster is at {at}")]
+    #[error("the agent of {host} supports fleet level {knows}, but the cluster is at {at}")]
     AgentTooOld {
         /// The host.
         host: HostId,
@@ -152,12 +153,10 @@ pub enum Refusal {
         at: u32,
     },
     /// A reason is owed.
-    #[error("a reason is owed, as this replaces evidence by your word")]
+    #[error("a reason is required for this override")]
     ReasonMissing,
     /// The cluster is about to be no more.
-    #[error(
-        "nothing was rolled out in this cluster, and it gives way to {to}, which is being rebuilt from a backup"
-    )]
+    #[error("this cluster has no rollouts, and is superseded by {to}, which is being rebuilt from a backup")]
     GivesWay {
         /// The lost cluster.
         to: ClusterId,

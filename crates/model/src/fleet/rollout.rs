@@ -208,7 +208,7 @@ pub enum Halt {
         hosts: Vec<(HostId, String)>,
     },
     /// Nobody saw the end of the migration.
-    #[error("the end of the migration on {host} was not seen")]
+    #[error("the result of the migration on {host} is unknown")]
     MigrationUnknown {
         /// Where it was started.
         host: HostId,
@@ -220,7 +220,7 @@ pub enum Halt {
         host: HostId,
     },
     /// A host went back for reasons outside the release: again and again, or in a trial of its second port.
-    #[error("{host} went back{}: {reason}", how_often(*times))]
+    #[error("{host} rolled back{}: {reason}", how_often(*times))]
     SetBack {
         /// Which.
         host: HostId,
@@ -235,7 +235,7 @@ fn how_often(times: u32) -> String {
     if times == 1 {
         String::new()
     } else {
-        format!(" {times} times in a row for reasons outside the release, at last")
+        format!(" {times} times in a row because of infrastructure failures, most recently")
     }
 }
 

@@ -116,37 +116,37 @@ pub enum Effect {
 #[serde(rename_all = "snake_case")]
 pub enum Refused {
     /// Forming is over here.
-    #[error("this host is in the group {cluster} already")]
+    #[error("this host is already in cluster {cluster}")]
     InGroup {
         /// The group's cluster.
         cluster: ClusterId,
     },
     /// A host cannot be set aside by itself.
-    #[error("{host} cannot form a group without itself: ask another host")]
+    #[error("{host} cannot form a cluster without itself: use another host's agent")]
     ExcludesItself {
         /// The host.
         host: HostId,
     },
     /// The operator named a host that nobody knows; leaving it out would only lower the number expected.
-    #[error("{host} is not known here: it was never listed")]
+    #[error("unknown host {host}: the inventory never listed it")]
     UnknownHost {
         /// The host.
         host: HostId,
     },
     /// An operator's decision needs a reason.
-    #[error("a reason is needed to form a group without a host")]
+    #[error("a reason is required to form a cluster without a host")]
     NoReason,
     /// Nothing of that cluster was begun here.
-    #[error("nothing of the group {cluster} was begun here")]
+    #[error("this host has not started cluster {cluster}")]
     NotBegun {
         /// The group's cluster.
         cluster: ClusterId,
     },
     /// Nothing was being initialised.
-    #[error("no group was being initialised here")]
+    #[error("this host was not initialising a cluster")]
     NotInitialising,
     /// The word of a host that is gone does not count.
-    #[error("{host} counts no more: {why}")]
+    #[error("{host} is ignored: {why}")]
     IsGone {
         /// The host.
         host: HostId,

@@ -53,7 +53,7 @@ pub enum FormingHold {
         now: StateUuid,
     },
     /// Another host than the listed one answers at its address.
-    #[error("{answered} answers where {listed} is listed")]
+    #[error("{answered} answers at the address of {listed}")]
     Misnamed {
         /// The host as listed.
         listed: HostId,
@@ -69,7 +69,7 @@ pub enum FormingHold {
         state: StateUuid,
     },
     /// A host is bound to another roster.
-    #[error("{host} is bound to the roster of {cluster}")]
+    #[error("{host} has agreed to the member list of {cluster}")]
     Bound {
         /// The host.
         host: HostId,
@@ -77,7 +77,7 @@ pub enum FormingHold {
         cluster: ClusterId,
     },
     /// A host refused the last roster.
-    #[error("{host} did not agree to the last roster: {why}")]
+    #[error("{host} rejected the last member list: {why}")]
     Disagrees {
         /// The host.
         host: HostId,
@@ -85,13 +85,13 @@ pub enum FormingHold {
         why: Refusal,
     },
     /// An older host is to propose the roster.
-    #[error("older hosts propose first")]
+    #[error("waiting for an older host to propose a member list")]
     WaitingForProposal {
         /// When this host does it.
         until: Timestamp,
     },
     /// All agree; the oldest voter is to start the group.
-    #[error("{oldest} starts the group of {cluster} first")]
+    #[error("waiting for {oldest} to start cluster {cluster}")]
     HeadStart {
         /// The oldest voter.
         oldest: HostId,
@@ -107,13 +107,13 @@ pub enum FormingHold {
         cluster: ClusterId,
     },
     /// A roster has failed, and not all its hosts have withdrawn from it.
-    #[error("withdrawing from the roster of {cluster}")]
+    #[error("withdrawing from the member list of {cluster}")]
     Withdrawing {
         /// The roster's cluster.
         cluster: ClusterId,
     },
     /// The group is being started.
-    #[error("starting the group of {cluster}{}", problem.as_ref().map(|p| format!(": {p}")).unwrap_or_default())]
+    #[error("starting cluster {cluster}{}", problem.as_ref().map(|p| format!(": {p}")).unwrap_or_default())]
     Initialising {
         /// The roster's cluster.
         cluster: ClusterId,
@@ -121,16 +121,16 @@ pub enum FormingHold {
         problem: Option<String>,
     },
     /// A group is asked to take this host in.
-    #[error("joining the group {cluster}")]
+    #[error("joining cluster {cluster}")]
     Joining {
         /// The group's cluster.
         cluster: ClusterId,
     },
     /// Hosts have different groups.
-    #[error("{} has the group {}, but {} has {}", .0[0].0, .0[0].1, .0[1].0, .0[1].1)]
+    #[error("{} is in cluster {}, but {} is in {}", .0[0].0, .0[0].1, .0[1].0, .0[1].1)]
     TwoGroups([(HostId, ClusterId); 2]),
     /// This host was set aside.
-    #[error("this host takes no part: {why}")]
+    #[error("this host is left out: {why}")]
     SetAside {
         /// Why.
         why: Gone,
@@ -148,37 +148,48 @@ impl FormingHold {
                 advice![format!("{needed} hosts are listed, or bootstrap_expect is lowered on all hosts")]
             }
             Self::NoAnswer { host, .. } => {
-                let by_itself = "enough others have waited for it (for the oldest only if all were launched together), the inventory says that it is terminated";
-                advice![format!("{host} answers, {by_itself}, or "), without(host)]
+                let by_itself = "the inventory reports it terminated, or enough other hosts time out waiting for it \
+                     (for the oldest host, only if all were launched together)";
+                advice![
+                    format!("{host} answers, {by_itself}. Start its agent; if it is permanently gone: "),
+                    without(host)
+                ]
             }
             Self::ListedTwice { host, .. } => advice![format!("the inventory lists {host} once")],
             Self::DuplicateHost { host, .. } => {
-                advice![format!("only the first of the two answers as {host}, or "), without(host)]
+                advice![
+                    format!("only the original host answers as {host}; or continue without it: "),
+                    without(host)
+                ]
             }
             Self::Misnamed { listed, .. } => {
-                advice![format!("{listed} answers at its address, or "), without(listed)]
+                advice![format!("{listed} answers at its address; or continue without it: "), without(listed)]
             }
             Self::SharedState { hosts, .. } => {
-                advice![format!("the state directory of {} is emptied", hosts[1])]
+                advice![format!("you empty the state directory of {}", hosts[1])]
             }
-            Self::Bound { host, .. } => advice![format!("{host} has a group, or withdraws")],
-            Self::Disagrees { host, .. } => advice![format!("{host} agrees to the next roster")],
-            Self::WaitingForProposal { .. } => advice!["one of them proposes, or its head start is over"],
+            Self::Bound { host, .. } => advice![format!("{host} joins a cluster or withdraws")],
+            Self::Disagrees { host, .. } => advice![format!("{host} accepts the next member list")],
+            Self::WaitingForProposal { .. } => advice!["one of them proposes, or its turn times out"],
             Self::HeadStart { oldest, .. } => {
-                advice![format!("{oldest} starts it, or its head start is over")]
+                advice![format!("{oldest} starts it, or its turn times out")]
             }
             Self::WaitingForVoters { .. } => {
-                advice!["a voter starts the group, or a host of the roster is gone"]
+                advice!["a voter starts the cluster, or a listed member is gone"]
             }
             Self::Withdrawing { .. } => {
-                advice!["all its hosts that are not gone withdraw, or one has a group"]
+                advice!["all remaining members withdraw, or one of them has a cluster"]
             }
-            Self::Initialising { .. } => advice!["the group is on this host's disk"],
-            Self::Joining { .. } => advice!["the group's leader takes this host in"],
+            Self::Initialising { .. } => advice!["the cluster's state is written to this host's disk"],
+            Self::Joining { .. } => advice!["the leader adds this host"],
             Self::TwoGroups([(_, _), (host, _)]) => {
-                advice!["the state directories of one group are emptied, or ", without(host)]
+                advice![
+                    "you empty the state directories of one of the clusters; or continue without that \
+                     host: ",
+                    without(host)
+                ]
             }
-            Self::SetAside { .. } => advice!["the others have formed a group, which this host then joins"],
+            Self::SetAside { .. } => advice!["the other hosts form a cluster, which this host then joins"],
         }
     }
 }

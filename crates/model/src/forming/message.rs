@@ -101,28 +101,28 @@ pub enum Said {
 #[serde(rename_all = "snake_case")]
 pub enum Refusal {
     /// It has agreed to another one, or is withdrawing from one.
-    #[error("it is bound to the roster of {cluster}")]
+    #[error("it has agreed to the member list of {cluster}")]
     Bound {
         /// That roster's cluster.
         cluster: ClusterId,
     },
     /// It has agreed to, or withdrawn from, a roster of this round or a later one.
-    #[error("it takes only rosters of rounds after {round}")]
+    #[error("it only accepts member lists from rounds after {round}")]
     Outdated {
         /// The highest round it has dealt with.
         round: u64,
     },
     /// The roster names another state directory, or leaves the asked host out.
-    #[error("it is {identity}, whom the roster does not name")]
+    #[error("it is {identity}, which is not on the member list")]
     NotNamed {
         /// Who it is.
         identity: Identity,
     },
     /// It knows of hosts that are not in the roster.
-    #[error("the roster leaves out {}", names(.0))]
+    #[error("the member list omits {}", names(.0))]
     LeavesOut(Vec<Listing>),
     /// The roster has a host that is gone.
-    #[error("the roster has {host}, which is gone")]
+    #[error("the member list has {host}, which is gone")]
     HasGone {
         /// The host.
         host: HostId,
@@ -134,7 +134,7 @@ pub enum Refusal {
         expected: usize,
     },
     /// It knows a group already.
-    #[error("it joins the group {cluster}, which {host} has")]
+    #[error("it is joining cluster {cluster}, which {host} is in")]
     KnowsGroup {
         /// Who has the group.
         host: HostId,
@@ -142,7 +142,7 @@ pub enum Refusal {
         cluster: ClusterId,
     },
     /// The roster is none.
-    #[error("the roster is malformed: {0}")]
+    #[error("the member list is malformed: {0}")]
     Malformed(Malformed),
 }
 

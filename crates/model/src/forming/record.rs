@@ -61,8 +61,8 @@ pub enum Gone {
 impl fmt::Display for Gone {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Terminated => f.write_str("the inventory says that it is terminated"),
-            Self::Excluded { reason } => write!(f, "an operator set it aside: {reason}"),
+            Self::Terminated => f.write_str("the inventory reports it terminated"),
+            Self::Excluded { reason } => write!(f, "an operator left it out: {reason}"),
         }
     }
 }

@@ -107,16 +107,16 @@ pub enum Malformed {
     #[error("it has no hosts")]
     Empty,
     /// Its hosts are not in launch order, or one is in it twice.
-    #[error("its hosts are not in launch order, each once")]
+    #[error("its hosts are duplicated or not in launch order")]
     Order,
     /// Two hosts share a state directory.
     #[error("two of its hosts have the same state directory")]
     SharedState,
     /// Its voters are not those that its hosts give.
-    #[error("its voters do not follow from its hosts")]
+    #[error("its voters do not match its hosts")]
     Voters,
     /// Its cluster is named for no host of it.
-    #[error("its cluster id does not follow from its round and one of its hosts")]
+    #[error("its cluster id does not match its round and hosts")]
     Cluster,
 }
 

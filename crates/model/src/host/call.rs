@@ -187,8 +187,8 @@ impl Call {
     pub(super) fn trouble(&self, now: Timestamp) -> Option<String> {
         let trouble = self.trouble.as_ref()?;
         Some(match self.state {
-            State::Due(at) if now < at => format!("{trouble}; next try in {}", super::words(at.since(now))),
-            _ => format!("{trouble}; tried again now"),
+            State::Due(at) if now < at => format!("{trouble}; retrying in {}", super::words(at.since(now))),
+            _ => format!("{trouble}; retrying now"),
         })
     }
 }
@@ -252,8 +252,8 @@ mod tests {
         assert_eq!(call.failing(), Some(Timestamp(10)));
         let due = call.deadline().unwrap();
         let trouble = call.trouble(Timestamp(5_000)).unwrap();
-        assert!(trouble.starts_with("no route; next try in "), "{trouble}");
-        assert_eq!(call.trouble(due).as_deref(), Some("no route; tried again now"));
+        assert!(trouble.starts_with("no route; retrying in "), "{trouble}");
+        assert_eq!(call.trouble(due).as_deref(), Some("no route; retrying now"));
         call.fails_anew(Timestamp(9_000));
         assert_eq!(call.failing(), Some(Timestamp(9_000)));
         call.worked();

@@ -247,8 +247,7 @@ impl Host {
 
     fn assign(&mut self, revision: Revision, assignment: ServiceAssignment, now: Timestamp) {
         if self.assigned.as_ref().is_some_and(|(newest, _)| revision < *newest) {
-            return self
-                .log(format!("assignment of revision {revision} is older than one seen before: dropped"));
+            return self.log(format!("ignored an outdated assignment of revision {revision}"));
         }
         let expected_overlap = self.expects_overlap();
         if self.ledger.policy != assignment.policy {

@@ -339,7 +339,7 @@ impl Host {
 
     pub(super) fn report_answered(&mut self, id: ReportId, answer: Answer, took: Duration, now: Timestamp) {
         let Some((_, kind)) = self.reports.in_flight.take_if(|(under_way, _)| *under_way == id) else {
-            return self.log(format!("answer to report {} that is not waited for: dropped", id.0));
+            return self.log(format!("ignored an unexpected response to report {}", id.0));
         };
         match (kind, answer) {
             (Kind::Ask(fence, first), answer) => self.ask_answered((fence, first), answer, took, now),
@@ -356,7 +356,7 @@ impl Host {
             }
             (Kind::Difference(topic), answer) => {
                 if let Answer::Refused(why) = answer {
-                    self.log(format!("the fleet refused what it was told of {topic:?}: {why}"));
+                    self.log(format!("the fleet refused the report {topic:?}: {why}"));
                 }
                 self.reports.told.insert(topic, now);
             }
@@ -372,7 +372,7 @@ impl Host {
     ) {
         if let Answer::Refused(why) = answer {
             self.reports.ask_at = now + AGAIN;
-            self.reports.refused = Some(format!("the fleet does not let change {fence} begin: {why}"));
+            self.reports.refused = Some(format!("the fleet refused to start change {fence}: {why}"));
             self.reports.asked = None;
             return;
         }
@@ -381,7 +381,9 @@ impl Host {
         let grant = self.grant_to_begin().filter(|grant| grant.fence == fence && !grant.revert);
         match grant.filter(|grant| self.order_of(grant).first() == first && !self.lacks_a_side(grant)) {
             Some(grant) if took <= GRANT_FRESH => self.begin(grant, now),
-            Some(_) => self.log(format!("leave to begin change {fence} took {took:?}: asked again")),
+            Some(_) => {
+                self.log(format!("permission to start change {fence} took {took:?}: requesting it again"));
+            }
             None => {}
         }
     }

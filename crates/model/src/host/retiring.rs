@@ -280,7 +280,7 @@ impl Host {
         let drains = matches!(other.step, Retirement::Leaving | Retirement::Draining);
         (drains && limit < self.other_wait.elapsed(now)).then(|| {
             format!(
-                "{} has not drained within {}: see whether something registers its port again",
+                "{} has not drained within {}: check whether something keeps registering its port",
                 other.release,
                 words(limit)
             )

@@ -17,7 +17,7 @@ use crate::{
     fleet::host::{Availability, PhaseKind},
 };
 
-const OTHER_DRAIN: &str = "the end of the drain on the other port";
+const OTHER_DRAIN: &str = "the other port to drain";
 
 /// One service on one host as its host machine sees it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -123,9 +123,9 @@ impl Host {
         let calls = self.calls.all().into_iter().find_map(|call| call.trouble(now));
         // Once there is nothing to begin, it is no trouble that it was not let.
         let asks = self.grant_to_begin().is_some();
-        let miss = || self.wait.miss.as_ref().map(|miss| format!("the probe does not pass: {miss}"));
+        let miss = || self.wait.miss.as_ref().map(|miss| format!("the probe is failing: {miss}"));
         let stuck = || match self.ledger.change.as_ref().map(|change| &change.phase) {
-            Some(Phase::Stuck { failure, .. }) => Some(format!("could not go back: {}", failure.reason)),
+            Some(Phase::Stuck { failure, .. }) => Some(format!("rollback failed: {}", failure.reason)),
             _ => None,
         };
         let unused = || match (&self.ledger.change, &self.seen.standing) {
@@ -143,7 +143,7 @@ impl Host {
         let staging = || {
             let (release, trouble) = self.staging.troubles.iter().next()?;
             let again = words(trouble.again.since(now));
-            Some(format!("{release} is not staged: {}; next try in {again}", trouble.reason))
+            Some(format!("{release} is not staged: {}; retrying in {again}", trouble.reason))
         };
         calls
             .or_else(|| self.reports.refused().filter(|_| asks).map(str::to_owned))
@@ -160,32 +160,32 @@ impl Host {
     /// What would end the present wait, in words.
     fn waits_for(&self, now: Timestamp) -> Option<String> {
         if self.seen.observed.is_none() {
-            return Some("the supervisor's word on what runs".to_owned());
+            return Some("the supervisor's status".to_owned());
         }
         let Some(change) = &self.ledger.change else {
             if let Some(grant) = self.grant_to_begin() {
-                let what = if self.lacks_a_side(&grant) { OTHER_DRAIN } else { "the fleet's leave to begin" };
+                let what = if self.lacks_a_side(&grant) { OTHER_DRAIN } else { "permission to start" };
                 return Some(what.to_owned());
             }
             return self.ledger.returning.then(|| "its return to service".to_owned());
         };
         let what = match (&change.phase, change.phase.step()) {
-            (Phase::Parked, _) => "an operator's word that the maintenance is over",
-            (Phase::Aborting { .. }, _) | (_, Some(Step::Joining)) => "the balancer to say in service",
-            (_, Some(Step::Checking)) => "the balancer's word whether it is registered",
-            (_, Some(Step::Leaving)) => "the end of the drain",
+            (Phase::Parked, _) => "an operator to end the maintenance",
+            (Phase::Aborting { .. }, _) | (_, Some(Step::Joining)) => "the balancer to report it in service",
+            (_, Some(Step::Checking)) => "its registration state from the balancer",
+            (_, Some(Step::Leaving)) => "connections to drain",
             (_, Some(Step::Settling)) => "in-flight work to settle",
             (_, Some(Step::Stopping)) if self.wait.acted.is_some() => return Some(OTHER_DRAIN.to_owned()),
-            (_, Some(Step::Stopping)) => "the process to be gone",
-            (_, Some(Step::Starting)) => "the process to be started",
+            (_, Some(Step::Stopping)) => "the process to stop",
+            (_, Some(Step::Starting)) => "the process to start",
             (_, Some(Step::Probing | Step::Soaking)) if self.unasked_until().is_some() => {
-                "a probe that can be made"
+                "the probe to become runnable"
             }
             (_, Some(Step::Probing)) => "the probe to pass",
             (_, Some(Step::Soaking))
                 if !self.is_in_service() && (self.has_soaked(now) || 0 < self.wait.not_in_service) =>
             {
-                "the balancer to say in service"
+                "the balancer to report it in service"
             }
             (_, Some(Step::Soaking))
                 if self.has_soaked(now) && self.is_healthy() && self.other_is_registered() =>
@@ -193,11 +193,11 @@ impl Host {
                 "the other port to leave the balancer"
             }
             (_, Some(Step::Soaking)) if self.awaits_old_end(now) && self.ledger.other().is_some() => {
-                "the old release to drain and end, as this is the first overlap"
+                "the old release to drain and exit (first overlap)"
             }
             (_, Some(Step::Soaking)) if self.has_soaked(now) => "the probe to pass",
-            (_, Some(Step::Soaking)) => "the soak to be over",
-            (_, Some(Step::Idle) | None) => "a new grant",
+            (_, Some(Step::Soaking)) => "the soak to end",
+            (_, Some(Step::Idle) | None) => "a new slot",
         };
         let stands = change.phase.step() == Some(Step::Soaking) && 0 < self.wait.not_in_service;
         let left = match self.unasked_until() {
@@ -210,7 +210,7 @@ impl Host {
             Some(left) => {
                 // A whole number: it is what may be waited for at most.
                 let left = Duration::from_secs(left.as_secs() + u64::from(left.subsec_nanos() != 0));
-                format!("{what}, for {} more at most{frozen}", words(left))
+                format!("{what}, up to {} left{frozen}", words(left))
             }
             None => format!("{what}{frozen}"),
         })

@@ -246,58 +246,60 @@ impl Why {
 impl fmt::Display for Why {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::LeaderLearning => f.write_str("the leader is new and still learns who is there"),
-            Self::Staging { host, trouble: None } => write!(f, "{host} fetches the release"),
+            Self::LeaderLearning => f.write_str("the new leader is collecting status reports"),
+            Self::Staging { host, trouble: None } => write!(f, "{host} is fetching the release"),
             Self::Staging { host, trouble: Some(trouble) } => {
                 write!(f, "{host} cannot fetch the release: {trouble}")
             }
             Self::Unsigned { host, signed, .. } => write!(f, "{host} needs more signatures: {signed}"),
-            Self::Migrating { host } => write!(f, "{host} runs bin/migrate"),
+            Self::Migrating { host } => write!(f, "{host} is running bin/migrate"),
             Self::MigrationUnknown { host, release } => {
-                write!(f, "nobody saw the end of the migration of {release} on {host}")
+                write!(f, "the result of the migration of {release} on {host} is unknown")
             }
             Self::MigrationFailed { host, release } => {
                 write!(f, "the migration of {release} failed on {host}")
             }
             Self::Changing { host, phase: PhaseKind::Granted } => {
-                write!(f, "{host} has a slot, and has not begun")
+                write!(f, "{host} has a slot, but has not started")
             }
-            Self::Changing { host, phase } => write!(f, "{host} is {phase}"),
-            Self::Retiring { host, release } => write!(f, "{release} still drains on {host}"),
+            Self::Changing { host, phase } => write!(f, "{host} is {}", phase.label()),
+            Self::Retiring { host, release } => write!(f, "{release} is still draining on {host}"),
             Self::NoFreeSlot { limit, holders, .. } => {
                 let taken = holders.len();
-                let holders = holders.iter().map(|(host, phase)| format!("{host} ({phase})"));
+                let holders = holders.iter().map(|(host, phase)| format!("{host} ({})", phase.label()));
                 let holders = holders.collect::<Vec<_>>().join(", ");
                 write!(f, "no free slot ({taken} of {limit} held): {holders}")
             }
             Self::BudgetSpent { out, limit } => {
                 let out =
                     out.iter().map(|(host, why)| format!("{host}: {why}")).collect::<Vec<_>>().join("; ");
-                write!(f, "as many hosts are out as may be ({limit}): {out}")
+                write!(f, "max_unavailable ({limit}) is reached; out of service: {out}")
             }
             Self::HostSilent { host, holds_slot: true } => write!(f, "{host} is silent and holds a slot"),
             Self::HostSilent { host, holds_slot: false } => {
-                write!(f, "{host} is silent, which counts as out")
+                write!(f, "{host} is silent, and counts as out of service")
             }
             Self::MigratorSilent { host } => write!(f, "{host} is silent and holds the migration lock"),
             Self::HostStuck { host, reason } => {
-                write!(f, "{host} could not go back and keeps its slot: {reason}")
+                write!(f, "{host} failed to roll back, and keeps its slot: {reason}")
             }
-            Self::HostFailed { host, reason } => write!(f, "the release failed on {host} before: {reason}"),
-            Self::RetryLater { host, reason } => write!(f, "{host} gave up and tries again later: {reason}"),
-            Self::WaveSoak { wave } => write!(f, "wave {wave} soaks"),
+            Self::HostFailed { host, reason } => write!(f, "the release already failed on {host}: {reason}"),
+            Self::RetryLater { host, reason } => {
+                write!(f, "{host} abandoned its update, and will retry: {reason}")
+            }
+            Self::WaveSoak { wave } => write!(f, "wave {wave} is soaking"),
             Self::Paused { by } => write!(f, "paused by {by}"),
             Self::Halted { reason, .. } => write!(f, "halted: {reason}"),
-            Self::Queued { behind } => write!(f, "waits for {behind}"),
+            Self::Queued { behind } => write!(f, "queued behind {behind}"),
             Self::ConfigurationDiffers { key, values } => {
                 let values = values
                     .iter()
                     .map(|(host, value)| format!("{host} has {value}"))
                     .collect::<Vec<_>>()
                     .join(", ");
-                write!(f, "the hosts differ in {key}: {values}")
+                write!(f, "the hosts' configurations differ in {key}: {values}")
             }
-            Self::NoHosts => f.write_str("no host is left to take part"),
+            Self::NoHosts => f.write_str("no hosts are left in the rollout"),
         }
     }
 }

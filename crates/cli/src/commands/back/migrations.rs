@@ -59,7 +59,8 @@ impl Crossed<'_> {
             _ => "ran",
         };
         format!(
-            "bin/migrate of {} {how}, after the release you go back to ({}, {} UTC). It is not undone.",
+            "bin/migrate of {} {how}, after the release you are rolling back to ({}, {} UTC). It is not \
+             undone.",
             short(self.release),
             RolloutId(self.rollout.id),
             date(self.rollout.began_ms)

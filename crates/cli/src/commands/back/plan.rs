@@ -52,7 +52,7 @@ impl<'a> Seen<'a> {
     fn leave(self, typed: &str, to: Option<&str>) -> Result<Plan<'a>, Failure> {
         let Self { service, now, history } = self;
         let what = format!("roll back {service}");
-        let look = format!("`deployinator history {service}` shows what there was");
+        let look = format!("list past releases: `deployinator history {service}`");
         let named = naming::known_releases(now, history, typed, &what, &look)?;
         // Of several builds of one revision, the one in use is meant.
         let running =
@@ -64,8 +64,8 @@ impl<'a> Seen<'a> {
             Err(Failure::new(Exit::Rejected, format!("{what}: {why}"), Some(&next)))
         };
         if let Some(next) = now.and_then(|now| now.next.as_ref()).filter(|next| is_it(next.target.as_ref())) {
-            let why = format!("{} has not begun: it waits in {}", short(&from.id), RolloutId(next.id));
-            return refuse(why, format!("`deployinator rollback {service} --to RELEASE` takes its place"));
+            let why = format!("{} has not started: it is queued as {}", short(&from.id), RolloutId(next.id));
+            return refuse(why, format!("replace it: `deployinator rollback {service} --to RELEASE`"));
         }
         let runs_it = |host: &HostStatus| {
             let goes_there = host.change.as_ref().is_some_and(|change| is_it(change.to.as_ref()));
@@ -82,21 +82,22 @@ impl<'a> Seen<'a> {
                     Some(_) => Ok(Plan::Go(way(service, now, history, to)?)),
                     None if active.paused.is_some() || active.phase_word() == RolloutWord::Halted => {
                         let why = format!(
-                            "{} would replace {}, but it stands still",
+                            "{} would replace {}, but is paused or halted",
                             RolloutId(active.id),
                             short(&from.id)
                         );
-                        refuse(why, format!("`deployinator status {service}` says what it waits for"))
+                        refuse(why, format!("see why: `deployinator status {service}`"))
                     }
                     None => Ok(Plan::Join(active)),
                 }
             }
             Some(active) if goes_back(active) && !is_it(completed) && to.is_none() => {
-                let why = format!("{} is taking it back to {}", RolloutId(active.id), short(&from.id));
+                let why = format!("{} is already rolling back to {}", RolloutId(active.id), short(&from.id));
                 refuse(
                     why,
                     format!(
-                        "wait for its end, or name the target with `deployinator rollback {service} --to RELEASE`"
+                        "wait for it to finish, or name a target: \
+                         `deployinator rollback {service} --to RELEASE`"
                     ),
                 )
             }
@@ -118,7 +119,7 @@ impl<'a> Seen<'a> {
         match plan {
             Plan::Left(from) => {
                 vec![format!(
-                    "{service} has left {} already, and is on {}: nothing to do",
+                    "{service} has already left {} and is on {}: nothing to do",
                     short(&from.id),
                     name(self.present())
                 )]
@@ -127,14 +128,14 @@ impl<'a> Seen<'a> {
             Plan::GiveUp(active) => {
                 let to = name(active.before.as_ref());
                 vec![format!(
-                    "gives up {}, which is under way: {service} goes back to {to}",
+                    "aborting {}, which is in progress: {service} rolls back to {to}",
                     RolloutId(active.id)
                 )]
             }
             Plan::Go(Way { from, to, .. }) => {
                 let to = to.as_ref().filter(|to| from.as_ref() != Some(&to.id));
                 let from = from.as_ref().map(|from| format!(" from {from}")).unwrap_or_default();
-                to.map(|to| format!("{service} goes back{from} to {}", to.id)).into_iter().collect()
+                to.map(|to| format!("{service} rolls back{from} to {}", to.id)).into_iter().collect()
             }
         }
     }
@@ -142,11 +143,11 @@ impl<'a> Seen<'a> {
     fn joins(self, active: &Rollout) -> String {
         let (service, to) = (self.service, name(active.target.as_ref()));
         let back = if goes_back(active) { " back" } else { "" };
-        let mut text = format!("{} takes {service}{back} to {to} already", RolloutId(active.id));
+        let mut text = format!("{} is already moving {service}{back} to {to}", RolloutId(active.id));
         if let Some(next) = self.now.and_then(|now| now.next.as_ref()) {
             text += &format!("; then {} moves it to {}", RolloutId(next.id), name(next.target.as_ref()));
             if active.target.is_some() {
-                text += &format!(", unless you type `deployinator rollback {service} --to {to}`");
+                text += &format!("; to prevent that: `deployinator rollback {service} --to {to}`");
             }
         }
         text
@@ -160,8 +161,9 @@ impl<'a> Seen<'a> {
         let (service, failed, present) = (self.service, name(last.target.as_ref()), name(self.present()));
         self.now.filter(|now| now.active.is_none() && !now.mixed && now.completed.is_some())?;
         Some(format!(
-            "the fleet is back already: {} to {failed} did not complete, and {service} is on {present}. A plain roll back leaves {present} \
-             too; `deployinator rollback {service} --from {failed}` would do nothing",
+            "already rolled back: {} to {failed} did not complete, and {service} is on {present}. A \
+             plain rollback also leaves {present}. To leave only the failed release, which does nothing \
+             now: `deployinator rollback {service} --from {failed}`",
             RolloutId(last.id)
         ))
     }
@@ -190,7 +192,7 @@ impl Plan<'_> {
 }
 
 fn name(release: Option<&Release>) -> String {
-    release.map_or_else(|| "nothing".to_owned(), |release| short(&release.id))
+    release.map_or_else(|| "no release".to_owned(), |release| short(&release.id))
 }
 
 #[cfg(test)]
@@ -226,14 +228,14 @@ mod tests {
     fn from_leaves_only_the_release_that_it_names() {
         use RolloutKind::{Push, Restart, Rollback};
         assert_eq!(leaves("r2", "r2 r2", None), "roll_back r1");
-        assert_eq!(leaves("r1", "r2 r2", None), "nothing nothing");
+        assert_eq!(leaves("r1", "r2 r2", None), "nothing no release");
         assert_eq!(leaves("r3", "r3 r2", None), "roll_back r2", "a mixed fleet has not left it");
         assert_eq!(leaves("r3", "r3 r2", Some((Push, "r3"))), "abort r2");
         assert_eq!(leaves("r2", "r3 r3", Some((Push, "r3"))), "join r3");
-        assert_eq!(leaves("r1", "r3 r2", Some((Push, "r3"))), "nothing nothing");
+        assert_eq!(leaves("r1", "r3 r2", Some((Push, "r3"))), "nothing no release");
         assert_eq!(leaves("r2", "r1 r2", Some((Rollback, "r1"))), "join r1");
         assert_eq!(leaves("r2", "r2 r2", Some((Restart, "r2"))), "roll_back r1");
-        assert!(leaves("r1", "r1 r2", Some((Rollback, "r1"))).contains("r9 is taking it back to r1"));
-        assert!(leaves("x", "r2 r2", None).contains("no release that is known here"));
+        assert!(leaves("r1", "r1 r2", Some((Rollback, "r1"))).contains("r9 is already rolling back to r1"));
+        assert!(leaves("x", "r2 r2", None).contains("no release matches"));
     }
 }

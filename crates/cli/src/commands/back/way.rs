@@ -43,7 +43,7 @@ pub(super) fn way(
     to: Option<&str>,
 ) -> Result<Way, Failure> {
     let what = format!("roll back {service}");
-    let look = format!("`deployinator history {service}` shows what there was");
+    let look = format!("list past releases: `deployinator history {service}`");
     let fit = |release: &&&Release| {
         now.is_none_or(|now| now.quarantine.iter().all(|kept| kept.release != release.id))
     };
@@ -59,12 +59,12 @@ pub(super) fn way(
     };
     if to.is_none() && by_itself.is_some() {
         let left: Vec<String> = completed.iter().rev().map(|release| short(&release.id)).collect();
-        let present = from.as_ref().map_or_else(|| "the present release".to_owned(), |from| short(from));
+        let present = from.as_ref().map_or_else(|| "the current release".to_owned(), |from| short(from));
         let text = format!(
-            "{what}: before {present} nothing completed but what was rolled away from: {}",
+            "{what}: every release that completed before {present} was already rolled back: {}",
             left.join(", ")
         );
-        let next = format!("`deployinator rollback {service} --to RELEASE` goes to the one that you name");
+        let next = format!("name a target: `deployinator rollback {service} --to RELEASE`");
         return Err(Failure::new(Exit::Rejected, text, Some(&next)));
     }
     // During a rollout the fleet would give that one up, and go to the release before it.

@@ -17,16 +17,16 @@ pub(super) async fn exclude(context: &mut Context, args: HostWord) -> Result<u8,
     Override {
         what: format!("exclude {host} from {}", list(&services)),
         now,
-        replaces: format!("what {host} reports of itself"),
+        assumes: format!("the service can do without {host}"),
         risk: format!(
-            "no rollout changes {host}, and it no longer counts when it is out of service: more hosts than max_unavailable allows may then be out at \
-             once, and you answer for that"
+            "rollouts skip {host}, and it does not count as unavailable, so more hosts than \
+             max_unavailable allows may be out of service at once"
         ),
     }
     .confirm(word.yes)?;
     let revision = each(context, &services, &word.operator(), &host, Operation::ExcludeHost).await?;
-    let text = format!("{host} is excluded from {}: rollouts pass it over", list(&services));
-    let next = format!("`deployinator hosts include {host}`, once it shall take part again");
+    let text = format!("{host} is excluded from {}: rollouts skip it", list(&services));
+    let next = format!("to undo this: `deployinator hosts include {host}`");
     let done = Done::of_all("hosts exclude", services, revision).says(text).next(next);
     context.printer.done(&Done { host: Some(host), ..done });
     Ok(0)
@@ -41,22 +41,25 @@ pub(super) async fn remove(context: &mut Context, args: Remove) -> Result<u8, Fa
     };
     if is_heard_of(context, &host).await {
         now.push(format!(
-            "the leader hears from {host}: its agent is alive, and joins again as a new host while it runs"
+            "{host} is reachable: its agent is running, and will rejoin as a new host unless you stop it"
         ));
     }
     Override {
         what: format!("remove {host} from the fleet"),
         now,
-        replaces: format!("the cloud's word that {host} is terminated"),
-        risk: format!("if {host} is alive, it serves on, but its locks are freed: more hosts than max_unavailable allows may be out of service at once, and a \
-             migration may run twice; you answer for that"),
+        assumes: format!("{host} is permanently gone"),
+        risk: format!(
+            "its locks are released. If {host} is still running, it keeps serving, more hosts than \
+             max_unavailable allows may be out of service at once, and a migration may run twice"
+        ),
     }
     .confirm(word.yes)?;
     let removed = RemoveHostRequest { host: host.to_string(), by: Some(word.operator().into()) };
     let revision = context.client.operate(Operation::RemoveHost(removed)).await?;
-    let text = format!("{host} is no more: its locks are free, and rollouts go on without it");
+    let text = format!("{host} is removed: its locks are released, and rollouts continue without it");
     let next = format!(
-        "stop its agent if it still runs; a new machine may be called {host}, with a new state directory"
+        "stop its agent if it is still running; a new machine can reuse the name {host} with an empty \
+         state directory"
     );
     let done = Done::of_all("hosts remove", Vec::new(), revision).says(text).next(next);
     context.printer.done(&Done { host: Some(host), ..done });

@@ -60,8 +60,8 @@ fn a_drained_and_an_excluded_host_say_who_why_and_how_that_ends() {
     hosts[0].excluded = Some(by());
     hosts[1].parked = Some(by());
     let text = told(&service(hosts), HOW);
-    assert!(text.contains("excluded by ann: new disk; `deployinator hosts include h1` ends that"), "{text}");
-    assert!(text.contains("to be drained by ann: new disk"), "{text}");
+    assert!(text.contains("excluded by ann: new disk; to undo: `deployinator hosts include h1`"), "{text}");
+    assert!(text.contains("drain requested by ann: new disk"), "{text}");
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn a_host_that_its_cloud_takes_away_says_why_and_nothing_that_would_end_it() {
     let mut leaves = host("i-1");
     (leaves.excluded, leaves.parked) = (by.clone(), by);
     let text = told(&service(vec![leaves]), HOW);
-    assert!(text.contains("taken out by its Auto Scaling group: the instance ends"), "{text}");
+    assert!(text.contains("taken out of service by its Auto Scaling group: the instance ends"), "{text}");
     assert!(!text.contains("deployinator"), "{text}");
 }
 

@@ -20,7 +20,7 @@ fn remembered(level: u32) -> (Option<Caller>, String) {
 #[test]
 fn who_made_a_call_is_remembered_once_every_agent_knows_of_it() {
     assert_eq!(remembered(1), (None, "paused, by ann: too fast".into()));
-    assert_eq!(remembered(2), (Some(caller()), "paused, by ann (from 10.0.0.9): too fast".into()));
+    assert_eq!(remembered(2), (Some(caller()), "paused, by 10.0.0.9 (as ann): too fast".into()));
 }
 
 #[test]

@@ -33,9 +33,9 @@ fn everything_that_happens_is_told_in_order() {
         "h1 granted → draining".into(),
         "h1 b failed while probing: probe answered 503".into(),
         "b quarantined: failed on h1: probe answered 503".into(),
-        format!("roll back of {rollout} to a"),
+        format!("rollback of {rollout} to a"),
         format!("rolling back with {rollback}"),
-        "h1 reverted to a".into(),
+        "h1 rolled back to a".into(),
         "completed".into(),
         "rolled back".into(),
     ];

@@ -22,7 +22,7 @@ fn a_host_that_goes_back_again_and_again_halts_its_rollout_and_condemns_nothing(
     }
     is_set_back(&mut lab, 1);
     let why = Halt::SetBack { host: h(1), times: 5, reason: "probe answered 503".into() };
-    let text = "h1 went back 5 times in a row for reasons outside the release, at last: probe answered 503";
+    let text = "h1 rolled back 5 times in a row because of infrastructure failures, most recently: probe answered 503";
     assert_eq!(why.to_string(), text);
     assert_eq!(lab.rollout(rollout).phase, RolloutPhase::Halted { during: Halting::Rolling, why });
     assert!(lab.service().quarantine.is_empty());

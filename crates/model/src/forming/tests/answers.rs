@@ -145,12 +145,7 @@ fn a_group_binds_who_agreed_to_it_even_while_it_withdraws() {
         assert_eq!(h2.cluster(), Some(&offered.cluster));
     }
     let mut free = former("h2", 3);
-    expect(
-        &mut free,
-        0,
-        contact,
-        &format!("refuse(nothing of the group {} was begun here)", offered.cluster),
-    );
+    expect(&mut free, 0, contact, &format!("refuse(this host has not started cluster {})", offered.cluster));
     assert_eq!(free.cluster(), None);
 }
 

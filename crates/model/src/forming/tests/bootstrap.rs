@@ -42,7 +42,7 @@ fn a_host_that_was_set_aside_proposes_nothing_and_joins() {
     let _ = h3.handle(Event::Asked(ask), at(0));
     expect(&mut h3, 1, list("h1 h3"), "ask(h1 group?)");
     expect(&mut h3, 2, says("h1", no_group()), "");
-    assert_eq!(h3.holds()[0].to_string(), "this host takes no part: an operator set it aside: slow");
+    assert_eq!(h3.holds()[0].to_string(), "this host is left out: an operator left it out: slow");
     let group = Said::Group { cluster: cluster("c9") };
     expect(&mut h3, 3, says("h1", group), "ask(h1 group?) join(c9)");
 }
@@ -50,13 +50,13 @@ fn a_host_that_was_set_aside_proposes_nothing_and_joins() {
 #[test]
 fn what_an_operator_may_not_do_is_refused_by_table() {
     let mut member = former_with("h1", 3, standing(1, FormingState::Member { cluster: cluster("c9") }));
-    expect(&mut member, 0, without("h2", "x"), "refuse(this host is in the group c9 already)");
+    expect(&mut member, 0, without("h2", "x"), "refuse(this host is already in cluster c9)");
     let mut h1 = former("h1", 3);
     let _ = h1.handle(list("h1 h2"), at(0));
     let table = [
-        ("h1", "x", "h1 cannot form a group without itself: ask another host"),
-        ("h7", "x", "h7 is not known here: it was never listed"),
-        ("h2", " ", "a reason is needed to form a group without a host"),
+        ("h1", "x", "h1 cannot form a cluster without itself: use another host's agent"),
+        ("h7", "x", "unknown host h7: the inventory never listed it"),
+        ("h2", " ", "a reason is required to form a cluster without a host"),
     ];
     for (names, reason, refusal) in table {
         expect(&mut h1, 1, without(names, reason), &format!("refuse({refusal})"));

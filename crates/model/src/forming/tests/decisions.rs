@@ -118,7 +118,7 @@ fn a_free_host_joins_the_first_group_it_hears_of_however_few_are_listed() {
         &mut h2,
         2,
         Event::Joined { cluster: cluster("c8") },
-        "refuse(nothing of the group c8 was begun here)",
+        "refuse(this host has not started cluster c8)",
     );
     expect(&mut h2, 3, Event::Joined { cluster: cluster("c9") }, "persist(member c9)");
     expect(&mut h2, 4, list("h1 -h2"), "");
@@ -146,10 +146,10 @@ fn an_initialising_that_fails_is_tried_again() {
     let failed = || Event::InitialiseFailed { problem: "disk is full".into() };
     expect(&mut h1, 0, Event::DeadlinePassed, "initialise(1)");
     expect(&mut h1, 50, failed(), "");
-    assert_eq!(h1.holds()[0].to_string(), format!("starting the group of {}: disk is full", all.cluster));
+    assert_eq!(h1.holds()[0].to_string(), format!("starting cluster {}: disk is full", all.cluster));
     assert_eq!(h1.deadline(), Some(at(150)));
     expect(&mut h1, 150, Event::DeadlinePassed, "initialise(1)");
-    expect(&mut former("h1", 3), 0, failed(), "refuse(no group was being initialised here)");
+    expect(&mut former("h1", 3), 0, failed(), "refuse(this host was not initialising a cluster)");
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn a_terminated_host_of_the_roster_ends_it() {
     let mut h1 = former_with("h1", 2, standing(1, FormingState::Agreed(all)));
     expect(&mut h1, 0, list("-h3"), "persist(withdrawn 1) ask(h2 withdraw?)");
     let gone = h1.handle(says("h3", no_group()), at(1));
-    assert_eq!(short(&gone), "refuse(h3 counts no more: the inventory says that it is terminated)");
+    assert_eq!(short(&gone), "refuse(h3 is ignored: the inventory reports it terminated)");
 }
 
 #[test]
@@ -229,7 +229,7 @@ fn late_and_foreign_answers_change_nothing() {
 fn no_host_becomes_a_member_of_another_group_than_the_one_it_began() {
     let all = roster(1, "h1 h2 h3");
     let (mine, other) = (all.cluster.clone(), cluster("c9"));
-    let refused = format!("refuse(nothing of the group {other} was begun here)");
+    let refused = format!("refuse(this host has not started cluster {other})");
     for record in [
         standing(1, FormingState::Initialising(all.clone())),
         standing(1, FormingState::Member { cluster: mine.clone() }),
@@ -260,7 +260,7 @@ fn a_host_that_joins_is_bound_by_the_group_it_was_told_of_and_by_no_other() {
     assert!(effects.contains("join(c1)"), "{effects}");
     let contact = |name: &str| Event::Contacted { cluster: cluster(name), from: id("h1") };
     let effects = short(&h3.handle(contact("c9"), at(2)));
-    assert!(effects.starts_with("refuse(nothing of the group c9 was begun here)"), "{effects}");
+    assert!(effects.starts_with("refuse(this host has not started cluster c9)"), "{effects}");
     assert_eq!(h3.cluster(), None);
     let _ = h3.handle(contact("c1"), at(3));
     assert_eq!(h3.cluster(), Some(&cluster("c1")));

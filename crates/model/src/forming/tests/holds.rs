@@ -73,7 +73,7 @@ fn a_wrong_host_behind_an_address_is_named() {
     let _ = h1.handle(list("h1 h2"), at(0));
     let answer = Answer { from: identity("h3"), gone: BTreeMap::new(), said: no_group() };
     let _ = h1.handle(Event::Answered { to: id("h2"), answer }, at(1));
-    held(&h1, &["h3 answers where h2 is listed"]);
+    held(&h1, &["h3 answers at the address of h2"]);
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn two_groups_are_named_and_none_is_joined() {
     let _ = h1.handle(says("h2", Said::Group { cluster: cluster("c8") }), at(1));
     let effects = short(&h1.handle(says("h3", Said::Group { cluster: cluster("c9") }), at(2)));
     assert!(!effects.contains("join"), "{effects}");
-    assert_eq!(h1.holds()[0].to_string(), "h2 has the group c8, but h3 has c9");
+    assert_eq!(h1.holds()[0].to_string(), "h2 is in cluster c8, but h3 is in c9");
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn a_host_bound_elsewhere_and_a_refusal_are_named() {
     let mut h1 = former("h1", 2);
     let _ = h1.handle(list("h1 h2"), at(0));
     let _ = h1.handle(says("h2", Said::NoGroup { round: 1, agreed: Some(cluster("c7")) }), at(1));
-    held(&h1, &["h2 is bound to the roster of c7"]);
+    held(&h1, &["h2 has agreed to the member list of c7"]);
 
     let two = roster(1, "h1 h2");
     let mut h1 = former_with("h1", 2, standing(1, FormingState::Agreed(two.clone())));
@@ -122,9 +122,9 @@ fn a_host_bound_elsewhere_and_a_refusal_are_named() {
     held(
         &h1,
         &[
-            &format!("withdrawing from the roster of {}", two.cluster),
+            &format!("withdrawing from the member list of {}", two.cluster),
             "h2 has not answered",
-            "h2 did not agree to the last roster: it expects at least 4 hosts",
+            "h2 rejected the last member list: it expects at least 4 hosts",
         ],
     );
 }

@@ -30,7 +30,7 @@ fn a_roster_that_breaks_a_rule_is_none_by_table() {
 #[test]
 fn a_host_that_a_roster_does_not_name_says_who_it_is() {
     let why = Refusal::NotNamed { identity: identity("h2") };
-    let text = "it is h2 (state 00000000-0000-0000-0000-000000000002), whom the roster does not name";
+    let text = "it is h2 (state 00000000-0000-0000-0000-000000000002), which is not on the member list";
     assert_eq!(why.to_string(), text);
 }
 

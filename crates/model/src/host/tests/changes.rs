@@ -192,7 +192,7 @@ fn a_refused_change_is_forgotten_and_asked_for_again_later() {
     assert_eq!(world.told(), ["granted > draining"], "it waits before it asks again");
     let sighting = world.host.sighting(world.now);
     assert_eq!(sighting.phase, PhaseKind::Granted);
-    assert!(sighting.trouble.is_some_and(|trouble| trouble.contains("does not let change 1.5 begin: no")));
+    assert!(sighting.trouble.is_some_and(|trouble| trouble.contains("refused to start change 1.5: no")));
     world.refuses = false;
     assert!(world.run_until(secs(60), settled));
 }

@@ -134,7 +134,7 @@ fn a_throttled_balancer_delays_a_change_and_condemns_nothing() {
     let sighting = world.host.sighting(world.now);
     assert_eq!(sighting.phase, PhaseKind::Joining);
     assert!(
-        sighting.trouble.is_some_and(|trouble| trouble.contains("slow down; next try in")),
+        sighting.trouble.is_some_and(|trouble| trouble.contains("slow down; retrying in")),
         "it is visible"
     );
     assert!(world.run_until(secs(60), settled));
@@ -223,7 +223,7 @@ fn a_host_that_cannot_go_back_is_stuck_until_the_old_release_recovers() {
     world.behaves("a", GOOD);
     world.exit_now();
     let waits_for = |world: &World| world.host.sighting(world.now).waits_for.unwrap_or_default();
-    let soaks = |world: &World| waits_for(world).starts_with("the soak to be over, for ");
+    let soaks = |world: &World| waits_for(world).starts_with("the soak to end, up to ");
     assert!(world.run_until(secs(30), soaks), "{}", waits_for(&world));
     assert!(world.run_until(secs(60), settled), "{:?}", world.host.sighting(world.now));
     assert_eq!(world.told().last().map(String::as_str), Some("reverted"));
@@ -331,7 +331,7 @@ fn a_keeper_that_does_not_answer_is_no_word_on_the_service() {
     let sighting = world.host.sighting(world.now);
     let waits_for = sighting.waits_for.unwrap_or_default();
     assert!(
-        waits_for.starts_with("a probe that can be made, for ") && waits_for.ends_with(" more at most"),
+        waits_for.starts_with("the probe to become runnable, up to ") && waits_for.ends_with(" left"),
         "{waits_for}"
     );
     assert!(trouble(&world).contains("no answer"), "{}", trouble(&world));

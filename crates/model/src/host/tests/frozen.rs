@@ -130,7 +130,7 @@ fn a_soak_goes_on_where_it_was_however_often_its_host_stalls() {
     }
     assert!(Policy::default().soak <= awake, "only time in service counts: {awake:?}");
     assert_changed(&world, "stalled again and again");
-    assert!(said.contains("the soak to be over"), "{said}");
+    assert!(said.contains("the soak to end"), "{said}");
     assert!(said.contains(" times meanwhile, for "), "{said}");
 }
 

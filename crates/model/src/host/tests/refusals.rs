@@ -123,7 +123,7 @@ fn a_migration_that_could_not_be_called_is_tried_again_and_started_once() {
         let mut world = serving(HEADFUL, Some("a"));
         world.denies = vec![("migrate", denied)];
         world.migrate("b", 5);
-        assert!(world.run_until(secs(2), |world| trouble(world).starts_with("ask the keeper: no; next try")));
+        assert!(world.run_until(secs(2), |world| trouble(world).starts_with("ask the keeper: no; retrying")));
         assert_eq!((world.acts.len(), end(&world)), (0, None));
         world.run(secs(10));
         assert_eq!((world.acts.clone(), end(&world)), (vec!["migrate b".to_owned()], None));
@@ -138,7 +138,7 @@ fn a_migration_of_which_there_is_no_record_is_called_again_after_a_while() {
     let mut world = serving(HEADFUL, Some("a"));
     world.migrations_forgotten = 1;
     world.migrate("b", 5);
-    let says = "the supervisor has no record of the migration yet; next try";
+    let says = "the supervisor has no record of the migration yet; retrying";
     assert!(world.run_until(secs(2), |world| trouble(world).starts_with(says)), "{}", trouble(&world));
     world.run(secs(10));
     assert_eq!((world.acts.clone(), trouble(&world)), (vec!["migrate b".to_owned()], String::new()));

@@ -204,7 +204,7 @@ fn an_older_assignment_is_dropped() {
     world.later(1, Event::Assigned { revision, assignment: Box::new(older) });
     world.run(secs(5));
     assert_eq!(world.told(), [""; 0]);
-    assert!(world.logs.iter().any(|log| log.contains("older than one seen before")), "{:?}", world.logs);
+    assert!(world.logs.iter().any(|log| log.contains("outdated assignment")), "{:?}", world.logs);
 }
 
 #[test]

@@ -57,9 +57,10 @@ fn goes_back(world: &mut World, about: &str) {
 fn a_stuck_host_waits_for_its_old_release_without_a_deadline_and_says_why_it_is_stuck() {
     let late = Behaviour { in_service: Some(secs(400)), ..GOOD };
     let slow = Behaviour { healthy: Some(secs(400)), ..GOOD };
-    for (about, a, waits) in
-        [("the probe", slow, "the probe to pass"), ("the balancer", late, "the balancer to say in service")]
-    {
+    for (about, a, waits) in [
+        ("the probe", slow, "the probe to pass"),
+        ("the balancer", late, "the balancer to report it in service"),
+    ] {
         let mut world = stuck(HEADFUL, a);
         world.run(secs(300));
         assert_eq!((why(&world), waits_for(&world).as_str()), (Some(WHY), waits), "{about}");

@@ -30,7 +30,7 @@ fn a_host_that_gets_nothing_waits_where_it_is_says_why_and_goes_on_by_itself() {
         assert_eq!(sighting.phase, phase, "{:?}", world.told());
         let says = "the balancer says it gets no requests (no listener)";
         assert_eq!(sighting.trouble.as_deref(), Some(says), "{phase:?}");
-        assert_eq!(sighting.waits_for.as_deref(), Some("the balancer to say in service"), "{phase:?}");
+        assert_eq!(sighting.waits_for.as_deref(), Some("the balancer to report it in service"), "{phase:?}");
         // After that it is checked for 20 s, which are no time in service either.
         assert!(world.run_until(secs(60), settled), "{phase:?}: {:?}", world.host.sighting(world.now));
         assert_eq!((world.was_told("failed"), world.running()), (0, Some("b")), "{phase:?}");

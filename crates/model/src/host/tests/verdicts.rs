@@ -146,19 +146,19 @@ fn why_a_host_could_not_go_back_is_seen() {
     assert!(world.run_until(secs(60), |world| world.was_told("stuck") == 1));
     world.run(secs(5));
     let trouble = world.host.sighting(world.now).trouble;
-    assert_eq!(trouble.as_deref(), Some("could not go back: exited with code 7"));
+    assert_eq!(trouble.as_deref(), Some("rollback failed: exited with code 7"));
 }
 
 #[test]
 fn a_soak_says_how_long_it_lasts_at_most_and_then_what_it_waits_for() {
     let mut world = carried_to(HEADFUL, PhaseKind::Soaking);
-    assert_eq!(waits_for(&world), "the soak to be over, for 5s more at most");
+    assert_eq!(waits_for(&world), "the soak to end, up to 5s left");
     world.run(Duration::from_millis(700));
-    assert_eq!(waits_for(&world), "the soak to be over, for 5s more at most", "of 4.3 s");
+    assert_eq!(waits_for(&world), "the soak to end, up to 5s left", "of 4.3 s");
     world.run(Duration::from_millis(3_500));
     world.unhealthy_until = world.now + Duration::from_millis(1_700);
     world.run(Duration::from_millis(1_200));
-    assert_eq!(waits_for(&world), "the balancer to say in service");
+    assert_eq!(waits_for(&world), "the balancer to report it in service");
     assert_eq!(world.was_told("changed"), 0);
 }
 

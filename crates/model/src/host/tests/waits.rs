@@ -37,7 +37,7 @@ fn until_the_supervisor_has_said_what_runs_nothing_else_is_done() {
     let effects = host.handle(Event::Observed { ticket: Ticket(1), result: Err(fault) }, Timestamp(2));
     assert_eq!(effects, []);
     let trouble = host.sighting(Timestamp(2)).trouble;
-    assert!(trouble.is_some_and(|trouble| trouble.starts_with("reach the keeper: refused; next try in")));
+    assert!(trouble.is_some_and(|trouble| trouble.starts_with("reach the keeper: refused; retrying in")));
     assert!(host.deadline().is_some_and(|due| due < Timestamp(1_000)), "it is tried again soon");
 }
 

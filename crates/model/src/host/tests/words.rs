@@ -22,10 +22,10 @@ fn waits_for(world: &World) -> String {
 fn a_probe_that_does_not_pass_and_one_that_cannot_be_made_are_told_apart() {
     let mut world = carried_to(HEADLESS, PhaseKind::Probing, Behaviour { healthy: Some(secs(50)), ..GOOD });
     world.run(secs(10));
-    assert_eq!(waits_for(&world), "the probe to pass, for 50s more at most");
+    assert_eq!(waits_for(&world), "the probe to pass, up to 50s left");
     world.keeper_is_silent = true;
     world.run(secs(5));
-    assert!(waits_for(&world).starts_with("a probe that can be made, for "), "{}", waits_for(&world));
+    assert!(waits_for(&world).starts_with("the probe to become runnable, up to "), "{}", waits_for(&world));
 }
 
 #[test]
@@ -35,7 +35,7 @@ fn a_soak_whose_balancer_says_something_else_for_once_is_not_over_yet() {
     world.unhealthy_until = world.now + Duration::from_millis(1_500);
     world.run(Duration::from_millis(1_200));
     assert_ne!(world.host.wait.not_in_service, 0);
-    assert_eq!(waits_for(&world), "the balancer to say in service", "its soak stands still");
+    assert_eq!(waits_for(&world), "the balancer to report it in service", "its soak stands still");
 }
 
 #[test]

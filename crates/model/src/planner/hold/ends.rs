@@ -7,6 +7,8 @@ use crate::{
     fleet::Verdict,
 };
 
+const EXCLUDE: &str = "exclude it";
+
 impl Hold {
     /// What would end it, with the remedy where there is one.
     #[must_use]
@@ -15,115 +17,117 @@ impl Hold {
         let (resume, abort) = (|| Remedy::Resume(of()), || Remedy::Abort(of()));
         let breaks = |host: &HostId| Remedy::BreakSlot(host.clone(), of());
         let excludes = |host: Option<&HostId>| Remedy::Exclude(host.cloned(), Some(of()));
+        let exclude_all = |host: Option<&HostId>| Remedy::Exclude(host.cloned(), None);
+        let back = |host: &HostId| format!("{host} is reachable again: start the machine or its agent");
         match &self.why {
-            Why::LeaderLearning => advice!["the new leader has heard from the hosts for one interval"],
+            Why::LeaderLearning => advice!["the hosts have had one interval to report"],
             Why::Staging { host, .. } => {
                 let deadline = if self.rollout.is_some() { ", or the staging deadline passes" } else { "" };
                 self.or_abort(format!("{host} has the release{deadline}"))
             }
             Why::Unsigned { release, .. } => {
-                advice!["enough people have signed: ", Remedy::Sign(release.clone(), of())]
+                advice!["enough people have signed it: ", Remedy::Sign(release.clone(), of())]
             }
-            Why::Migrating { .. } => advice!["bin/migrate ends, or its deadline passes"],
+            Why::Migrating { .. } => advice!["bin/migrate exits or times out"],
             Why::MigrationUnknown { release, .. } => {
                 let resolve = Remedy::ResolveMigration(release.clone(), of(), None);
-                advice!["an operator says how it ended: ", resolve]
+                advice!["you check what it did, and record the result: ", resolve]
             }
             Why::MigrationFailed { release, .. } => {
                 let retry = Remedy::ResolveMigration(release.clone(), of(), Some(Verdict::Retry));
-                advice![retry, ", or another release is pushed"]
+                advice!["you push another release, or fix the cause and retry: ", retry]
             }
-            Why::Changing { .. } => advice!["its steps end; each has a deadline"],
-            Why::Retiring { .. } => self.or_abort("the balancer's deregistration delay is over".into()),
+            Why::Changing { .. } => advice!["the host finishes, or a step times out"],
+            Why::Retiring { .. } => self.or_abort("the balancer's deregistration delay has passed".into()),
             Why::NoFreeSlot { drained, holders, .. } => match &drained[..] {
-                [] => advice!["a holder is done; ", Remedy::ListLocks(of()), " shows them"],
+                [] => advice!["a host releases its slot; list the holders: ", Remedy::ListLocks(of())],
                 [host, ..] => {
-                    let others =
-                        if drained.len() < holders.len() { "another holder is done, or " } else { "" };
+                    let others = if drained.len() < holders.len() {
+                        "another host releases its slot, or "
+                    } else {
+                        ""
+                    };
                     advice![
-                        format!("{others}the maintenance is over: "),
+                        format!("{others}you end the maintenance: "),
                         Remedy::Admit(host.clone()),
-                        "; until then ",
-                        Remedy::Exclude(Some(host.clone()), None),
-                        " takes it out of the sum"
+                        "; or, to update the other hosts first, exclude it: ",
+                        exclude_all(Some(host))
                     ]
                 }
             },
             Why::BudgetSpent { out, .. } => {
                 let host = if let [(host, _)] = &out[..] { Some(host) } else { None };
-                leaves(
-                    "a host is back in service, admitted or terminated, or you take one out of the sum: "
-                        .into(),
+                or_remove(
+                    "a host is back in service, admitted or terminated",
                     host,
+                    EXCLUDE,
+                    exclude_all(host),
                 )
             }
-            Why::HostSilent { holds_slot: true, host } => advice![
-                format!("{host} is back or terminated; or your word replaces that: "),
-                Remedy::Remove(Some(host.clone())),
-                " if it is gone, else ",
-                breaks(host)
-            ],
-            Why::MigratorSilent { host } => advice![
-                format!("{host} is back or terminated; or your word replaces that: "),
-                Remedy::Remove(Some(host.clone())),
-                " if it is gone, else ",
-                Remedy::BreakMigrationLock(of())
-            ],
+            Why::HostSilent { holds_slot: true, host } => {
+                or_remove(&back(host), Some(host), "force-release its slot", breaks(host))
+            }
+            Why::MigratorSilent { host } => {
+                or_remove(&back(host), Some(host), "force-release the lock", Remedy::BreakMigrationLock(of()))
+            }
             Why::HostSilent { host, .. } => {
-                leaves(format!("{host} is back or terminated, or you take it out of the sum: "), Some(host))
+                or_remove(&back(host), Some(host), EXCLUDE, exclude_all(Some(host)))
             }
             Why::HostStuck { host, .. } => advice![
                 format!(
-                    "{host} is healthy again on what it had; or its slot is broken, so that the next release can be started on it: "
+                    "{host} is healthy on its previous release; or force-release its slot, so that it \
+                     can get the next release: "
                 ),
                 breaks(host)
             ],
             Why::HostFailed { host, .. } => advice![
-                "it is pushed again, which tries it once more, or another release is; or ",
+                "you push it again to retry, or push another release; or skip the host: ",
                 excludes(Some(host))
             ],
-            Why::RetryLater { .. } => self.or_abort("the pause before the next attempt is over".into()),
-            Why::WaveSoak { .. } => self.or_abort("the wave has been in service for wave_soak".into()),
-            Why::Paused { .. } => advice![resume()],
+            Why::RetryLater { .. } => self.or_abort("the retry delay has passed".into()),
+            Why::WaveSoak { .. } => self.or_abort("wave_soak has passed".into()),
+            Why::Paused { .. } => advice!["you resume it: ", resume()],
             // `abort` would be about the rollout under way, behind which this one waits.
             Why::Halted { .. } if !self.abortable => {
-                advice![resume(), " once its cause is gone, or a newer push takes its place"]
+                advice!["you push a newer release, or fix the cause and resume: ", resume()]
             }
             Why::Halted { quarantined: None, .. } => {
-                advice![abort(), ", or ", resume(), " once its cause is gone"]
+                advice!["you roll back: ", abort(), "; or fix the cause and resume: ", resume()]
             }
             Why::Halted { quarantined: Some(release), .. } => advice![
+                "you roll back: ",
                 abort(),
-                "; or, to go on with it, ",
+                "; or lift the quarantine: ",
                 Remedy::ReleaseQuarantine(release.clone(), of()),
-                " and ",
+                " and then resume: ",
                 resume()
             ],
-            Why::Queued { behind } => advice![format!("{behind} ends")],
+            Why::Queued { behind } => advice![format!("{behind} finishes")],
             Why::ConfigurationDiffers { values, .. } => advice![
-                "the hosts' configurations agree: mend the files, and start deployinatord there again; or ",
+                "they agree: fix the files and restart deployinatord there; or skip the host: ",
                 excludes(odd_one(values))
             ],
-            Why::NoHosts => self.or_abort("a host joins, is admitted or included".into()),
+            Why::NoHosts => self.or_abort("a host joins, or you admit or include one".into()),
         }
     }
 
     /// It ends by itself; before that, the rollout can be given up where `abort` is about it.
     fn or_abort(&self, by_itself: String) -> Advice {
         if self.abortable {
-            advice![by_itself, "; ", Remedy::Abort(self.service.clone()), " gives up"]
+            advice![by_itself, "; or abort the rollout: ", Remedy::Abort(self.service.clone())]
         } else {
             advice![by_itself]
         }
     }
 }
 
-fn leaves(by_itself: String, host: Option<&HostId>) -> Advice {
+/// The wait ends when the host returns, when it is removed, or with a remedy for a long absence.
+fn or_remove(by_itself: &str, host: Option<&HostId>, action: &str, remedy: Remedy) -> Advice {
     advice![
-        by_itself,
+        format!("{by_itself}. If it is permanently gone, remove it: "),
         Remedy::Remove(host.cloned()),
-        " if it is gone, else ",
-        Remedy::Exclude(host.cloned(), None)
+        format!("; if it will be down for a long time, {action}: "),
+        remedy
     ]
 }
 

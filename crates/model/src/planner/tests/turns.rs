@@ -220,8 +220,8 @@ fn a_hold_names_the_host_to_act_on_where_there_is_one() {
         let holders = holders.iter().map(|name| (host(name), PhaseKind::Parked)).collect();
         text(Why::NoFreeSlot { limit: 1, holders, drained: vec![host("h1")] })
     };
-    assert!(!slots(&["h1"]).contains("another holder"));
-    assert!(slots(&["h1", "h2"]).contains("another holder is done"));
+    assert!(!slots(&["h1"]).contains("another host"));
+    assert!(slots(&["h1", "h2"]).contains("another host releases"));
 }
 
 /// A new leader, which has heard from these hosts only.

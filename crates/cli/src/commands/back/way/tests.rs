@@ -61,11 +61,11 @@ fn back_on_what_was_rolled_away_from_all_that_was_before_it_is_there_again() {
 #[test]
 fn where_nothing_else_is_left_a_release_has_to_be_named() {
     let refused = goes("r1 r2 r3 <r2 !r1", None).unwrap_err();
-    assert!(refused.contains("rolled away from: r2, r3"), "{refused}");
+    assert!(refused.contains("already rolled back: r2, r3"), "{refused}");
     assert!(goes("r2 <r1", None).is_err(), "what is older is no longer known");
     assert_eq!(goes("r1 r2 r3 <r2 !r1", Some("r3")), Ok((Some("r3".into()), false)));
     assert_eq!(goes("r1 r2 r3 <r2 !r1", Some("r2")), Ok((Some("r2".into()), true)));
-    assert!(goes("r1 r2", Some("x")).unwrap_err().contains("no release that is known here"));
+    assert!(goes("r1 r2", Some("x")).unwrap_err().contains("no release matches"));
 }
 
 #[test]

@@ -1,0 +1,154 @@
+//! Screens of a troubled fleet: commands can be copied at 80 columns, ids are short, and short ids are accepted.
+
+use std::{env, process::Stdio};
+
+use api::{
+    Operation,
+    fake::{FakeAgent, Script},
+    v1::{self, Availability, HostStatus, Quarantine, ServiceStatus, StatusResponse},
+};
+use model::planner::{Hold, Why};
+use tokio::process::Command;
+
+use crate::support::{
+    ended, fleet,
+    operators::{asked, contains, with},
+    run,
+};
+
+/// Whole ids, and their short forms.
+const DIR: (&str, &str) = ("dir-0123456789abcdef0123456789abcdef01234567", "dir-01234567");
+const NIX: (&str, &str) = ("mxgjd2a4zyan9szh09sv6kyxp21zyv6h-web-1.2", "mxgjd2-web-1.2");
+const CLUSTER: (&str, &str) = ("c1-88dd8c7e-786f-4d77-a20c-e09a4f66a8b4", "c1-88dd8c7e ");
+
+/// Standard output and error of a command on a terminal of 80 columns, which util-linux's `script` provides.
+async fn on_terminal(agent: &FakeAgent, arguments: &[&str]) -> String {
+    let typed = format!("stty cols 80 rows 50 && \"$PROGRAM\" {}", arguments.join(" "));
+    let mut script = Command::new("script");
+    script
+        .args(["-q", "-c", &typed, "/dev/null"])
+        .env_clear()
+        .envs(env::vars().filter(|(name, _)| name == "PATH"));
+    script.env("PROGRAM", env!("CARGO_BIN_EXE_deployinator")).env("NO_COLOR", "1");
+    script.env("DEPLOYINATOR_AGENTS", agent.address().to_string());
+    script.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);
+    ended(script.spawn().expect("start `script`")).await.out.replace('\r', "")
+}
+
+fn hold(why: Why) -> v1::Hold {
+    let hold = Hold { service: "web".parse().unwrap(), rollout: None, abortable: true, why };
+    v1::Hold {
+        name: hold.why.name().into(),
+        text: hold.why.to_string(),
+        ends_when: api::advised(&hold.ends_when()),
+        host: hold.why.host().map(ToString::to_string),
+        ..v1::Hold::default()
+    }
+}
+
+/// A rollout that is halted on a quarantined release, with a silent host.
+fn troubled(release: &str) -> StatusResponse {
+    let mut status = StatusResponse { cluster: CLUSTER.0.into(), ..fleet::status() };
+    let service = &mut status.services[0];
+    service.quarantine = vec![Quarantine { release: release.into(), reason: "failed".into(), rollout: None }];
+    service.migrations[1].release = release.into();
+    service.hosts[0].trouble = format!("{release} is not staged");
+    service.holds = vec![
+        hold(Why::Halted { reason: "failed on h1".into(), quarantined: Some(release.parse().unwrap()) }),
+        hold(Why::HostSilent { host: "h2".parse().unwrap(), holds_slot: true }),
+    ];
+    status
+}
+
+#[tokio::test]
+async fn at_80_columns_each_suggested_command_is_alone_on_one_line() {
+    let agent = with(vec![troubled(DIR.0)]).await;
+    let cases: [(&[&str], &str); 6] = [
+        (&["status"], "deployinator quarantine lift dir-01234567 --service web --reason WHY"),
+        (&["status"], "deployinator locks break h2 --service web --reason WHY"),
+        (&["status"], "deployinator hosts admit h4"),
+        (&["locks", "list"], "deployinator hosts remove h2 --reason WHY"),
+        (&["pause"], "deployinator abort --service web"),
+        (&["locks", "break", "h9", "--reason", "x"], "deployinator locks list --service web"),
+    ];
+    for (arguments, suggested) in cases {
+        let screen = on_terminal(&agent, arguments).await;
+        println!("$ {arguments:?}\n{screen}");
+        assert!(screen.lines().any(|line| line.trim_start() == suggested), "no {suggested:?} in\n{screen}");
+        assert!(!screen.contains("`deployinator"), "{screen}");
+        assert!(screen.lines().all(|line| line.chars().count() <= 80), "{screen}");
+    }
+}
+
+#[tokio::test]
+async fn a_command_that_is_wider_than_the_terminal_is_not_broken() {
+    let screen = on_terminal(&with(vec![troubled(DIR.0)]).await, &["migration", "show"]).await;
+    let suggested =
+        "deployinator migration resolve dir-01234567 succeeded|failed|retry --service web --reason WHY";
+    assert!(screen.lines().any(|line| line == suggested), "{screen}");
+}
+
+#[tokio::test]
+async fn ids_are_short_in_text_and_whole_in_json() {
+    for (whole, short) in [DIR, NIX] {
+        let agent = with(vec![troubled(whole)]).await;
+        for arguments in [&["status"][..], &["quarantine", "list"], &["migration", "show"]] {
+            for text in [run(&[&agent], arguments).await.out, on_terminal(&agent, arguments).await] {
+                assert!(text.contains(short) && !text.contains(whole), "{text}");
+            }
+            let json = run(&[&agent], &[arguments, &["--output", "json"]].concat()).await.out;
+            assert!(json.contains(whole) && !json.contains(&format!("\"{short}\"")), "{json}");
+        }
+        contains(&run(&[&agent], &["status"]).await, &[CLUSTER.1]);
+        contains(&run(&[&agent], &["status", "--output", "json"]).await, &[CLUSTER.0]);
+    }
+}
+
+#[tokio::test]
+async fn a_printed_id_is_accepted() {
+    for (whole, short) in [DIR, NIX] {
+        let mut history = fleet::history();
+        history.rollouts[0].target = Some(fleet::release(whole));
+        let agent =
+            FakeAgent::start(Script { status: Some(Ok(troubled(whole))), history, ..Script::default() })
+                .await;
+        for typed in [&["quarantine", "lift", short][..], &["migration", "resolve", short, "retry"]] {
+            let said = run(&[&agent], &[typed, &["--reason", "fixed", "--yes"]].concat()).await;
+            assert_eq!(said.code, Some(0), "{}", said.err);
+            assert!(!said.out.contains(whole) && !said.err.contains(whole), "{}{}", said.out, said.err);
+        }
+        let asked = asked(&agent);
+        let [Operation::ReleaseQuarantine(lifted), Operation::ResolveMigration(resolved)] = &asked[..] else {
+            panic!("{asked:?}")
+        };
+        assert_eq!([&lifted.release, &resolved.release], [whole; 2]);
+        contains(&run(&[&agent], &["migration", "show", short]).await, &["result unknown"]);
+        contains(
+            &run(&[&agent], &["rollback", "--to", short, "--dry-run", "--output", "json"]).await,
+            &[whole],
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_degraded_service_without_a_hold_says_what_to_type() {
+    let host = |name: &str, availability: Availability| HostStatus {
+        host: name.into(),
+        availability: availability.into(),
+        current: Some(fleet::release("dir-1111")),
+        ..HostStatus::default()
+    };
+    let silent = HostStatus { silent_ms: Some(40_000), ..host("h2", Availability::Unknown) };
+    let hosts = vec![host("h1", Availability::In), silent, host("h3", Availability::Out)];
+    let completed = Some(fleet::release("dir-1111"));
+    let service = ServiceStatus { service: "web".into(), hosts, completed, ..ServiceStatus::default() };
+    let mut status = StatusResponse { services: vec![service], ..fleet::status() };
+    let said = run(&[&with(vec![status.clone()]).await], &["status"]).await;
+    contains(
+        &said,
+        &["`deployinator hosts remove h2 --reason WHY`", "`deployinator logs --service web --host h3`"],
+    );
+    status.services[0].hosts.truncate(1);
+    let said = run(&[&with(vec![status]).await], &["status"]).await;
+    assert!(said.out.contains("web  running dir-1111") && !said.out.contains("next:"), "{}", said.out);
+}
