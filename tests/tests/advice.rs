@@ -128,7 +128,7 @@ async fn a_second_roll_back_goes_on_and_the_release_that_was_left_is_gone_to_by_
     for at in [1, 0] {
         let ran = run(&stage, "rollback --wait").await?;
         assert_eq!(ran.code, 0, "{ran:#?}");
-        let told = format!("web goes back from {} to {}", ids[at + 1], ids[at]);
+        let told = format!("web rolls back from {} to {}", &ids[at + 1][..12], &ids[at][..12]);
         assert!(ran.said.starts_with(&told), "{told:?} is not said first: {}", ran.said);
         stage.all_on(&ids[at]).await?;
     }

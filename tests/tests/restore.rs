@@ -43,7 +43,7 @@ async fn a_backup_brings_a_cluster_back_whose_disks_are_all_gone() -> Result<()>
     let old = show(&stage, 0).await?.cluster;
     let file = stage.dir().join("fleet.backup").display().to_string();
     let said = done(&stage, &[1], &format!("cluster backup --to {file}")).await?;
-    ensure!(said.contains(&old) && said.contains("h1, h2, h3"), "{said}");
+    ensure!(said.contains(&old[..11]) && said.contains("h1, h2, h3"), "{said}");
     let (code, text) =
         typed(&stage, &[0], &format!("cluster recover --from {file} --lost h1 h2 h3 --reason x --yes"))
             .await?;

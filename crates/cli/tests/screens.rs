@@ -131,6 +131,14 @@ async fn a_printed_id_is_accepted() {
 }
 
 #[tokio::test]
+async fn logs_accept_the_short_id_of_a_release_that_has_left_the_history() {
+    let agent = FakeAgent::start(Script { logs: [vec![]].into(), ..Script::default() }).await;
+    run(&[&agent], &["logs", "web", "--release", NIX.1]).await;
+    let sent = agent.script().read[0].release.clone().unwrap();
+    assert!(!sent.is_empty() && NIX.0.starts_with(&sent), "{sent}");
+}
+
+#[tokio::test]
 async fn a_degraded_service_without_a_hold_says_what_to_type() {
     let host = |name: &str, availability: Availability| HostStatus {
         host: name.into(),
