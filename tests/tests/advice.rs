@@ -34,7 +34,7 @@ fn advised(text: &str, words: &str) -> Result<String> {
     let told =
         commands.find(|told| told.contains(words)).with_context(|| format!("no `{words}` in {text}"))?;
     let told = told.replace("WHY", "tested").replace("succeeded|failed|retry", "succeeded");
-    let asks = ["locks break", "hosts remove", "migration resolve", "quarantine release"];
+    let asks = ["locks break", "hosts remove", "migration resolve", "quarantine"];
     Ok(if asks.iter().any(|verb| told.starts_with(verb)) { format!("{told} --yes") } else { told })
 }
 
@@ -110,7 +110,7 @@ async fn a_release_that_starts_slowly_gets_its_time_as_its_failure_says() -> Res
     let ran = run(&stage, &format!("push {slow} web --policy {short} --wait")).await?;
     assert_eq!(ran.code, 1, "{ran:#?}");
     assert!(ran.said.contains("deadlines.healthy") && ran.said.contains("--policy"), "{}", ran.said);
-    follows(&stage, &ran.said, "quarantine release").await?;
+    follows(&stage, &ran.said, "quarantine").await?;
     let ran = run(&stage, &format!("push {slow} web --policy {long} --wait")).await?;
     assert_eq!(ran.code, 0, "{ran:#?}");
     assert!(ran.said.contains("deadlines.healthy: \"1s\" → \"30s\""), "{}", ran.said);
@@ -128,7 +128,7 @@ async fn a_second_roll_back_goes_on_and_the_release_that_was_left_is_gone_to_by_
     for at in [1, 0] {
         let ran = run(&stage, "rollback --wait").await?;
         assert_eq!(ran.code, 0, "{ran:#?}");
-        let told = format!("web goes back from {} to {}", ids[at + 1], ids[at]);
+        let told = format!("web rolls back from {} to {}", &ids[at + 1][..12], &ids[at][..12]);
         assert!(ran.said.starts_with(&told), "{told:?} is not said first: {}", ran.said);
         stage.all_on(&ids[at]).await?;
     }
