@@ -6,7 +6,7 @@ use std::{fs, path::Path};
 use super::named::{files, root};
 
 /// The crates whose texts people get to read, on a terminal or in a log.
-const SPEAKING: [&str; 13] = [
+const SPEAKING: [&str; 15] = [
     "agent",
     "api",
     "aws",
@@ -14,12 +14,14 @@ const SPEAKING: [&str; 13] = [
     "cli",
     "config",
     "directory",
+    "host",
     "model",
     "nix",
     "ports",
     "probe",
     "raft",
     "supervisor",
+    "web",
 ];
 
 /// The texts between quotes of a Rust source, without its comments and its tests.
