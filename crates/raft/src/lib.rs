@@ -40,6 +40,7 @@ mod carry;
 mod contact;
 mod error;
 mod fleet;
+mod format;
 mod id;
 mod machine;
 mod members;

@@ -18,7 +18,10 @@ use crate::{
     Checksum, Machine, NodeId,
     peers::{CallError, Peers},
     types::{Place, Types, Vote},
-    wire::{InstallSnapshot, Message, PART_BYTES, PartTaken, PreVote, SnapshotPart},
+    wire::{
+        Append, InstallSnapshot, Message, PART_BYTES, PartTaken, PreVote, RequestVote, SnapshotAnswer,
+        SnapshotPart, TransferLeader,
+    },
 };
 
 /// Makes a [`Line`] for each peer that openraft wants to talk to.
@@ -98,7 +101,8 @@ impl<M: Machine> RaftNetworkV2<Types<M>> for Line<M> {
         unsaid(&self.peers)?;
         // openraft allows three quarters of a heartbeat, which a slow disk can miss for ever with the same entries. It ends a heartbeat
         // that takes too long by itself.
-        self.call(RPCTypes::AppendEntries, &rpc, self.peers.timers().election_min).await
+        let limit = self.peers.timers().election_min;
+        self.call(RPCTypes::AppendEntries, &Append::from(rpc), limit).await.map(Into::into)
     }
 
     async fn vote(
@@ -106,7 +110,7 @@ impl<M: Machine> RaftNetworkV2<Types<M>> for Line<M> {
         rpc: VoteRequest<Types<M>>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types<M>>, RPCError<Types<M>>> {
-        self.call(RPCTypes::Vote, &rpc, option.soft_ttl()).await
+        self.call(RPCTypes::Vote, &RequestVote::from(rpc), option.soft_ttl()).await.map(Into::into)
     }
 
     /// A failure must stay one here: openraft counts every answer that is not an error.
@@ -115,7 +119,7 @@ impl<M: Machine> RaftNetworkV2<Types<M>> for Line<M> {
         rpc: VoteRequest<Types<M>>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types<M>>, RPCError<Types<M>>> {
-        self.call(RPCTypes::Vote, &PreVote::<M>(rpc), option.soft_ttl()).await
+        self.call(RPCTypes::Vote, &PreVote(rpc.into()), option.soft_ttl()).await.map(Into::into)
     }
 
     async fn transfer_leader(
@@ -123,7 +127,9 @@ impl<M: Machine> RaftNetworkV2<Types<M>> for Line<M> {
         rpc: TransferLeaderRequest<Types<M>>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types<M>>, RPCError<Types<M>>> {
-        self.call(RPCTypes::TransferLeader, &rpc, option.soft_ttl()).await
+        let answer =
+            self.call(RPCTypes::TransferLeader, &TransferLeader::from(rpc), option.soft_ttl()).await?;
+        Ok(answer.map_err(Into::into))
     }
 
     async fn full_snapshot(
@@ -154,14 +160,14 @@ impl<M: Machine> Line<M> {
         while PART_BYTES < rest.len() {
             unsaid(&self.peers)?;
             let part = rest.split_to(PART_BYTES);
-            let (vote, upto) = (vote.clone(), meta.last_log_id.clone());
-            let message = SnapshotPart::<M> { vote, upto, offset_bytes: sent, state_bytes };
+            let (vote, upto) = (vote.clone().into(), meta.last_log_id.clone().map(Into::into));
+            let message = SnapshotPart { vote, upto, offset_bytes: sent, state_bytes };
             (sent, sum) = (sent + part.len() as u64, sum.and(&part));
             let taken = self.peers.call(&self.target, self.place.address, &message, part, limit).await;
             let PartTaken { held_bytes, deposed_by } =
                 taken.map_err(|error| self.classify(RPCTypes::InstallSnapshot, error))?;
             if let Some(vote) = deposed_by {
-                return Ok(SnapshotResponse::new(vote));
+                return Ok(SnapshotResponse::new(vote.into()));
             }
             if held_bytes != sent {
                 return Err(Unreachable::from_string("another snapshot was begun meanwhile").into());
@@ -169,8 +175,11 @@ impl<M: Machine> Line<M> {
         }
         unsaid(&self.peers)?;
         let state_checksum = sum.and(&rest).to_string();
-        let message = InstallSnapshot::<M> { vote, meta, before_bytes: sent, state_bytes, state_checksum };
+        let (vote, meta) = (vote.into(), meta.into());
+        let message = InstallSnapshot { vote, meta, before_bytes: sent, state_bytes, state_checksum };
         let answer = self.peers.call(&self.target, self.place.address, &message, rest, limit).await;
-        answer.map_err(|error| self.classify(RPCTypes::InstallSnapshot, error))
+        let SnapshotAnswer { vote } =
+            answer.map_err(|error| self.classify(RPCTypes::InstallSnapshot, error))?;
+        Ok(SnapshotResponse::new(vote.into()))
     }
 }

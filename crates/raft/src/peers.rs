@@ -173,6 +173,7 @@ mod tests {
         carry::{Channels, plaintext},
         testing::Tally,
         types::{Types, Vote},
+        wire::RequestVote,
     };
 
     /// Takes every message, and answers none.
@@ -194,7 +195,7 @@ mod tests {
         let (me, late): (NodeId, NodeId) = ("a".parse().unwrap(), "b".parse().unwrap());
         let carry = Channels::new(plaintext(), Timers::default());
         let peers = Peers::new(me.clone(), "blue".parse().unwrap(), Box::new(carry), Timers::default());
-        let message = VoteRequest::<Types<Tally>>::new(Vote::<Tally>::new(1, me), None);
+        let message = RequestVote::from(VoteRequest::<Types<Tally>>::new(Vote::<Tally>::new(1, me), None));
         for _ in 0..20 {
             let answer = peers.call(&late, address, &message, Bytes::new(), Duration::from_millis(50)).await;
             assert!(matches!(answer, Err(CallError::TimedOut { .. })), "{:?}", answer.err());

@@ -6,11 +6,7 @@ use api::v1::{
     PeerRequest, PeerResponse,
     peer_server::{Peer, PeerServer},
 };
-use openraft::{
-    Snapshot,
-    async_runtime::watch::WatchReceiver as _,
-    raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest},
-};
+use openraft::{Snapshot, async_runtime::watch::WatchReceiver as _};
 use serde::Serialize;
 use tonic::{Request, Response, Status};
 
@@ -18,8 +14,11 @@ use crate::{
     Machine,
     node::Inner,
     parts::{Announced, NotTaken},
-    types::{LogId, Types},
-    wire::{InstallSnapshot, Message, PartTaken, PreVote, SnapshotPart, VERSION},
+    types::{LogId, SnapshotMeta, Vote},
+    wire::{
+        Append, AppendAnswer, InstallSnapshot, Message, PartTaken, PreVote, RequestVote, SnapshotAnswer,
+        SnapshotPart, TransferLeader, TransferRefused, VERSION, VoteAnswer,
+    },
 };
 
 /// Answers the peers of one node.
@@ -74,26 +73,31 @@ fn admit<M: Machine>(node: &Inner<M>, request: &PeerRequest) -> Result<(), Statu
 async fn dispatch<M: Machine>(node: &Inner<M>, request: PeerRequest) -> Result<Vec<u8>, Status> {
     let raft = &node.raft;
     match request.kind.as_str() {
-        AppendEntriesRequest::<Types<M>>::KIND => {
-            let taken = raft.append_entries(read(&request)?).await.map_err(|error| stopped(node, &error))?;
-            // Whoever led in an earlier term says nothing about the group as it is.
-            if !matches!(taken, AppendEntriesResponse::HigherVote(_)) {
+        Append::<M::Command>::KIND => {
+            let append = read::<Append<M::Command>>(&request)?.into();
+            let taken = raft.append_entries(append).await.map_err(|error| stopped(node, &error))?;
+            let taken = AppendAnswer::from(taken);
+            // A message from a deposed leader is no contact with the cluster.
+            if !matches!(taken, AppendAnswer::HigherVote(_)) {
                 node.contact.heard();
             }
             answer(&taken)
         }
-        VoteRequest::<Types<M>>::KIND => {
-            answer(&raft.vote(read(&request)?).await.map_err(|error| stopped(node, &error))?)
+        RequestVote::KIND => {
+            let ask = read::<RequestVote>(&request)?.into();
+            answer(&VoteAnswer::from(raft.vote(ask).await.map_err(|error| stopped(node, &error))?))
         }
-        PreVote::<M>::KIND => {
-            let PreVote(ask) = read::<PreVote<M>>(&request)?;
-            answer(&raft.pre_vote(ask).await.map_err(|error| stopped(node, &error))?)
+        PreVote::KIND => {
+            let ask = read::<PreVote>(&request)?.0.into();
+            answer(&VoteAnswer::from(raft.pre_vote(ask).await.map_err(|error| stopped(node, &error))?))
         }
-        TransferLeaderRequest::<Types<M>>::KIND => answer(
-            &raft.handle_transfer_leader(read(&request)?).await.map_err(|error| stopped(node, &error))?,
-        ),
-        InstallSnapshot::<M>::KIND => install(node, request).await,
-        SnapshotPart::<M>::KIND => part(node, &request),
+        TransferLeader::KIND => {
+            let ask = read::<TransferLeader>(&request)?.into();
+            let taken = raft.handle_transfer_leader(ask).await.map_err(|error| stopped(node, &error))?;
+            answer(&taken.map_err(TransferRefused::from))
+        }
+        InstallSnapshot::KIND => install(node, request).await,
+        SnapshotPart::KIND => part(node, &request),
         unknown => Err(Status::unimplemented(format!(
             "node {} does not know messages of kind {unknown:?}",
             node.node
@@ -103,9 +107,9 @@ async fn dispatch<M: Machine>(node: &Inner<M>, request: PeerRequest) -> Result<V
 
 /// Takes the end of a snapshot, or one that came in one piece.
 async fn install<M: Machine>(node: &Inner<M>, mut request: PeerRequest) -> Result<Vec<u8>, Status> {
-    let InstallSnapshot { vote, meta, before_bytes, state_bytes, state_checksum } =
-        read::<InstallSnapshot<M>>(&request)?;
-    let of = state_of::<M>(&request, meta.last_log_id.as_ref())?;
+    let InstallSnapshot { vote, meta, before_bytes, state_bytes, state_checksum } = read(&request)?;
+    let (vote, meta): (Vote<M>, SnapshotMeta<M>) = (vote.into(), meta.into());
+    let of = state_of::<M>(&request, meta.last_log_id.as_ref());
     let announced = Announced { vote: vote.clone(), of, bytes: state_bytes };
     let end = std::mem::take(&mut request.state);
     let state = node.parts.finish(&announced, before_bytes, end, &state_checksum);
@@ -121,20 +125,21 @@ async fn install<M: Machine>(node: &Inner<M>, mut request: PeerRequest) -> Resul
     let taken =
         node.raft.install_full_snapshot(vote, snapshot).await.map_err(|error| stopped(node, &error))?;
     node.contact.heard();
-    answer(&taken)
+    answer(&SnapshotAnswer { vote: taken.vote.into() })
 }
 
 /// Takes a part of the state of a snapshot, unless its sender leads no more.
 fn part<M: Machine>(node: &Inner<M>, request: &PeerRequest) -> Result<Vec<u8>, Status> {
-    let SnapshotPart { vote, upto, offset_bytes, state_bytes } = read::<SnapshotPart<M>>(request)?;
+    let SnapshotPart { vote, upto, offset_bytes, state_bytes } = read(request)?;
+    let (vote, upto): (Vote<M>, Option<LogId<M>>) = (vote.into(), upto.map(Into::into));
     let known = node.raft.metrics().borrow_watched().vote.clone();
     if vote < known {
-        return answer(&PartTaken::<M> { held_bytes: 0, deposed_by: Some(known) });
+        return answer(&PartTaken { held_bytes: 0, deposed_by: Some(known.into()) });
     }
-    let announced = Announced { vote, of: state_of::<M>(request, upto.as_ref())?, bytes: state_bytes };
+    let announced = Announced { vote, of: state_of::<M>(request, upto.as_ref()), bytes: state_bytes };
     let taken = node.parts.take(&announced, offset_bytes, &request.state);
     let held_bytes = taken.map_err(|not_taken| refusal(request, &not_taken))?;
-    answer(&PartTaken::<M> { held_bytes, deposed_by: None })
+    answer(&PartTaken { held_bytes, deposed_by: None })
 }
 
 fn stopped<M: Machine>(node: &Inner<M>, error: &dyn std::fmt::Display) -> Status {
@@ -142,9 +147,8 @@ fn stopped<M: Machine>(node: &Inner<M>, error: &dyn std::fmt::Display) -> Status
 }
 
 /// Which snapshot of whom: one node sends the same state for the same end of the log.
-fn state_of<M: Machine>(request: &PeerRequest, upto: Option<&LogId<M>>) -> Result<String, Status> {
-    let upto = serde_json::to_string(&upto).map_err(|error| Status::internal(error.to_string()))?;
-    Ok(format!("{} {upto}", request.from))
+fn state_of<M: Machine>(request: &PeerRequest, upto: Option<&LogId<M>>) -> String {
+    format!("{} {upto:?}", request.from)
 }
 
 fn refusal(request: &PeerRequest, not_taken: &NotTaken) -> Status {

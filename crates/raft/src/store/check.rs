@@ -26,7 +26,9 @@ pub(super) fn check<M: Machine>(store: &Store) -> Result<(), OpenError> {
     let purged: Option<LogId<M>> = store.get(KEY_PURGED).map_err(unreadable("the purge mark".to_owned()))?;
     let snapshot = store.snapshot::<M>().map_err(unreadable("the snapshot".to_owned()))?;
     if let Some(snapshot) = &snapshot {
-        let machine = decode::<M>(&snapshot.state).map_err(unreadable("the snapshot's state".to_owned()))?;
+        let machine = serde_json::from_slice::<M>(&snapshot.state)
+            .map_err(io::Error::from)
+            .map_err(unreadable("the snapshot's state".to_owned()))?;
         if let Some(why) = machine.outgrown() {
             return Err(OpenError::Outgrown { path: path(), why });
         }

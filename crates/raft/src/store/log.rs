@@ -100,20 +100,20 @@ impl<M: Machine> RaftLogStorage<Types<M>> for Store {
     }
 
     async fn save_vote(&mut self, vote: &Vote<M>) -> io::Result<()> {
-        self.put(KEY_VOTE, vote)
+        self.put(KEY_VOTE, vote.clone())
     }
 
     /// Not flushed: a commit mark that is behind only means that entries are applied again after a restart.
     async fn save_committed(&mut self, committed: Option<LogId<M>>) -> io::Result<()> {
         if let Some(committed) = committed {
-            self.pending().committed = Some(encode(&committed)?.into());
+            self.pending().committed = Some(encode(committed)?.into());
         }
         Ok(())
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId<M>>> {
         let pending = self.pending().committed.clone();
-        pending.map_or_else(|| self.get(KEY_COMMITTED), |mark| decode(&mark))
+        pending.map_or_else(|| self.get(KEY_COMMITTED), |mark| decode(&mark).map(Some))
     }
 
     async fn append<I>(&mut self, entries: I, flushed: IOFlushed<Types<M>>) -> io::Result<()>
@@ -123,7 +123,7 @@ impl<M: Machine> RaftLogStorage<Types<M>> for Store {
     {
         let encoded: Vec<(u64, Bytes)> = entries
             .into_iter()
-            .map(|entry| Ok((entry.index(), encode(&entry)?.into())))
+            .map(|entry| Ok((entry.index(), encode(entry)?.into())))
             .collect::<io::Result<_>>()?;
         if PENDING_LIMIT <= self.pending().entries.len() {
             self.sync()?;
@@ -148,7 +148,7 @@ impl<M: Machine> RaftLogStorage<Types<M>> for Store {
     }
 
     async fn purge(&mut self, upto: LogId<M>) -> io::Result<()> {
-        let mark = encode(&upto)?;
+        let mark = encode(upto.clone())?;
         self.sync()?;
         self.write(|transaction| {
             transaction.open_table(META)?.insert(KEY_PURGED, mark.as_slice())?;

@@ -23,10 +23,9 @@ use std::{
 };
 
 use redb::{Database, Durability, ReadTransaction, ReadableDatabase as _, TableDefinition, WriteTransaction};
-use serde::{Serialize, de::DeserializeOwned};
 
 use self::pending::Pending;
-use crate::blocking;
+use crate::{blocking, format::Stored};
 #[cfg(test)]
 pub(crate) use disk::Disk;
 pub use open::OpenError;
@@ -160,7 +159,7 @@ impl Store {
         blocking(|| self.with(steps))
     }
 
-    fn get<T: DeserializeOwned>(&self, key: &str) -> io::Result<Option<T>> {
+    fn get<T: Stored>(&self, key: &str) -> io::Result<Option<T>> {
         let bytes = self.read(|transaction| {
             let table = transaction.open_table(META)?;
             Ok(table.get(key)?.map(|value| value.value().to_vec()))
@@ -168,7 +167,7 @@ impl Store {
         bytes.map(|bytes| decode(&bytes)).transpose()
     }
 
-    fn put<T: Serialize>(&self, key: &str, value: &T) -> io::Result<()> {
+    fn put<T: Stored>(&self, key: &str, value: T) -> io::Result<()> {
         let bytes = encode(value)?;
         self.write(|transaction| {
             transaction.open_table(META)?.insert(key, bytes.as_slice())?;
@@ -177,10 +176,10 @@ impl Store {
     }
 }
 
-fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
-    serde_json::to_vec(value).map_err(io::Error::from)
+fn encode<T: Stored>(value: T) -> io::Result<Vec<u8>> {
+    Ok(serde_json::to_vec(&T::Format::from(value))?)
 }
 
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
-    serde_json::from_slice(bytes).map_err(io::Error::from)
+fn decode<T: Stored>(bytes: &[u8]) -> io::Result<T> {
+    Ok(serde_json::from_slice::<T::Format>(bytes)?.into())
 }

@@ -12,9 +12,7 @@ use std::{
 use model::ClusterId;
 use redb::{Database, DatabaseError, ReadableDatabase as _, StorageError};
 
-use super::{
-    FILE_NAME, FORMAT, KEY_CLUSTER, KEY_FORMAT, KEY_NODE, LOG, META, SNAPSHOT, Store, check, decode, encode,
-};
+use super::{FILE_NAME, FORMAT, KEY_CLUSTER, KEY_FORMAT, KEY_NODE, LOG, META, SNAPSHOT, Store, check};
 use crate::{Machine, NodeId};
 
 /// Memory for pages of the file. Only the end of the log is read often.
@@ -199,7 +197,8 @@ fn create(dir: &Path, path: &Path, node: &NodeId, cluster: &ClusterId) -> Result
 
 /// Names whose file it is, and makes the tables.
 pub(super) fn fill(database: &Database, node: &NodeId, cluster: &ClusterId) -> io::Result<()> {
-    let (node, cluster, format) = (encode(node)?, encode(cluster)?, encode(&FORMAT)?);
+    let (node, cluster, format) =
+        (serde_json::to_vec(node)?, serde_json::to_vec(cluster)?, serde_json::to_vec(&FORMAT)?);
     let steps = || -> Result<(), redb::Error> {
         let transaction = database.begin_write()?;
         {
@@ -261,7 +260,7 @@ fn field<T: serde::de::DeserializeOwned>(
 ) -> Result<T, OpenError> {
     let damaged = |problem| OpenError::Damaged { path: path.to_owned(), problem };
     let bytes = bytes.ok_or_else(|| damaged(format!("it does not name its {key}")))?;
-    decode(&bytes).map_err(|error| damaged(format!("its {key} is not readable: {error}")))
+    serde_json::from_slice(&bytes).map_err(|error| damaged(format!("its {key} is not readable: {error}")))
 }
 
 /// Runs one step of redb's, and says in our words why it failed. A file damaged in a way that redb does not

@@ -38,7 +38,8 @@ impl Store {
         vote: &Vote<M>,
         last: &LogId<M>,
     ) -> io::Result<()> {
-        let (meta, vote, last) = (encode(&snapshot.meta)?, encode(vote)?, encode(last)?);
+        let (meta, vote, last) =
+            (encode(snapshot.meta.clone())?, encode(vote.clone())?, encode(last.clone())?);
         self.write(|transaction| {
             let mut table = transaction.open_table(SNAPSHOT)?;
             table.insert(KEY_SNAPSHOT_META, meta.as_slice())?;
@@ -54,7 +55,7 @@ impl Store {
     /// Keeps `snapshot`, unless the stored one covers as much: a build that ends after a newer snapshot was
     /// installed must not take back what the log was purged up to.
     pub(crate) fn save_snapshot<M: Machine>(&self, snapshot: &StoredSnapshot<M>) -> io::Result<()> {
-        let meta = encode(&snapshot.meta)?;
+        let meta = encode(snapshot.meta.clone())?;
         self.write(|transaction| {
             let mut table = transaction.open_table(SNAPSHOT)?;
             let stored = table.get(KEY_SNAPSHOT_META)?.map(|value| value.value().to_vec());

@@ -1,6 +1,6 @@
 //! openraft's own suite, files that must be refused, and what the stored bytes look like.
 
-use std::{fs, path::Path};
+use std::{fmt::Debug, fs, path::Path};
 
 use model::ClusterId;
 use openraft::{
@@ -12,10 +12,16 @@ use redb::{Database, ReadableTable as _};
 use tempfile::TempDir;
 use tokio::sync::watch;
 
-use super::{FILE_NAME, FORMAT, KEY_FORMAT, KEY_VOTE, LOG, META, OpenError, Store, StoredSnapshot, encode};
+use super::{
+    FILE_NAME, FORMAT, KEY_FORMAT, KEY_VOTE, LOG, META, OpenError, Store, StoredSnapshot, decode, encode,
+};
 use crate::{
     NodeId,
     applier::Applier,
+    format::{
+        Stored,
+        golden::{self, Golden},
+    },
     testing::{Order, Tally},
     types::{Entry, LogId, Proposal, SnapshotMeta, Types, Vote},
 };
@@ -105,7 +111,7 @@ async fn a_file_in_use_is_refused_and_free_again_once_closed() {
 async fn a_newer_format_is_refused() {
     let dir = filled().await;
     edit(dir.path(), |transaction| {
-        let newer = encode(&(FORMAT + 1)).unwrap();
+        let newer = serde_json::to_vec(&(FORMAT + 1)).unwrap();
         transaction.open_table(META).unwrap().insert(KEY_FORMAT, newer.as_slice()).unwrap();
     });
     assert!(matches!(open(dir.path()), Err(OpenError::NewerFormat { found: 2, supported: 1, .. })));
@@ -219,7 +225,7 @@ async fn a_vote_is_not_forgotten_when_the_last_flush_is_damaged() {
     let (store, path) = (open(dir.path()).unwrap(), dir.path().join(FILE_NAME));
     let promise = |term| {
         let vote = Vote::<Tally>::new_committed(term, node());
-        store.put(KEY_VOTE, &vote).unwrap();
+        store.put(KEY_VOTE, vote.clone()).unwrap();
         (vote, fs::read(&path).unwrap())
     };
     let ((_, before), (vote, after)) = (promise(4), promise(5));
@@ -248,14 +254,32 @@ fn snapshot(upto: u64) -> StoredSnapshot<Tally> {
     StoredSnapshot { meta: snapshot.meta, state: snapshot.snapshot }
 }
 
-/// Files outlive releases: whoever changes these bytes must raise the format and read the old ones for ever.
+/// Files outlive releases: a change of these bytes needs a new `FORMAT`, and a reader for the old one.
 #[test]
-fn the_stored_form_is_what_it_was() {
-    let golden =
-        r#"{"log_id":{"leader_id":{"term":3,"node_id":"i-1_a"},"index":7},"payload":{"Normal":{"Add":7}}}"#;
-    assert_eq!(String::from_utf8(encode(&entry(7)).unwrap()).unwrap(), golden);
-    let vote = r#"{"leader_id":{"term":3,"node_id":"i-1_a"},"committed":true}"#;
-    assert_eq!(String::from_utf8(encode(&Vote::<Tally>::new_committed(3, node())).unwrap()).unwrap(), vote);
+fn stored_values_match_the_golden_file() {
+    fn check<T: Stored + Clone + Debug + PartialEq + serde::Serialize>(golden: &str, value: T) {
+        assert_eq!(serde_json::to_string(&value).unwrap(), golden, "openraft's own serialisation");
+        assert_eq!(decode::<T>(golden.as_bytes()).unwrap(), value);
+        assert_eq!(String::from_utf8(encode(value).unwrap()).unwrap(), golden);
+    }
+    let mut file = Golden::disk();
+    check(file.take("vote.leader"), golden::leader_vote());
+    check(file.take("vote.candidate"), golden::candidate_vote());
+    check(file.take("log_id"), golden::log_id(7));
+    let [blank, command, membership] = golden::entries();
+    check(file.take("entry.blank"), blank);
+    check(file.take("entry.command"), command);
+    check(file.take("entry.membership"), membership);
+    check(file.take("snapshot_meta"), golden::snapshot_meta());
+    check(file.take("snapshot_meta.empty"), SnapshotMeta::<Tally>::default());
+    file.assert_all_taken();
+}
+
+#[test]
+fn a_membership_with_a_voter_without_an_address_is_refused() {
+    let entry = Golden::disk().take("entry.membership").replace(r#"["b","c"]"#, r#"["b","x"]"#);
+    let error = decode::<Entry<Tally>>(entry.as_bytes()).unwrap_err();
+    assert!(error.to_string().contains("invalid membership"), "{error}");
 }
 
 fn edit(dir: &Path, change: impl FnOnce(&redb::WriteTransaction)) {

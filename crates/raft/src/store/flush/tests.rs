@@ -130,7 +130,7 @@ async fn a_vote_that_is_durable_is_so_with_all_that_was_appended_before_it() {
     let vote = Vote::<Tally>::new_committed(4, "i-1_a".parse().unwrap());
     let voted = {
         let vote = vote.clone();
-        beside(&live, move |store| store.put(KEY_VOTE, &vote))
+        beside(&live, move |store| store.put(KEY_VOTE, vote))
     };
     assert!(timeout(Duration::ZERO, &mut told).await.is_err());
     disk.hold_flushes(false);
@@ -185,7 +185,7 @@ async fn other_tasks_run_while_one_waits_for_the_disk() {
     let live = store(&disk);
     disk.hold_flushes(true);
     let vote = Vote::<Tally>::new_committed(4, "i-1_a".parse().unwrap());
-    let voted = tokio::spawn(async move { live.put(KEY_VOTE, &vote) });
+    let voted = tokio::spawn(async move { live.put(KEY_VOTE, vote) });
     disk.until_held_back();
     let (done, other) = std::sync::mpsc::channel();
     tokio::spawn(async move { done.send(()) });

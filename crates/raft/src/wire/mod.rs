@@ -1,0 +1,148 @@
+//! The messages between peers: JSON in one envelope.
+//!
+//! Released agents send and read these types, so their bytes must not change: see [`format`](crate::format).
+
+mod convert;
+#[cfg(test)]
+mod tests;
+
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use crate::{
+    NodeId,
+    format::{Entry, LogId, SnapshotMeta, Vote},
+};
+
+/// Version of the envelope.
+pub(crate) const VERSION: u32 = 1;
+
+/// The state of a snapshot travels in parts of this size, in bytes, and what is left of it with the snapshot itself.
+pub(crate) const PART_BYTES: usize = 4 << 20;
+
+/// One kind of message, with the answer that belongs to it.
+pub(crate) trait Message: Serialize + DeserializeOwned {
+    /// Its name in the envelope.
+    const KIND: &'static str;
+    type Answer: Serialize + DeserializeOwned;
+}
+
+/// Replicates entries with commands of type `C`. Without entries it is a heartbeat.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Append<C> {
+    vote: Vote,
+    prev_log_id: Option<LogId>,
+    entries: Vec<Entry<C>>,
+    leader_commit: Option<LogId>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum AppendAnswer {
+    Success,
+    /// The receiver accepted the entries up to this one only.
+    PartialSuccess(Option<LogId>),
+    /// The receiver's log does not contain `prev_log_id`.
+    Conflict,
+    HigherVote(Vote),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RequestVote {
+    vote: Vote,
+    last_log_id: Option<LogId>,
+    /// The leader asked the candidate to take over, so a voter need not wait for that leader's lease to expire.
+    #[serde(default)]
+    leadership_transfer: bool,
+}
+
+/// Asks whether a vote would be granted. On the wire a vote request, told apart by its kind.
+#[derive(Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct PreVote(pub(crate) RequestVote);
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct VoteAnswer {
+    vote: Vote,
+    vote_granted: bool,
+    last_log_id: Option<LogId>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct TransferLeader {
+    from_leader: Vote,
+    to_node_id: NodeId,
+    /// The successor must have the log up to here.
+    last_log_id: Option<LogId>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum TransferRefused {
+    VoteChanged { expected: Vote, actual: Vote },
+    LogNotFlushed { expected: Option<LogId>, actual: Option<LogId> },
+}
+
+/// Announces a snapshot, whose state travels beside it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct InstallSnapshot {
+    pub(crate) vote: Vote,
+    pub(crate) meta: SnapshotMeta,
+    /// How much of the state was sent before, in parts; the rest is beside this message.
+    pub(crate) before_bytes: u64,
+    /// How long the whole state is.
+    pub(crate) state_bytes: u64,
+    /// The checksum of the whole state.
+    pub(crate) state_checksum: String,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SnapshotAnswer {
+    /// The receiver's vote.
+    pub(crate) vote: Vote,
+}
+
+/// One part of the state of a snapshot, which travels beside it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SnapshotPart {
+    /// The sender's, as the snapshot itself has it.
+    pub(crate) vote: Vote,
+    /// The last entry that the snapshot covers.
+    pub(crate) upto: Option<LogId>,
+    /// Where in the state the part begins. The first one makes the receiver forget what it held.
+    pub(crate) offset_bytes: u64,
+    /// How long the whole state is.
+    pub(crate) state_bytes: u64,
+}
+
+/// The answer to a part.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct PartTaken {
+    /// How much of this state the receiver holds now. Anything but the end of the part sends the sender back to the beginning.
+    pub(crate) held_bytes: u64,
+    /// The receiver's vote, if it is newer than the sender's: the sender is deposed.
+    #[serde(default)]
+    pub(crate) deposed_by: Option<Vote>,
+}
+
+impl<C: Serialize + DeserializeOwned> Message for Append<C> {
+    const KIND: &'static str = "append";
+    type Answer = AppendAnswer;
+}
+impl Message for RequestVote {
+    const KIND: &'static str = "vote";
+    type Answer = VoteAnswer;
+}
+impl Message for PreVote {
+    const KIND: &'static str = "pre_vote";
+    type Answer = VoteAnswer;
+}
+impl Message for TransferLeader {
+    const KIND: &'static str = "transfer_leader";
+    type Answer = Result<(), TransferRefused>;
+}
+impl Message for InstallSnapshot {
+    const KIND: &'static str = "snapshot";
+    type Answer = SnapshotAnswer;
+}
+impl Message for SnapshotPart {
+    const KIND: &'static str = "snapshot_part";
+    type Answer = PartTaken;
+}

@@ -1,0 +1,125 @@
+//! Every message and answer against the golden file.
+
+use std::fmt::Debug;
+
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest, VoteRequest,
+    VoteResponse,
+};
+
+use super::*;
+use crate::{
+    format::golden::{Golden, candidate_vote, entries, leader_vote, log_id, node, snapshot_meta},
+    testing::{Order, Tally},
+    types::Types,
+};
+
+type Raft = Types<Tally>;
+
+/// `message` is written as `golden`. Returns `golden`, parsed.
+fn written<W: Serialize + DeserializeOwned>(golden: &str, message: &W) -> W {
+    assert_eq!(serde_json::to_string(message).unwrap(), golden);
+    let parsed = serde_json::from_str(golden).unwrap();
+    assert_eq!(serde_json::to_string(&parsed).unwrap(), golden);
+    parsed
+}
+
+/// openraft's `value` is sent as `golden`, and `golden` is received as `value`.
+fn converted<W, T>(golden: &str, value: T)
+where
+    W: Serialize + DeserializeOwned + From<T> + Into<T>,
+    T: Clone + Debug + Serialize,
+{
+    assert_eq!(serde_json::to_string(&value).unwrap(), golden, "openraft's own serialisation");
+    // Not all of openraft's messages implement `PartialEq`.
+    let expected = format!("{value:?}");
+    let received: T = written(golden, &W::from(value)).into();
+    assert_eq!(format!("{received:?}"), expected);
+}
+
+#[test]
+fn messages_match_the_golden_file() {
+    let mut golden = Golden::wire();
+    appends(&mut golden);
+    votes(&mut golden);
+    transfers(&mut golden);
+    snapshots(&mut golden);
+    golden.assert_all_taken();
+}
+
+#[test]
+fn kinds_keep_their_names() {
+    assert_eq!([Append::<Order>::KIND, RequestVote::KIND, PreVote::KIND], ["append", "vote", "pre_vote"]);
+    assert_eq!(
+        [TransferLeader::KIND, InstallSnapshot::KIND, SnapshotPart::KIND],
+        ["transfer_leader", "snapshot", "snapshot_part"]
+    );
+}
+
+fn append() -> AppendEntriesRequest<Raft> {
+    let (prev_log_id, leader_commit) = (Some(log_id(6)), Some(log_id(5)));
+    AppendEntriesRequest { vote: leader_vote(), prev_log_id, entries: entries().into(), leader_commit }
+}
+
+fn heartbeat() -> AppendEntriesRequest<Raft> {
+    AppendEntriesRequest { vote: leader_vote(), prev_log_id: None, entries: Vec::new(), leader_commit: None }
+}
+
+fn appends(golden: &mut Golden) {
+    converted::<Append<Order>, _>(golden.take("append"), append());
+    converted::<Append<Order>, _>(golden.take("append.heartbeat"), heartbeat());
+    for (name, answer) in [
+        ("append.success", AppendEntriesResponse::<Raft>::Success),
+        ("append.partial", AppendEntriesResponse::PartialSuccess(Some(log_id(8)))),
+        ("append.partial_none", AppendEntriesResponse::PartialSuccess(None)),
+        ("append.conflict", AppendEntriesResponse::Conflict),
+        ("append.higher_vote", AppendEntriesResponse::HigherVote(candidate_vote())),
+    ] {
+        converted::<AppendAnswer, _>(golden.take(name), answer);
+    }
+}
+
+fn votes(golden: &mut Golden) {
+    let ordinary = VoteRequest::<Raft>::new(candidate_vote(), Some(log_id(9)));
+    let transfer = VoteRequest { leadership_transfer: true, ..ordinary.clone() };
+    converted::<RequestVote, _>(golden.take("vote"), ordinary);
+    converted::<RequestVote, _>(golden.take("vote.transfer"), transfer);
+    written(golden.take("pre_vote"), &PreVote(VoteRequest::<Raft>::new(candidate_vote(), None).into()));
+    let granted = VoteResponse::<Raft>::new(candidate_vote(), Some(log_id(8)), true);
+    converted::<VoteAnswer, _>(golden.take("vote.granted"), granted);
+    let refused = VoteResponse::<Raft>::new(leader_vote(), None, false);
+    converted::<VoteAnswer, _>(golden.take("vote.refused"), refused);
+}
+
+fn transfers(golden: &mut Golden) {
+    type Answer = <TransferLeader as Message>::Answer;
+    let request = TransferLeaderRequest::<Raft>::new(leader_vote(), node("b"), Some(log_id(9)));
+    converted::<TransferLeader, _>(golden.take("transfer_leader"), request);
+    let changed = TransferLeaderError::VoteChanged { expected: leader_vote(), actual: candidate_vote() };
+    let behind = TransferLeaderError::<Raft>::LogNotFlushed { expected: Some(log_id(9)), actual: None };
+    for (name, response) in [
+        ("transfer_leader.accepted", Ok(())),
+        ("transfer_leader.vote_changed", Err(changed)),
+        ("transfer_leader.log_not_flushed", Err(behind)),
+    ] {
+        let answer: Answer = response.clone().map_err(Into::into);
+        assert_eq!(written(golden.take(name), &answer).map_err(Into::into), response);
+    }
+}
+
+fn snapshots(golden: &mut Golden) {
+    let install = InstallSnapshot {
+        vote: leader_vote().into(),
+        meta: snapshot_meta().into(),
+        before_bytes: 4,
+        state_bytes: 6,
+        state_checksum: "0123456789abcdef".to_owned(),
+    };
+    written(golden.take("snapshot"), &install);
+    written(golden.take("snapshot.answer"), &SnapshotAnswer { vote: leader_vote().into() });
+    let (vote, upto) = (leader_vote().into(), Some(log_id(12).into()));
+    written(golden.take("snapshot_part"), &SnapshotPart { vote, upto, offset_bytes: 2, state_bytes: 6 });
+    written(golden.take("snapshot_part.taken"), &PartTaken { held_bytes: 4, deposed_by: None });
+    let deposed = PartTaken { held_bytes: 0, deposed_by: Some(candidate_vote().into()) };
+    written(golden.take("snapshot_part.deposed"), &deposed);
+}
