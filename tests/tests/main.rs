@@ -26,6 +26,7 @@ mod logs;
 mod look_ahead;
 mod membership;
 mod migrations;
+mod mixed_raft;
 mod operators;
 mod order;
 mod pushes;

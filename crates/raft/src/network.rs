@@ -175,11 +175,13 @@ impl<M: Machine> Line<M> {
         }
         unsaid(&self.peers)?;
         let state_checksum = sum.and(&rest).to_string();
+        let revision = meta.last_log_id.as_ref().map(|last| last.index());
         let (vote, meta) = (vote.into(), meta.into());
         let message = InstallSnapshot { vote, meta, before_bytes: sent, state_bytes, state_checksum };
         let answer = self.peers.call(&self.target, self.place.address, &message, rest, limit).await;
         let SnapshotAnswer { vote } =
             answer.map_err(|error| self.classify(RPCTypes::InstallSnapshot, error))?;
+        tracing::info!(peer = %self.target, revision, "sent a snapshot");
         Ok(SnapshotResponse::new(vote.into()))
     }
 }

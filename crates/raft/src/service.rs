@@ -121,9 +121,11 @@ async fn install<M: Machine>(node: &Inner<M>, mut request: PeerRequest) -> Resul
         node.outgrow(why.clone());
         return Err(Status::failed_precondition(why));
     }
+    let revision = meta.last_log_id.as_ref().map(|last| last.index());
     let snapshot = Snapshot { meta, snapshot: bytes::Bytes::from(request.state) };
     let taken =
         node.raft.install_full_snapshot(vote, snapshot).await.map_err(|error| stopped(node, &error))?;
+    tracing::info!(peer = %request.from, revision, "received a snapshot");
     node.contact.heard();
     answer(&SnapshotAnswer { vote: taken.vote.into() })
 }
