@@ -125,31 +125,32 @@ async fn is_elected_replicates_and_sends_a_snapshot(leading: Version, following:
     commit(&stage, leader, 1).await?;
     catches_up(&stage, follower, leader).await?;
 
-    // The third agent has the leader's version, so the snapshot crosses versions whichever of the two sends it.
     start(&mut stage, other, leading)?;
     catches_up(&stage, other, leader).await?;
     stage.fleet.stop(follower).await?;
     commit(&stage, leader, ENTRIES_TO_PURGE).await?;
+    // A leader postpones the purge of entries that it is trying to send. Its successor has purged them as a follower.
+    stage.fleet.stop(leader).await?;
     start(&mut stage, follower, following)?;
-    catches_up(&stage, follower, leader).await?;
+    leads(&stage, other).await?;
+    commit(&stage, other, 1).await?;
+    catches_up(&stage, follower, other).await?;
     // The API does not show how a follower caught up. The new agent, at either end, logs it.
-    let (hosts, line) = match leading {
-        Version::New => (vec![leader, other], "sent a snapshot"),
-        Version::Old => (vec![follower], "received a snapshot"),
+    let (witness, line) = match leading {
+        Version::New => (other, "sent a snapshot"),
+        Version::Old => (follower, "received a snapshot"),
     };
-    let logged =
-        |host: &usize| fs::read_to_string(&stage.fleet.agents[*host].log).is_ok_and(|log| log.contains(line));
-    within(line, async || hosts.iter().any(logged).then_some(())).await?;
+    let log = &stage.fleet.agents[witness].log;
+    within(&format!("the log has {line:?}"), async || {
+        fs::read_to_string(log).ok()?.contains(line).then_some(())
+    })
+    .await?;
 
-    // The follower can restart from the snapshot, and acknowledges the entries after it.
+    // The follower restarts from the snapshot that it received.
     stage.fleet.stop(follower).await?;
     start(&mut stage, follower, following)?;
-    let leader = stage.leader().await?;
-    let spare = stage.other_than(&[leader, follower])?;
-    catches_up(&stage, follower, leader).await?;
-    stage.fleet.stop(spare).await?;
-    commit(&stage, leader, 1).await?;
-    catches_up(&stage, follower, leader).await
+    stage.wait_at(follower, "a quorum is back", |status| !status.stale).await?;
+    catches_up(&stage, follower, other).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
