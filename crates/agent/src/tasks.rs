@@ -96,7 +96,7 @@ impl Tasks {
                 match (task.record(error.as_ref()), error) {
                     (Some(_), None) => info!(task = P::NAME, "a background task works again"),
                     (before, Some(error)) if before.as_ref() != Some(&error) => {
-                        warn!(task = P::NAME, error, "a background task failed")
+                        warn!(task = P::NAME, error, "a background task failed");
                     }
                     _ => (),
                 }

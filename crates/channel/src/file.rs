@@ -11,7 +11,7 @@ use std::{
 
 use ports::{
     Channel, Fault, FaultKind,
-    channel::{LIMIT_BYTES, Poll, Said},
+    channel::{Content, LIMIT_BYTES, Poll},
 };
 
 /// A file of this host: read whole each time, so that nothing has to tell one content from another.
@@ -41,7 +41,7 @@ impl Drop for Ends {
 
 #[ports::async_trait]
 impl Channel for File {
-    async fn look(&self, _: Option<&str>) -> Result<Poll, Fault> {
+    async fn poll(&self, _: Option<&str>) -> Result<Poll, Fault> {
         let path = self.path.clone();
         let attempted = format!("read {}", path.display());
         if self.reading.swap(true, Ordering::AcqRel) {
@@ -60,7 +60,7 @@ impl Channel for File {
             Ok(bytes)
         });
         match read.await {
-            Ok(Ok(bytes)) => Ok(Poll::Content(Said { bytes, tag: None })),
+            Ok(Ok(bytes)) => Ok(Poll::Content(Content { bytes, tag: None })),
             Ok(Err(error)) if error.kind() == ErrorKind::NotFound => Ok(Poll::NotFound),
             Ok(Err(error)) => Err(Fault::new(FaultKind::Transient, attempted, error)),
             Err(ended) => Err(Fault::new(FaultKind::Transient, attempted, ended)),
@@ -77,26 +77,26 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("web");
         let channel = File::new(&path);
-        assert_eq!(channel.look(None).await.unwrap(), Poll::NotFound);
+        assert_eq!(channel.poll(None).await.unwrap(), Poll::NotFound);
         std::fs::write(&path, "/a\n").unwrap();
-        let says = |bytes: &[u8]| Poll::Content(Said { bytes: bytes.to_vec(), tag: None });
-        assert_eq!(channel.look(None).await.unwrap(), says(b"/a\n"));
+        let says = |bytes: &[u8]| Poll::Content(Content { bytes: bytes.to_vec(), tag: None });
+        assert_eq!(channel.poll(None).await.unwrap(), says(b"/a\n"));
         let long = vec![b'a'; LIMIT_BYTES + 10];
         std::fs::write(&path, &long).unwrap();
-        assert_eq!(channel.look(None).await.unwrap(), says(&long[..=LIMIT_BYTES]));
-        assert!(File::new(folder.path()).look(None).await.is_err(), "a folder says nothing");
+        assert_eq!(channel.poll(None).await.unwrap(), says(&long[..=LIMIT_BYTES]));
+        assert!(File::new(folder.path()).poll(None).await.is_err(), "a folder says nothing");
     }
 
     #[tokio::test]
     async fn a_read_that_does_not_end_is_not_begun_again() {
         let channel = File::new(Path::new("/nonexistent"));
         channel.reading.store(true, Ordering::Release);
-        let fault = channel.look(None).await.unwrap_err();
+        let fault = channel.poll(None).await.unwrap_err();
         assert!(ports::fault::Chain(&fault).to_string().contains("has not finished"));
         channel.reading.store(false, Ordering::Release);
-        assert_eq!(channel.look(None).await.unwrap(), Poll::NotFound);
+        assert_eq!(channel.poll(None).await.unwrap(), Poll::NotFound);
         assert_eq!(
-            channel.look(None).await.unwrap(),
+            channel.poll(None).await.unwrap(),
             Poll::NotFound,
             "one that has ended is in nobody's way"
         );

@@ -5,7 +5,7 @@ use std::{error::Error, time::Duration};
 use model::output::redact;
 use ports::{
     Channel, Fault, FaultKind,
-    channel::{Headers, LIMIT_BYTES, Poll, Said, Web},
+    channel::{Content, Headers, LIMIT_BYTES, Poll, Web},
 };
 use web::{Client, Limits, Request};
 
@@ -69,7 +69,7 @@ impl Http {
 
 #[ports::async_trait]
 impl Channel for Http {
-    async fn look(&self, known: Option<&str>) -> Result<Poll, Fault> {
+    async fn poll(&self, known: Option<&str>) -> Result<Poll, Fault> {
         let request = self.request().headers(known.map(|tag| ("if-none-match", tag)));
         let limits = Limits { total: Some(self.timeout), ..Limits::default() };
         let mut response =
@@ -79,7 +79,7 @@ impl Channel for Http {
             200 => {
                 let bytes =
                     response.prefix(LIMIT_BYTES + 1).await.map_err(|error| self.request_fault(error))?;
-                return Ok(Poll::Content(Said { bytes, tag: response.header("etag").map(str::to_owned) }));
+                return Ok(Poll::Content(Content { bytes, tag: response.header("etag").map(str::to_owned) }));
             }
             304 => return Ok(Poll::NotModified),
             404 | 410 => return Ok(Poll::NotFound),
@@ -135,11 +135,14 @@ mod tests {
             answer("200 OK", "", ""),
         ])
         .await;
-        let said = Said { bytes: b"/a\n".to_vec(), tag: Some("\"1\"".into()) };
-        assert_eq!(channel.look(None).await.unwrap(), Poll::Content(said));
-        assert_eq!(channel.look(Some("\"1\"")).await.unwrap(), Poll::NotModified);
-        assert_eq!(channel.look(None).await.unwrap(), Poll::NotFound);
-        assert_eq!(channel.look(None).await.unwrap(), Poll::Content(Said { bytes: Vec::new(), tag: None }));
+        let said = Content { bytes: b"/a\n".to_vec(), tag: Some("\"1\"".into()) };
+        assert_eq!(channel.poll(None).await.unwrap(), Poll::Content(said));
+        assert_eq!(channel.poll(Some("\"1\"")).await.unwrap(), Poll::NotModified);
+        assert_eq!(channel.poll(None).await.unwrap(), Poll::NotFound);
+        assert_eq!(
+            channel.poll(None).await.unwrap(),
+            Poll::Content(Content { bytes: Vec::new(), tag: None })
+        );
         let asked = served.await.unwrap();
         assert!(asked[0].starts_with("GET /web?a=b HTTP/1.1\r\n"), "{}", asked[0]);
         assert!(!asked[0].contains("if-none-match") && asked[1].contains("if-none-match: \"1\"\r\n"));
@@ -162,7 +165,7 @@ mod tests {
             (FaultKind::Transient, "it answered 503"),
             (FaultKind::Transient, "request to 127.0.0.1"),
         ] {
-            let fault = channel.look(None).await.unwrap_err();
+            let fault = channel.poll(None).await.unwrap_err();
             assert_eq!(fault.kind, kind, "{}", Chain(&fault));
             assert!(Chain(&fault).to_string().contains(words), "{}", Chain(&fault));
         }
@@ -172,7 +175,7 @@ mod tests {
     async fn what_is_long_is_cut() {
         let long = "a".repeat(LIMIT_BYTES * 3);
         let (channel, _served) = serve(vec![answer("200 OK", "", &long)]).await;
-        let Poll::Content(said) = channel.look(None).await.unwrap() else { panic!("it says nothing") };
+        let Poll::Content(said) = channel.poll(None).await.unwrap() else { panic!("it says nothing") };
         assert_eq!(said.bytes.len(), LIMIT_BYTES + 1);
     }
 
@@ -182,7 +185,7 @@ mod tests {
         let authority = listener.local_addr().unwrap().to_string();
         drop(listener);
         let fault =
-            Http::plain(&Web { authority, path: "/?token=secret".into() }).look(None).await.unwrap_err();
+            Http::plain(&Web { authority, path: "/?token=secret".into() }).poll(None).await.unwrap_err();
         assert_eq!(fault.kind, FaultKind::Transient);
         let text = Chain(&fault).to_string();
         assert!(text.contains("/?redacted: connect to ") && !text.contains("secret"), "{text}");

@@ -48,7 +48,7 @@ pub(crate) fn copy(
                 let content = read::file(from, entry, |bytes| {
                     file.write_all(bytes).map_err(Trouble::io("write", &target))?;
                     so_far.bytes_done += bytes.len() as u64;
-                    progress.tell(so_far);
+                    progress.report(so_far);
                     Ok(())
                 })?;
                 let mode = Listed::new(entry, content).mode();

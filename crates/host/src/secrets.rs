@@ -16,7 +16,7 @@ use std::{
 use futures_util::future::join_all;
 use model::ServiceName;
 use ports::{
-    Fault, FaultKind, Secret, SecretSource, fault::Chain, secret::Keeper, supervisor::EnvironmentFile,
+    Fault, FaultKind, Secret, SecretSource, fault::Chain, secret::Provider, supervisor::EnvironmentFile,
 };
 use rustix::process::geteuid;
 use serde_json::Value;
@@ -233,7 +233,7 @@ impl SecretsFile {
 
 /// The value of a variable, from the whole secret.
 fn value(secret: &Secret, whole: &str) -> Result<String, Fault> {
-    let Keeper::SecretsManager { key: Some(key) } = &secret.keeper else { return Ok(whole.to_owned()) };
+    let Provider::SecretsManager { key: Some(key) } = &secret.provider else { return Ok(whole.to_owned()) };
     let wrong = |words: &str| Fault::new(FaultKind::Permanent, format!("read {secret}"), words);
     // What was read is not said: it is secret.
     let values: Value = serde_json::from_str(whole).map_err(|_| wrong("it is not JSON"))?;

@@ -95,7 +95,7 @@ impl Client {
         self.call("list targets of", Method::GET, &self.of_group("/targets"), &()).await
     }
 
-    /// What is known of one target; asked about as [`Balancer::standing`] is, with more detail.
+    /// What is known of one target; asked about as [`Balancer::health`] is, with more detail.
     ///
     /// # Errors
     /// When the call fails.
@@ -182,7 +182,7 @@ impl Balancer for Client {
         Ok(None)
     }
 
-    async fn standing(&self, target: &Target) -> Result<TargetHealth, Fault> {
+    async fn health(&self, target: &Target) -> Result<TargetHealth, Fault> {
         let view = self.describe(target).await?;
         Ok(match view.state {
             TargetState::Absent => TargetHealth::Absent,

@@ -38,7 +38,7 @@ async fn main() {
         bare.push(began.elapsed());
         nixery.forget();
         let began = Instant::now();
-        store.stage(&release, &Progress::unheard()).await.expect("it is fetched");
+        store.stage(&release, &Progress::ignored()).await.expect("it is fetched");
         staged.push(began.elapsed());
         let began = Instant::now();
         store.verify(&release.id).await.expect("it is whole");

@@ -106,7 +106,7 @@ impl Inner {
         let caches = self.answering(plan).await?;
         for last in [false, true] {
             let mut meter = Meter::new(plan.fetched.len() as u64, plan.unpacked_bytes);
-            progress.tell(meter.now());
+            progress.report(meter.now());
             let ask = Ask::store(FETCH).args(["--realise", path.as_str(), "--add-root"]).args([&link]);
             let ask = self.fetching(ask).args(["--log-format", "internal-json"]);
             let ask = match &caches {
@@ -116,7 +116,7 @@ impl Inner {
             let ran = self.nix.run(ask, |line| match meter.hear(line) {
                 Heard::Text(text) => Some(text),
                 Heard::Further(so_far) => {
-                    progress.tell(so_far);
+                    progress.report(so_far);
                     None
                 }
                 Heard::Nothing => None,
@@ -129,7 +129,7 @@ impl Inner {
                 Ok(_) => {
                     // It may be less than Nix thought, as others on this host fetch too.
                     let StageProgress { paths, bytes, .. } = meter.now();
-                    progress.tell(StageProgress { paths_done: paths, paths, bytes_done: bytes, bytes });
+                    progress.report(StageProgress { paths_done: paths, paths, bytes_done: bytes, bytes });
                     return Ok(());
                 }
             }

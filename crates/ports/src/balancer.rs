@@ -33,21 +33,17 @@ pub trait Balancer: Send + Sync + 'static {
     /// where the balancer says so.
     async fn leave(&self, target: &Target) -> Result<Option<Duration>, Fault>;
     /// Asks what the balancer says of the target now.
-    async fn standing(&self, target: &Target) -> Result<TargetHealth, Fault>;
+    async fn health(&self, target: &Target) -> Result<TargetHealth, Fault>;
     /// The same, where an answer that was given to somebody else will do, if it is no older than `age`. Returns how old it is.
-    async fn standing_within(
-        &self,
-        target: &Target,
-        age: Duration,
-    ) -> Result<(TargetHealth, Duration), Fault> {
+    async fn health_within(&self, target: &Target, age: Duration) -> Result<(TargetHealth, Duration), Fault> {
         let _ = age;
-        Ok((self.standing(target).await?, Duration::ZERO))
+        Ok((self.health(target).await?, Duration::ZERO))
     }
     /// Looks whether the target could be admitted and drained, and changes nothing: its group is there and gets requests, and this host may
     /// ask about it. Registered or not makes no difference, nor does the port.
     async fn check(&self, target: &Target) -> Result<(), Fault>;
     /// Why it could not tell the health of two targets of one host apart, with the way out; none if it can.
-    async fn objection_to_two(&self) -> Result<Option<String>, Fault> {
+    async fn two_targets_obstacle(&self) -> Result<Option<String>, Fault> {
         Ok(None)
     }
 }
@@ -79,7 +75,7 @@ pub struct Swept {
 /// What is said of several targets, or of one in several groups, as one: absent only if all are, in service only if all are, and never better
 /// than the worst. Each has a name for people, which is left out where there is only one.
 #[must_use]
-pub fn as_one<N: std::fmt::Display>(all: &[(N, TargetHealth)]) -> TargetHealth {
+pub fn combine_health<N: std::fmt::Display>(all: &[(N, TargetHealth)]) -> TargetHealth {
     let is = |wanted: &[TargetHealth]| all.iter().all(|(_, one)| wanted.contains(one));
     let named = |name: &N, reason: &str| match all {
         [_] => reason.to_owned(),
@@ -135,7 +131,7 @@ mod tests {
         ] {
             let named = |(number, one): (usize, &TargetHealth)| (format!("instance {number}"), one.clone());
             let all: Vec<_> = all.into_iter().enumerate().map(named).collect();
-            assert_eq!(as_one(&all), one, "{all:?}");
+            assert_eq!(combine_health(&all), one, "{all:?}");
         }
     }
 }

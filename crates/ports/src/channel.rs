@@ -16,12 +16,12 @@ pub enum Poll {
     /// Nothing: nobody has left anything there yet.
     NotFound,
     /// This.
-    Content(Said),
+    Content(Content),
 }
 
 /// What a channel says.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Said {
+pub struct Content {
     /// All of it, or one byte more than [`LIMIT_BYTES`].
     pub bytes: Vec<u8>,
     /// What tells it from what is said later, if the channel has a word for that.
@@ -32,7 +32,7 @@ pub struct Said {
 #[async_trait]
 pub trait Channel: Send + Sync + 'static {
     /// Looks at it. `known` is the tag of what was seen last.
-    async fn look(&self, known: Option<&str>) -> Result<Poll, Fault>;
+    async fn poll(&self, known: Option<&str>) -> Result<Poll, Fault>;
 }
 
 /// Where a channel is.
@@ -104,7 +104,7 @@ pub fn is_below(address: &str, prefix: &str) -> bool {
 
 /// Why something is no address of a channel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum NoAddress {
+pub enum InvalidAddress {
     /// No word before the colon that is known.
     #[error("must be s3://BUCKET/KEY, https://HOST/PATH, http://HOST/PATH or file:/PATH")]
     Kind,
@@ -122,16 +122,16 @@ pub enum NoAddress {
 }
 
 impl FromStr for Address {
-    type Err = NoAddress;
-    fn from_str(text: &str) -> Result<Self, NoAddress> {
-        let (kind, rest) = text.split_once(':').ok_or(NoAddress::Kind)?;
+    type Err = InvalidAddress;
+    fn from_str(text: &str) -> Result<Self, InvalidAddress> {
+        let (kind, rest) = text.split_once(':').ok_or(InvalidAddress::Kind)?;
         let is_plain = rest.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'#');
         match kind {
-            "s3" => s3(rest).filter(|_| is_plain).ok_or(NoAddress::S3),
-            "https" => web(rest).filter(|_| is_plain).map(Self::Https).ok_or(NoAddress::Web),
-            "http" => web(rest).filter(|_| is_plain).map(Self::Http).ok_or(NoAddress::Web),
-            "file" => file(rest).ok_or(NoAddress::File),
-            _ => Err(NoAddress::Kind),
+            "s3" => s3(rest).filter(|_| is_plain).ok_or(InvalidAddress::S3),
+            "https" => web(rest).filter(|_| is_plain).map(Self::Https).ok_or(InvalidAddress::Web),
+            "http" => web(rest).filter(|_| is_plain).map(Self::Http).ok_or(InvalidAddress::Web),
+            "file" => file(rest).ok_or(InvalidAddress::File),
+            _ => Err(InvalidAddress::Kind),
         }
     }
 }
@@ -223,21 +223,21 @@ mod tests {
     #[test]
     fn what_is_no_address_says_what_would_be_one() {
         for (text, why) in [
-            ("/srv/web", NoAddress::Kind),
-            ("ftp://host/web", NoAddress::Kind),
-            ("s3://releases", NoAddress::S3),
-            ("s3://releases/", NoAddress::S3),
-            ("s3:///web", NoAddress::S3),
-            ("s3://Releases/web", NoAddress::S3),
-            ("s3://releases/web?zone=a", NoAddress::S3),
-            ("https://host", NoAddress::Web),
-            ("https:///web", NoAddress::Web),
-            ("https://ann:secret@host/web", NoAddress::Web),
-            ("http://host:port/web", NoAddress::Web),
-            ("http://host:0/web", NoAddress::Web),
-            ("http://host/a web", NoAddress::Web),
-            ("file:web", NoAddress::File),
-            ("file:/", NoAddress::File),
+            ("/srv/web", InvalidAddress::Kind),
+            ("ftp://host/web", InvalidAddress::Kind),
+            ("s3://releases", InvalidAddress::S3),
+            ("s3://releases/", InvalidAddress::S3),
+            ("s3:///web", InvalidAddress::S3),
+            ("s3://Releases/web", InvalidAddress::S3),
+            ("s3://releases/web?zone=a", InvalidAddress::S3),
+            ("https://host", InvalidAddress::Web),
+            ("https:///web", InvalidAddress::Web),
+            ("https://ann:secret@host/web", InvalidAddress::Web),
+            ("http://host:port/web", InvalidAddress::Web),
+            ("http://host:0/web", InvalidAddress::Web),
+            ("http://host/a web", InvalidAddress::Web),
+            ("file:web", InvalidAddress::File),
+            ("file:/", InvalidAddress::File),
         ] {
             assert_eq!(text.parse::<Address>().unwrap_err(), why, "{text}");
         }

@@ -55,7 +55,7 @@ pub trait Inventory: Send + Sync + 'static {
 
     /// Whether this agent asks for all hosts from now on, or for itself alone, as each of them does. Whoever pays for questions may answer the first more
     /// often.
-    fn ask_for_all(&self, all: bool) {
+    fn set_leading(&self, all: bool) {
         let _ = all;
     }
     /// Those of `hosts`, none of which is listed, that are gone for good, as far as the inventory knows by now. It may find out behind this: ask

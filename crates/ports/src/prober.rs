@@ -77,10 +77,10 @@ impl fmt::Display for Word<'_> {
 pub enum ProbeFailure {
     /// The service did not answer as it should.
     #[error("{0}")]
-    Missed(String),
+    Failed(String),
     /// The service was not asked: what asks it could not be run. That says nothing about it.
     #[error("{0}")]
-    Unasked(String),
+    NotRun(String),
 }
 
 /// Probes a service once. Never follows redirects, never retries.

@@ -17,7 +17,7 @@ pub trait SecretSource: Send + Sync + 'static {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Secret {
     /// What keeps it.
-    pub keeper: Keeper,
+    pub provider: Provider,
     /// Its name there, or its whole ARN.
     pub id: String,
     /// Its region, where the ARN says it.
@@ -28,17 +28,17 @@ impl Secret {
     /// All of it, where this is one value of its JSON.
     #[must_use]
     pub fn whole(&self) -> Self {
-        let keeper = match self.keeper {
-            Keeper::ParameterStore => Keeper::ParameterStore,
-            Keeper::SecretsManager { .. } => Keeper::SecretsManager { key: None },
+        let provider = match self.provider {
+            Provider::ParameterStore => Provider::ParameterStore,
+            Provider::SecretsManager { .. } => Provider::SecretsManager { key: None },
         };
-        Self { keeper, ..self.clone() }
+        Self { provider, ..self.clone() }
     }
 }
 
 /// What keeps secrets.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Keeper {
+pub enum Provider {
     /// The Parameter Store of AWS Systems Manager.
     ParameterStore,
     /// AWS Secrets Manager.
@@ -53,22 +53,24 @@ pub enum Keeper {
 #[error(
     "must be ssm:/NAME of Parameter Store, secretsmanager:NAME, or the ARN of either; #KEY after a secret takes one value of its JSON"
 )]
-pub struct NoSecret;
+pub struct InvalidSecret;
 
 impl FromStr for Secret {
-    type Err = NoSecret;
+    type Err = InvalidSecret;
 
-    fn from_str(text: &str) -> Result<Self, NoSecret> {
+    fn from_str(text: &str) -> Result<Self, InvalidSecret> {
         let (address, key) = match text.split_once('#') {
-            Some((_, key)) if key.is_empty() || key.contains(char::is_whitespace) => return Err(NoSecret),
+            Some((_, key)) if key.is_empty() || key.contains(char::is_whitespace) => {
+                return Err(InvalidSecret);
+            }
             Some((address, key)) => (address, Some(key.to_owned())),
             None => (text, None),
         };
         // Letters and marks that names and versions of both may have.
         let fits = |c: char| c.is_ascii_alphanumeric() || "/_+=.@-:".contains(c);
-        let (word, name) = address.split_once(':').ok_or(NoSecret)?;
+        let (word, name) = address.split_once(':').ok_or(InvalidSecret)?;
         if name.is_empty() || !name.chars().all(fits) {
-            return Err(NoSecret);
+            return Err(InvalidSecret);
         }
         let (word, id, region) = if word == "arn" {
             // arn:PARTITION:SERVICE:REGION:ACCOUNT:RESOURCE
@@ -76,26 +78,26 @@ impl FromStr for Secret {
             let (Some(service), Some(region), Some(_), Some(_)) =
                 (parts.next(), parts.next(), parts.next(), parts.next())
             else {
-                return Err(NoSecret);
+                return Err(InvalidSecret);
             };
             (service, address, Some(region).filter(|region| !region.is_empty()).map(str::to_owned))
         } else {
             (word, name, None)
         };
-        let keeper = match (word, key) {
-            ("ssm", None) => Keeper::ParameterStore,
-            ("secretsmanager", key) => Keeper::SecretsManager { key },
-            _ => return Err(NoSecret),
+        let provider = match (word, key) {
+            ("ssm", None) => Provider::ParameterStore,
+            ("secretsmanager", key) => Provider::SecretsManager { key },
+            _ => return Err(InvalidSecret),
         };
-        Ok(Self { keeper, id: id.to_owned(), region })
+        Ok(Self { provider, id: id.to_owned(), region })
     }
 }
 
 impl fmt::Display for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (word, key) = match &self.keeper {
-            Keeper::ParameterStore => ("ssm:", None),
-            Keeper::SecretsManager { key } => ("secretsmanager:", key.as_deref()),
+        let (word, key) = match &self.provider {
+            Provider::ParameterStore => ("ssm:", None),
+            Provider::SecretsManager { key } => ("secretsmanager:", key.as_deref()),
         };
         let word = if self.id.starts_with("arn:") { "" } else { word };
         write!(f, "{word}{}", self.id)?;
@@ -109,22 +111,22 @@ mod tests {
 
     #[test]
     fn an_address_names_what_keeps_the_secret_and_is_written_as_it_was_read() {
-        let key = |key: &str| Keeper::SecretsManager { key: Some(key.into()) };
+        let key = |key: &str| Provider::SecretsManager { key: Some(key.into()) };
         let table = [
-            ("ssm:/prod/web/database", Keeper::ParameterStore, None),
-            ("ssm:database:3", Keeper::ParameterStore, None),
-            ("secretsmanager:prod/web", Keeper::SecretsManager { key: None }, None),
+            ("ssm:/prod/web/database", Provider::ParameterStore, None),
+            ("ssm:database:3", Provider::ParameterStore, None),
+            ("secretsmanager:prod/web", Provider::SecretsManager { key: None }, None),
             ("secretsmanager:prod/web#password", key("password"), None),
-            ("arn:aws:ssm:eu-west-1:123456789012:parameter/web", Keeper::ParameterStore, Some("eu-west-1")),
+            ("arn:aws:ssm:eu-west-1:123456789012:parameter/web", Provider::ParameterStore, Some("eu-west-1")),
             (
                 "arn:aws-cn:secretsmanager:cn-north-1:123456789012:secret:web-AbCdEf#user",
                 key("user"),
                 Some("cn-north-1"),
             ),
         ];
-        for (text, keeper, region) in table {
+        for (text, provider, region) in table {
             let read: Secret = text.parse().expect(text);
-            assert_eq!((&read.keeper, read.region.as_deref()), (&keeper, region), "{text}");
+            assert_eq!((&read.provider, read.region.as_deref()), (&provider, region), "{text}");
             assert_eq!(read.to_string(), text);
         }
     }
@@ -144,7 +146,7 @@ mod tests {
             "arn:aws:ssm:eu-west-1",
         ];
         for text in wrong {
-            assert_eq!(text.parse::<Secret>(), Err(NoSecret), "{text}");
+            assert_eq!(text.parse::<Secret>(), Err(InvalidSecret), "{text}");
         }
     }
 }

@@ -40,12 +40,12 @@ impl Progress {
 
     /// Nobody listens.
     #[must_use]
-    pub fn unheard() -> Self {
+    pub fn ignored() -> Self {
         Self::new(drop)
     }
 
     /// It is so far now.
-    pub fn tell(&self, so_far: StageProgress) {
+    pub fn report(&self, so_far: StageProgress) {
         (self.0)(so_far);
     }
 }

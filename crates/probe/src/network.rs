@@ -39,7 +39,7 @@ pub(crate) async fn http(
     if answered == status {
         return Ok(());
     }
-    Err(ProbeFailure::Missed(format!("GET {path} answered {answered}")))
+    Err(ProbeFailure::Failed(format!("GET {path} answered {answered}")))
 }
 
 /// Sends the request; the answer's status must arrive before `timeout` is over, from the connection on.
@@ -52,13 +52,13 @@ async fn within(
     let connected = time::timeout_at(deadline, connect(address)).await;
     let stream = connected.unwrap_or_else(|_| Err(no_connection(timeout)))?;
     let answered = ask(stream, request, deadline).await;
-    answered.unwrap_or_else(|| Err(ProbeFailure::Missed(format!("no answer within {}", shown(timeout)))))
+    answered.unwrap_or_else(|| Err(ProbeFailure::Failed(format!("no answer within {}", shown(timeout)))))
 }
 
 async fn connect(address: SocketAddr) -> Result<TcpStream, ProbeFailure> {
     TcpStream::connect(address).await.map_err(|error| {
         let words = format!("connect: {}", reason(&error));
-        if lacks_means(&error) { ProbeFailure::Unasked(words) } else { ProbeFailure::Missed(words) }
+        if lacks_means(&error) { ProbeFailure::NotRun(words) } else { ProbeFailure::Failed(words) }
     })
 }
 
@@ -69,7 +69,7 @@ async fn ask(
     deadline: time::Instant,
 ) -> Option<Result<u16, ProbeFailure>> {
     let asked = format!("GET {}", request.uri());
-    let failed = |error: hyper::Error| ProbeFailure::Missed(format!("{asked}: {}", why(&error)));
+    let failed = |error: hyper::Error| ProbeFailure::Failed(format!("{asked}: {}", why(&error)));
     let (mut sender, mut connection) = match client().handshake(TokioIo::new(stream)).await {
         Ok(ready) => ready,
         Err(error) => return Some(Err(failed(error))),
@@ -164,7 +164,7 @@ fn request(
     headers: &BTreeMap<String, String>,
     address: SocketAddr,
 ) -> Result<Request<Empty<Bytes>>, ProbeFailure> {
-    let invalid = |error: &dyn std::fmt::Display| ProbeFailure::Missed(format!("GET {path}: {error}"));
+    let invalid = |error: &dyn std::fmt::Display| ProbeFailure::Failed(format!("GET {path}: {error}"));
     if !path.starts_with('/') {
         return Err(invalid(&"a path starts with `/`"));
     }
@@ -182,7 +182,7 @@ fn request(
 }
 
 fn no_connection(timeout: Duration) -> ProbeFailure {
-    ProbeFailure::Missed(format!("connect: no connection within {}", shown(timeout)))
+    ProbeFailure::Failed(format!("connect: no connection within {}", shown(timeout)))
 }
 
 fn why(error: &hyper::Error) -> String {

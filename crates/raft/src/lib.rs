@@ -30,7 +30,7 @@
 //! Then run the cluster tests `mixed_raft` and `upgrade`.
 //!
 //! The store never uses `spawn_blocking`. A runtime that ends cancels such a task, and openraft takes that for a failed
-//! disk. [`blocking()`] lets the other tasks run while a write waits for the disk.
+//! disk. [`durable::blocking`] lets the other tasks run while a write waits for the disk.
 //!
 //! # Sizes
 //!
@@ -38,7 +38,6 @@
 //! whole: 1 GiB at most. A machine must keep its state well below that.
 
 mod applier;
-mod blocking;
 mod carry;
 mod contact;
 mod error;
@@ -66,7 +65,6 @@ mod testing;
 mod types;
 mod wire;
 
-pub use blocking::blocking;
 pub use carry::{Dial, Waits, plaintext};
 pub use error::{BootstrapError, ChangeError, ProposeError, TransferError};
 pub use id::{InvalidNodeId, NodeId};

@@ -11,6 +11,7 @@ use std::{
 };
 
 use api::v1::peer_server::PeerServer;
+use model::Backoff;
 use model::{ClusterId, Revision};
 use openraft::{ReadPolicy, errors::RaftError};
 use tokio::{
@@ -34,7 +35,7 @@ use crate::{
 };
 
 /// First pause before a proposal is offered again to a leader that has not heard from its quorum yet.
-const FIRST_PAUSE: Duration = Duration::from_millis(2);
+const BACKOFF: Backoff = Backoff { first: Duration::from_millis(2), max: Duration::from_secs(1) };
 
 /// Stands in for waits that overflow the clock.
 const A_YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
@@ -283,18 +284,17 @@ pub(crate) fn after(within: Duration) -> Instant {
 /// that was cut off answers in the same words, for ever.
 pub(crate) struct Patience {
     until: Instant,
-    pause: Duration,
+    retries: u32,
 }
 
 impl Patience {
     pub(crate) fn new(deadline: Instant, heartbeat: Duration) -> Self {
-        Self { until: deadline.min(Instant::now() + heartbeat), pause: FIRST_PAUSE }
+        Self { until: deadline.min(Instant::now() + heartbeat), retries: 0 }
     }
 
     /// Waits, and says whether another attempt is due.
     pub(crate) async fn wait(&mut self) -> bool {
-        let next = Instant::now() + self.pause;
-        self.pause *= 2;
+        let next = Instant::now() + BACKOFF.next(&mut self.retries);
         if next >= self.until {
             return false;
         }

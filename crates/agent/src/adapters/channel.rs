@@ -38,8 +38,8 @@ struct WebChannel {
 
 #[ports::async_trait]
 impl Channel for WebChannel {
-    async fn look(&self, known: Option<&str>) -> Result<Poll, Fault> {
+    async fn poll(&self, known: Option<&str>) -> Result<Poll, Fault> {
         let headers = headers_for(&self.configuration.settings().headers, &self.address.to_string())?;
-        self.http.clone().with_headers(headers).look(known).await
+        self.http.clone().with_headers(headers).poll(known).await
     }
 }

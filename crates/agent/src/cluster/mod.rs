@@ -11,5 +11,6 @@ pub(crate) mod lost_answers;
 pub(crate) mod peers;
 pub(crate) mod recovery;
 pub(crate) mod status_reports;
+#[cfg(test)]
 pub(crate) mod test_cluster;
 pub(crate) mod throttle;

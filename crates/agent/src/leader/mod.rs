@@ -179,7 +179,7 @@ pub(crate) async fn run(context: Arc<Context>, link: Link) {
         }
         info!("this agent leads");
         *leadership.lock() = Some(Now::with(Sightings::new(silent_after, clock::now())));
-        inventory.ask_for_all(true);
+        inventory.set_leading(true);
         let sweep = context
             .adapters
             .balancer_groups()
@@ -194,7 +194,7 @@ pub(crate) async fn run(context: Arc<Context>, link: Link) {
         }
         *leadership.lock() = None;
         link.name(Successors::default());
-        inventory.ask_for_all(false);
+        inventory.set_leading(false);
         info!("this agent no longer leads");
     }
 }

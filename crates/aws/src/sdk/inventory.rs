@@ -121,7 +121,7 @@ impl Inventory for Ec2Inventory {
         inner.known(&inner.lock())
     }
 
-    fn ask_for_all(&self, all: bool) {
+    fn set_leading(&self, all: bool) {
         let mut state = self.inner.lock();
         state.for_all = all;
         if all {

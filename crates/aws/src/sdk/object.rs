@@ -11,7 +11,7 @@ use aws_config::SdkConfig;
 use aws_smithy_runtime_api::client::orchestrator::HttpRequest;
 use ports::{
     Channel, Fault,
-    channel::{Address, LIMIT_BYTES, Poll, Said},
+    channel::{Address, Content, LIMIT_BYTES, Poll},
 };
 use web::{Client, Response};
 
@@ -85,7 +85,7 @@ impl Object {
 
 #[ports::async_trait]
 impl Channel for Object {
-    async fn look(&self, known: Option<&str>) -> Result<Poll, Fault> {
+    async fn poll(&self, known: Option<&str>) -> Result<Poll, Fault> {
         let headers = Vec::from_iter(known.map(|tag| ("if-none-match", tag.to_owned())));
         let call = async {
             let mut response = self.get(headers).await?;
@@ -93,7 +93,7 @@ impl Channel for Object {
                 304 => Ok(Ok(Poll::NotModified)),
                 200 => {
                     let bytes = read(&mut response, LIMIT_BYTES).await?;
-                    Ok(Ok(Poll::Content(Said { bytes, tag: response.header("etag").map(str::to_owned) })))
+                    Ok(Ok(Poll::Content(Content { bytes, tag: response.header("etag").map(str::to_owned) })))
                 }
                 _ => match self.refusal(response).await? {
                     (trouble, _) if object::is_nothing(&trouble) => Ok(Ok(Poll::NotFound)),

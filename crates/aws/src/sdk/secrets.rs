@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use aws_config::SdkConfig;
-use ports::{Fault, FaultKind, Secret, secret::Keeper};
+use ports::{Fault, FaultKind, Secret, secret::Provider};
 use serde_json::{Value, json};
 use web::Client;
 
@@ -48,12 +48,12 @@ impl Secrets {
         let wrong = |words: &str| Fault::new(FaultKind::Permanent, attempted(), words);
         let region = secret.region.as_deref().or(self.config.region().map(AsRef::as_ref));
         let region = region.ok_or_else(|| wrong("its region is unknown: name it by its ARN"))?;
-        let (service, action, question) = match secret.keeper {
-            Keeper::ParameterStore => {
+        let (service, action, question) = match secret.provider {
+            Provider::ParameterStore => {
                 let question = json!({ "Name": secret.id, "WithDecryption": true });
                 (Service::ParameterStore, Action::GetParameter, question)
             }
-            Keeper::SecretsManager { .. } => {
+            Provider::SecretsManager { .. } => {
                 (Service::SecretsManager, Action::GetSecretValue, json!({ "SecretId": secret.id }))
             }
         };

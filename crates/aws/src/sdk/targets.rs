@@ -11,7 +11,7 @@ use aws_sdk_elasticloadbalancingv2::{
     types::{TargetDescription, TargetGroup, TargetHealthDescription},
 };
 use futures_util::future::join_all;
-use ports::{Balancer, Fault, FaultKind, Target, TargetHealth, balancer::as_one};
+use ports::{Balancer, Fault, FaultKind, Target, TargetHealth, balancer::combine_health};
 use tokio::time::timeout;
 use tracing::warn;
 
@@ -285,13 +285,13 @@ impl Balancer for TargetGroups {
         Ok(lengths.inspect_err(unknown).ok().and_then(|lengths| lengths.into_iter().max()))
     }
 
-    async fn standing(&self, target: &Target) -> Result<TargetHealth, Fault> {
+    async fn health(&self, target: &Target) -> Result<TargetHealth, Fault> {
         let said = join_all(self.groups.iter().map(|member| self.standing_in(member, target))).await;
         let said: Vec<(&str, TargetHealth)> = said.into_iter().collect::<Result<_, Fault>>()?;
-        Ok(as_one(&said))
+        Ok(combine_health(&said))
     }
 
-    async fn objection_to_two(&self) -> Result<Option<String>, Fault> {
+    async fn two_targets_obstacle(&self) -> Result<Option<String>, Fault> {
         for Member { group, .. } in &*self.groups {
             let found = self.describe(group).await?;
             if let Some(port) = found.health_check_port().filter(|port| *port != "traffic-port") {

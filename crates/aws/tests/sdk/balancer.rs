@@ -10,7 +10,7 @@ use aws::{Group, TargetGroups};
 use fakeaws::{Fault, FaultKind as Cause, GroupOptions, GroupView, TargetType};
 use ports::{
     Balancer as _, FaultKind, Target, TargetHealth,
-    balancer::contract::{self, Surroundings},
+    balancer::contract::{self, Fixture},
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -51,7 +51,7 @@ impl World {
     }
 }
 
-impl Surroundings for World {
+impl Fixture for World {
     type Balancer = TargetGroups;
 
     fn balancer(&self) -> &TargetGroups {
@@ -129,7 +129,7 @@ async fn arrived(held: &AtomicU32) {
 }
 
 async fn until(balancer: &TargetGroups, target: &Target, wanted: TargetHealth) {
-    wait_for(&format!("{wanted:?}"), async || balancer.standing(target).await.expect("standing") == wanted)
+    wait_for(&format!("{wanted:?}"), async || balancer.health(target).await.expect("standing") == wanted)
         .await;
 }
 
@@ -147,12 +147,12 @@ async fn in_several_groups_it_is_in_service_in_all_and_gone_from_all() {
     let own = |group: &GroupView| target_of(&stage.session(), &[group], &id, service.address).0;
     own(&tls).leave(&target).await.expect("leave one of them");
     assert_eq!(
-        balancer.standing(&target).await.unwrap(),
+        balancer.health(&target).await.unwrap(),
         TargetHealth::Initial,
         "one of them still sends requests"
     );
     until(&own(&tls), &target, TargetHealth::Absent).await;
-    assert_eq!(balancer.standing(&target).await.unwrap(), TargetHealth::Initial, "gone from one only");
+    assert_eq!(balancer.health(&target).await.unwrap(), TargetHealth::Initial, "gone from one only");
     balancer.leave(&target).await.expect("leave");
     until(&balancer, &target, TargetHealth::Absent).await;
 }
@@ -198,7 +198,7 @@ async fn a_target_that_somebody_else_took_out_is_absent_and_one_that_is_stopped_
     until(&balancer, &target, TargetHealth::InService).await;
     stage.control.act(&id, fakeaws::Act::Stop).await.unwrap();
     wait_for("the balancer to say that it is stopped", async || {
-        let standing = balancer.standing(&target).await.expect("standing");
+        let standing = balancer.health(&target).await.expect("standing");
         matches!(standing, TargetHealth::Unused { reason } if reason.contains("Target.InvalidState"))
     })
     .await;
@@ -217,7 +217,7 @@ async fn all_calls_of_an_agent_share_one_allowance() {
     let began = std::time::Instant::now();
     let mut told = 0;
     while began.elapsed() < Duration::from_secs(3) {
-        let both = tokio::join!(one.standing(&target), two.standing(&target));
+        let both = tokio::join!(one.health(&target), two.health(&target));
         told += [both.0, both.1].iter().filter(|standing| standing.is_err()).count();
     }
     let took = u64::from(aws::pace::CALLS_PER_SECOND) * (began.elapsed().as_secs() + 1);
@@ -238,7 +238,7 @@ async fn the_calls_that_are_made_are_those_of_the_policy() {
     let (balancer, target) = target_of(&session, &[&group], &id, service.address);
     balancer.check(&target).await.expect("check");
     balancer.join(&target).await.expect("join");
-    balancer.standing(&target).await.expect("standing");
+    balancer.health(&target).await.expect("standing");
     balancer.leave(&target).await.expect("leave");
     let tags = [("a".to_owned(), vec!["b".to_owned()])].into();
     let (address, poll) = (aws::AddressKind::PrivateIpv4, Duration::from_secs(60));
@@ -320,7 +320,7 @@ async fn who_leaves_is_told_how_long_the_longest_drain_takes_where_that_is_known
         balancer.join(&target).await.expect("join");
         stage.control.add_fault(&Fault::of(ASK, cause)).await.unwrap();
         assert_eq!(balancer.leave(&target).await.expect("it leaves all the same"), None, "{cause:?}");
-        assert_eq!(balancer.standing(&target).await.expect("standing"), TargetHealth::Draining, "{cause:?}");
+        assert_eq!(balancer.health(&target).await.expect("standing"), TargetHealth::Draining, "{cause:?}");
         stage.control.clear_faults().await.unwrap();
     }
 }

@@ -23,7 +23,7 @@ async fn told(cause: Cause) -> Told {
     assert_eq!(fault.attempted, attempted);
     assert_eq!(stage.calls(action).await, 1, "nothing is retried behind the host machine's back");
     stage.control.clear_faults().await.unwrap();
-    let standing = balancer.standing(&target).await.expect("standing");
+    let standing = balancer.health(&target).await.expect("standing");
     let done = matches!(cause, Cause::LoseAnswer | Cause::CutAnswer);
     assert_eq!(standing != TargetHealth::Absent, done, "{cause:?}: {standing:?}");
     balancer.join(&target).await.expect("doing it again does no harm");
@@ -70,12 +70,12 @@ async fn an_answer_from_the_past_is_told_as_it_is() {
     let id = stage.instance(service.ip()).await;
     let (group, _) = stage.group("web", &quick(TargetType::Instance)).await;
     let (balancer, target) = target_of(&stage.session(), &[&group], &id, service.address);
-    assert_eq!(balancer.standing(&target).await.unwrap(), TargetHealth::Absent);
+    assert_eq!(balancer.health(&target).await.unwrap(), TargetHealth::Absent);
     let stale = Fault::of("elasticloadbalancing:DescribeTargetHealth", Cause::Stale { ms: 60_000 });
     balancer.join(&target).await.expect("join");
     stage.control.add_fault(&stale).await.unwrap();
     // The group was not there then, or the target was not: neither is made up to be a standing of now.
-    match balancer.standing(&target).await {
+    match balancer.health(&target).await {
         Ok(standing) => assert_eq!(standing, TargetHealth::Absent),
         Err(fault) => assert!(!fault.source.to_string().is_empty()),
     }
@@ -93,7 +93,7 @@ async fn without_credentials_it_is_said_what_is_missing() {
         .credentials_provider(aws_credential_types::provider::SharedCredentialsProvider::new(Nobody))
         .build();
     let (balancer, target) = target_of(&Session::new(config), &[&group], "h1", service.address);
-    let fault = balancer.standing(&target).await.expect_err("nothing signs it");
+    let fault = balancer.health(&target).await.expect_err("nothing signs it");
     assert_eq!(fault.kind, FaultKind::Transient, "a role may come yet");
     let words = Chain(&fault).to_string();
     assert!(
@@ -124,7 +124,7 @@ async fn nobody_at_the_other_end_is_transient() {
     let config = stage.config().into_builder().endpoint_url(format!("http://{closed}")).build();
     let (balancer, target) = target_of(&Session::new(config), &[&group], "h1", service.address);
     let began = std::time::Instant::now();
-    let fault = balancer.standing(&target).await.expect_err("nobody is there");
+    let fault = balancer.health(&target).await.expect_err("nobody is there");
     assert_eq!(fault.kind, FaultKind::Transient);
     assert!(fault.source.to_string().contains("refused"), "{}", Chain(&fault));
     assert!(began.elapsed() < Duration::from_secs(10), "deadline has elapsed: in bounded time");

@@ -14,7 +14,7 @@ fn inventory(stage: &Stage, address: AddressKind) -> Ec2Inventory {
     let inventory =
         stage.session().inventory(Fleet { tags, address, port: 7100, poll: Duration::from_millis(50) });
     // As the leader does, who need not wait for all others.
-    inventory.ask_for_all(true);
+    inventory.set_leading(true);
     inventory
 }
 

@@ -53,7 +53,7 @@ async fn a_registration_that_comes_after_its_group_has_decided_is_taken_back() {
     let (balancer, target) = target_of(&session, &[&group], &id, service.address);
     let leaves = || async {
         let is_absent = async || {
-            matches!(balancer.standing(&target).await, Ok(TargetHealth::Absent | TargetHealth::Draining))
+            matches!(balancer.health(&target).await, Ok(TargetHealth::Absent | TargetHealth::Draining))
         };
         wait_for("it to be deregistered", is_absent).await;
     };
@@ -80,7 +80,7 @@ async fn a_registration_that_comes_after_its_group_has_decided_is_taken_back() {
     stage.control.add_fault(&Fault::of(DEREGISTER, Cause::Throttle)).await.unwrap();
     assert_eq!(balancer.join(&target).await.expect_err("not taken out").kind, FaultKind::Throttled);
     stage.control.clear_faults().await.unwrap();
-    let standing = balancer.standing(&target).await.expect("standing");
+    let standing = balancer.health(&target).await.expect("standing");
     assert!(!matches!(standing, TargetHealth::Absent | TargetHealth::Draining), "{standing:?}");
     assert_eq!(balancer.join(&target).await.expect_err("it is not let").kind, FaultKind::Permanent);
     leaves().await;

@@ -3,7 +3,7 @@
 use fakeaws::{Fault, FaultKind};
 use ports::{
     Channel as _, FaultKind as Kind,
-    channel::{LIMIT_BYTES, Poll, Said},
+    channel::{Content, LIMIT_BYTES, Poll},
     fault::Chain,
     origin::{Body as _, Head, Opened, Resume},
 };
@@ -14,14 +14,14 @@ use crate::stage::{REGION, Stage};
 async fn an_object_is_read_once_and_then_asked_for_by_its_tag() {
     let stage = Stage::new().await;
     let object = stage.session().object(&"s3://releases/web/stable".parse().unwrap()).unwrap();
-    let fault = object.look(None).await.unwrap_err();
+    let fault = object.poll(None).await.unwrap_err();
     assert!(Chain(&fault).to_string().contains("there is no such bucket"), "{}", Chain(&fault));
     stage.control.put_object("releases", "another", Vec::new()).await.unwrap();
-    assert_eq!(object.look(None).await.unwrap(), Poll::NotFound);
+    assert_eq!(object.poll(None).await.unwrap(), Poll::NotFound);
     let tag = stage.control.put_object("releases", "web/stable", b"/a".to_vec()).await.unwrap();
-    let said = Said { bytes: b"/a".to_vec(), tag: Some(tag.clone()) };
-    assert_eq!(object.look(None).await.unwrap(), Poll::Content(said));
-    assert_eq!(object.look(Some(&tag)).await.unwrap(), Poll::NotModified);
+    let said = Content { bytes: b"/a".to_vec(), tag: Some(tag.clone()) };
+    assert_eq!(object.poll(None).await.unwrap(), Poll::Content(said));
+    assert_eq!(object.poll(Some(&tag)).await.unwrap(), Poll::NotModified);
     assert_eq!(stage.calls("s3:GetObject").await, 4);
 }
 
@@ -38,11 +38,11 @@ async fn what_goes_wrong_is_told_and_classified() {
         (FaultKind::CutAnswer, Kind::Transient, "read s3://releases/web: "),
     ] {
         stage.control.add_fault(&Fault::of("s3:GetObject", fault).calls(1)).await.unwrap();
-        let fault = object.look(None).await.unwrap_err();
+        let fault = object.poll(None).await.unwrap_err();
         assert_eq!(fault.kind, kind, "{}", Chain(&fault));
         assert!(Chain(&fault).to_string().contains(words), "{}", Chain(&fault));
     }
-    assert!(matches!(object.look(None).await.unwrap(), Poll::Content(_)));
+    assert!(matches!(object.poll(None).await.unwrap(), Poll::Content(_)));
 }
 
 #[tokio::test]
@@ -50,7 +50,7 @@ async fn what_is_long_is_cut() {
     let stage = Stage::new().await;
     stage.control.put_object("releases", "web", vec![b'a'; LIMIT_BYTES * 3]).await.unwrap();
     let object = stage.session().object(&"s3://releases/web".parse().unwrap()).unwrap();
-    let Poll::Content(said) = object.look(None).await.unwrap() else { panic!("it says nothing") };
+    let Poll::Content(said) = object.poll(None).await.unwrap() else { panic!("it says nothing") };
     assert_eq!(said.bytes.len(), LIMIT_BYTES + 1);
 }
 

@@ -51,7 +51,7 @@ async fn a_hundred_hosts_at_rest_take_one_call_of_what_the_account_may_make() {
     let session = stage.session();
     let (balancer, first) = target_of(&session, &[&group], "h0", service.address);
     wait_for("one to be healthy", async || {
-        balancer.standing(&first).await.expect("standing") == TargetHealth::InService
+        balancer.health(&first).await.expect("standing") == TargetHealth::InService
     })
     .await;
     stage.control.reset_calls().await.unwrap();
@@ -76,7 +76,7 @@ async fn a_host_is_told_what_it_would_be_told_itself() {
     let ((balancer, target), standings) =
         (target_of(&session, &[&group], &id, service.address), session.standings());
     let both = async || {
-        let own = balancer.standing(&target).await.expect("its own question");
+        let own = balancer.health(&target).await.expect("its own question");
         let told = ask(&standings, &group, &target, Duration::ZERO).await.expect("the question for all");
         assert_eq!(told, own);
         own
@@ -84,7 +84,7 @@ async fn a_host_is_told_what_it_would_be_told_itself() {
     assert_eq!(both().await, TargetHealth::Absent);
     balancer.join(&target).await.expect("join");
     wait_for("it to be in service", async || {
-        balancer.standing(&target).await.expect("standing") == TargetHealth::InService
+        balancer.health(&target).await.expect("standing") == TargetHealth::InService
     })
     .await;
     assert_eq!(both().await, TargetHealth::InService);

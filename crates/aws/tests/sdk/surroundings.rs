@@ -29,7 +29,7 @@ async fn a_host_that_gets_nothing_is_unused_and_not_unhealthy() {
     let (group, _) = stage.group("web", &quick(TargetType::Instance)).await;
     let (balancer, target) = target_of(&stage.session(), &[&group], &id, service.address);
     balancer.join(&target).await.expect("join");
-    let standing = async || balancer.standing(&target).await.expect("standing");
+    let standing = async || balancer.health(&target).await.expect("standing");
     wait_for("it to be in service", async || standing().await == TargetHealth::InService).await;
 
     let shifted_zones = vec![format!("{REGION}a")];
@@ -73,10 +73,8 @@ async fn registers_again_as_it_was(restarted: bool) {
     balancer.check(&target).await.expect("it can be used");
     let before = Before { left: None, targets: balancer.registered(&target).await };
     balancer.leave(&target).await.expect("leave");
-    wait_for("it to be gone", async || {
-        balancer.standing(&target).await.expect("ask") == TargetHealth::Absent
-    })
-    .await;
+    wait_for("it to be gone", async || balancer.health(&target).await.expect("ask") == TargetHealth::Absent)
+        .await;
     let next = || target_of(&stage.session(), &[&group], "h1", service.address).0.recalling(&before);
     let balancer = if restarted { next() } else { balancer };
     balancer.join(&target).await.expect("a group like this takes nobody without a zone");
@@ -111,11 +109,11 @@ async fn the_drain_of_an_nlb_goes_on_while_the_agent_is_restarted() {
         let (balancer, target) = target_of(&stage.session(), &[&group], &id, service.address);
         let before = Before { left, targets: vec![] };
         let balancer = balancer.with_network_drain(drain).recalling(&before);
-        assert_eq!(balancer.standing(&target).await.expect("standing"), expected, "left {left:?} ago");
+        assert_eq!(balancer.health(&target).await.expect("standing"), expected, "left {left:?} ago");
         if left.is_some() {
             // An agent that goes on with a change has its host leave again.
             balancer.leave(&target).await.expect("leave");
-            assert_eq!(balancer.standing(&target).await.expect("standing"), expected, "left {left:?} ago");
+            assert_eq!(balancer.health(&target).await.expect("standing"), expected, "left {left:?} ago");
         }
     }
 }
@@ -134,7 +132,7 @@ async fn behind_an_nlb_a_target_drains_for_longer_than_its_group_says() {
         matches!(&warnings[..], [only] if only.contains("set deregistration_delay.connection_termination.enabled to true")),
         "{warnings:?}"
     );
-    let standing = async || balancer.standing(&target).await.expect("standing");
+    let standing = async || balancer.health(&target).await.expect("standing");
 
     balancer.join(&target).await.expect("join");
     let first = standing().await;
@@ -177,9 +175,9 @@ async fn credentials_that_are_refused_are_asked_for_again_and_not_with_every_cal
     let (balancer, target) = target_of(&Session::new(config), &[&group], "h1", service.address);
     stage.control.add_fault(&Fault::of("elasticloadbalancing:*", Cause::Invalid).calls(3)).await.unwrap();
     for asked in [1, 2, 2] {
-        let fault = balancer.standing(&target).await.expect_err("its key is gone");
+        let fault = balancer.health(&target).await.expect_err("its key is gone");
         assert!(fault.source.to_string().starts_with("the credentials are invalid"), "{}", Chain(&fault));
         assert_eq!(purse.0.load(Ordering::Acquire), asked);
     }
-    balancer.standing(&target).await.expect("the new ones are good");
+    balancer.health(&target).await.expect("the new ones are good");
 }

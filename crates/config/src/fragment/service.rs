@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 use model::ServiceName;
-use ports::{Secret, secret::NoSecret, supervisor::Readiness};
+use ports::{Secret, secret::InvalidSecret, supervisor::Readiness};
 use toml::Value;
 
 use super::{is_policy, policy_key_hint};
@@ -121,7 +121,7 @@ fn environment(section: &mut Section<'_>) -> BTreeMap<String, String> {
 }
 
 fn secrets(section: &mut Section<'_>) -> BTreeMap<String, Secret> {
-    variables(section, "secrets", |value| value.parse().map_err(|problem: NoSecret| problem.to_string()))
+    variables(section, "secrets", |value| value.parse().map_err(|problem: InvalidSecret| problem.to_string()))
 }
 
 /// Variables of the service's environment, each with what is said of it.

@@ -62,12 +62,12 @@ impl Archives {
                 None => sleep(ROOM_INTERVAL).await,
             }
         };
-        let unheard = Progress::unheard();
+        let unheard = Progress::ignored();
         let progress = progress.unwrap_or(&unheard);
         let ended = loop {
             let state = fetch.borrow_and_update().clone();
             match state {
-                State::Begun(so_far) => progress.tell(so_far),
+                State::Begun(so_far) => progress.report(so_far),
                 State::Ended(_, ended) => break ended,
             }
             if fetch.changed().await.is_err() {
@@ -76,7 +76,7 @@ impl Archives {
             }
         };
         match &ended {
-            Ok(fetched) => progress.tell(so_far(fetched.bytes, Some(fetched.bytes))),
+            Ok(fetched) => progress.report(so_far(fetched.bytes, Some(fetched.bytes))),
             Err(_) => self.fetches.forget(source),
         }
         ended

@@ -20,7 +20,7 @@ use ports::{
     origin::{Body, Bytes, Head, Opened, Resume},
     store::{
         NotARelease, Progress,
-        contract::{self, Surroundings},
+        contract::{self, Fixture},
     },
 };
 use sha2::{Digest as _, Sha256};
@@ -180,7 +180,7 @@ fn packed(root: &Path) -> Vec<u8> {
     archive
 }
 
-impl Surroundings for Around {
+impl Fixture for Around {
     type Store = Archives;
     fn store(&self) -> &Self::Store {
         &self.store
@@ -236,7 +236,7 @@ async fn an_archive_is_the_release_that_its_directory_is_and_is_staged_as_that()
     let source = around.place.put(packed(&root));
     let release = around.resolve(&source).await;
     assert_eq!(release.id, around.resolve(root.to_str().unwrap()).await.id);
-    around.store.stage(&release, &Progress::unheard()).await.expect("it is staged");
+    around.store.stage(&release, &Progress::ignored()).await.expect("it is staged");
     let copy = around.store.verify(&release.id).await.expect("it is whole");
     for (path, expected) in
         [("", 0o555), ("bin/serve", 0o555), ("noise", 0o444), ("share/empty", 0o555), ("share/key", 0o400)]
@@ -269,7 +269,7 @@ async fn what_is_cut_off_is_read_on_and_not_begun_again() {
         let release = around.resolve(&source).await;
         let second = if no_ranges { 3000 } else { 5500 };
         assert_eq!(around.place.lock().asked, [0, 2500, second], "{no_ranges} {no_length}");
-        around.store.stage(&release, &Progress::unheard()).await.expect("it is staged");
+        around.store.stage(&release, &Progress::ignored()).await.expect("it is staged");
     }
 }
 

@@ -77,7 +77,7 @@ async fn without_a_copy_every_damage_is_found_and_nothing_is_removed_before_ther
         let around = Around::new().await;
         let root = with_data(&around);
         let release = around.resolve(&root).await;
-        around.store.stage(&release, &Progress::unheard()).await.expect("it is staged");
+        around.store.stage(&release, &Progress::ignored()).await.expect("it is staged");
         let copy = around.store.verify(&release.id).await.expect("it is whole");
         make_writable(&copy);
         around.store.verify(&release.id).await.expect("permission to write is no content");
@@ -93,13 +93,13 @@ async fn without_a_copy_every_damage_is_found_and_nothing_is_removed_before_ther
 
         let hidden = root.with_extension("hidden");
         fs::rename(&root, &hidden).unwrap();
-        let fault = around.store.stage(&release, &Progress::unheard()).await.expect_err(what);
+        let fault = around.store.stage(&release, &Progress::ignored()).await.expect_err(what);
         let words = Chain(&fault).to_string();
         assert!(words.contains("it cannot be staged again: there is no directory"), "{what}: {words}");
         assert!(copy.join("uploaded").exists(), "{what}: the only copy was removed");
 
         fs::rename(&hidden, &root).unwrap();
-        around.store.stage(&release, &Progress::unheard()).await.expect(what);
+        around.store.stage(&release, &Progress::ignored()).await.expect(what);
         around.begin(&release).await;
         assert!(copy.join("uploaded").exists(), "{what}: what was added is nobody's to remove");
         assert!(around.store.staged().await.unwrap().contains(&release.id), "{what}");

@@ -19,7 +19,7 @@ async fn what_a_service_adds_to_its_release_does_no_harm() {
     let names = |copy: &Path| fs::read_dir(copy).unwrap().count();
     let before = names(&copy);
     assert_eq!(around.store.verify(&release.id).await.expect("all that was staged is there"), copy);
-    around.store.stage(&release, &Progress::unheard()).await.expect("nothing has to be fetched");
+    around.store.stage(&release, &Progress::ignored()).await.expect("nothing has to be fetched");
     assert!(around.store.staged().await.unwrap().contains(&release.id));
     assert_eq!(names(&copy), before, "what was added is the service's own");
 }

@@ -25,8 +25,8 @@ pub(super) fn readiness(process: &Process, masked: impl Fn(&str) -> String) -> R
 
 pub(super) fn miss(failure: ProbeFailure, mask: &crate::masking::Mask) -> Miss {
     match failure {
-        ProbeFailure::Missed(words) => Miss::Service(mask.excerpt(&words)),
-        ProbeFailure::Unasked(words) => Miss::Unasked(words),
+        ProbeFailure::Failed(words) => Miss::Service(mask.excerpt(&words)),
+        ProbeFailure::NotRun(words) => Miss::Unasked(words),
     }
 }
 

@@ -87,7 +87,7 @@ impl Worlds {
         if at.is_some_and(|at| clock::now().since(at) < age) {
             return before;
         }
-        let now = timeout(LOOK_LIMIT, balancer.objection_to_two())
+        let now = timeout(LOOK_LIMIT, balancer.two_targets_obstacle())
             .await
             .ok()
             .and_then(Result::ok)

@@ -71,14 +71,14 @@ mod tests {
         let mut listener = stages.listen();
         let so_far = |bytes_done| StageProgress { bytes_done, bytes: 9, ..StageProgress::default() };
         let progress = stages.begin(&one);
-        progress.tell(so_far(1));
+        progress.report(so_far(1));
         assert!(listener.has_changed().unwrap());
         listener.mark_unchanged();
         assert_eq!(
             (stages.of(Some(&one)), stages.of(Some(&two)), stages.of(None)),
             (Some(so_far(1)), None, None)
         );
-        progress.tell(so_far(2));
+        progress.report(so_far(2));
         assert!(!listener.has_changed().unwrap(), "a word right after another one is not passed on");
         stages.end();
         assert_eq!(stages.of(Some(&one)), None);

@@ -3,7 +3,7 @@
 use std::{ops::Range, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use ports::{Balancer, Fault, Target, TargetHealth, balancer::as_one, fault::Chain};
+use ports::{Balancer, Fault, Target, TargetHealth, balancer::combine_health, fault::Chain};
 use tracing::{info, warn};
 
 use super::{Count, address_of};
@@ -63,29 +63,25 @@ impl Balancer for Balancers {
         self.all_leave(&Self::targets(target, 0..self.count.reach())).await
     }
 
-    async fn standing(&self, target: &Target) -> Result<TargetHealth, Fault> {
-        self.standing_within(target, Duration::ZERO).await.map(|(standing, _)| standing)
+    async fn health(&self, target: &Target) -> Result<TargetHealth, Fault> {
+        self.health_within(target, Duration::ZERO).await.map(|(standing, _)| standing)
     }
 
     /// As old as the oldest of the answers.
-    async fn standing_within(
-        &self,
-        target: &Target,
-        age: Duration,
-    ) -> Result<(TargetHealth, Duration), Fault> {
+    async fn health_within(&self, target: &Target, age: Duration) -> Result<(TargetHealth, Duration), Fault> {
         self.clear(target).await;
         let targets = Self::targets(target, 0..self.count.present());
-        let read = join_all(targets.iter().map(|target| self.balancer.standing_within(target, age))).await;
+        let read = join_all(targets.iter().map(|target| self.balancer.health_within(target, age))).await;
         let read = read.into_iter().collect::<Result<Vec<_>, Fault>>()?;
         let oldest = read.iter().map(|(_, age)| *age).max().unwrap_or_default();
         let named = |(number, (standing, _)): (usize, (TargetHealth, Duration))| {
             (format!("instance {number}"), standing)
         };
-        Ok((as_one(&read.into_iter().enumerate().map(named).collect::<Vec<_>>()), oldest))
+        Ok((combine_health(&read.into_iter().enumerate().map(named).collect::<Vec<_>>()), oldest))
     }
 
-    async fn objection_to_two(&self) -> Result<Option<String>, Fault> {
-        self.balancer.objection_to_two().await
+    async fn two_targets_obstacle(&self) -> Result<Option<String>, Fault> {
+        self.balancer.two_targets_obstacle().await
     }
 
     async fn check(&self, target: &Target) -> Result<(), Fault> {

@@ -35,11 +35,11 @@ impl<P: Prober> Prober for Probers<P> {
         let probed = join_all(probes).await.into_iter().enumerate();
         let failed: Vec<_> = probed.filter_map(|(number, probed)| Some((number, probed.err()?))).collect();
         // What one was found to be says more than that another could not be asked.
-        let missed = |(_, failure): &&(usize, ProbeFailure)| matches!(failure, ProbeFailure::Missed(_));
+        let missed = |(_, failure): &&(usize, ProbeFailure)| matches!(failure, ProbeFailure::Failed(_));
         match failed.iter().find(missed).or(failed.first()).cloned() {
             None => Ok(()),
-            Some((number, ProbeFailure::Missed(words))) => Err(ProbeFailure::Missed(named(number, words))),
-            Some((number, ProbeFailure::Unasked(words))) => Err(ProbeFailure::Unasked(named(number, words))),
+            Some((number, ProbeFailure::Failed(words))) => Err(ProbeFailure::Failed(named(number, words))),
+            Some((number, ProbeFailure::NotRun(words))) => Err(ProbeFailure::NotRun(named(number, words))),
         }
     }
 }

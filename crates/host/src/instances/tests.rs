@@ -45,7 +45,7 @@ async fn all_join_and_all_leave_whatever_the_configuration_says_by_then() {
     balancer.say_drains_take(Some(Duration::from_secs(4)));
     assert_eq!(all.leave(&first()).await.unwrap(), Some(Duration::from_secs(4)));
     assert_eq!(standings(&balancer).await, 0);
-    assert_eq!(all.standing(&first()).await.unwrap(), TargetHealth::Absent);
+    assert_eq!(all.health(&first()).await.unwrap(), TargetHealth::Absent);
 
     // The next start has one, and so have the next join and the next drain.
     count.renew().unwrap();
@@ -75,7 +75,7 @@ async fn after_a_reboot_with_fewer_instances_none_stays_registered() {
     count.renew().unwrap();
     let all = Balancers::new(Arc::new(balancer.clone()), count);
     balancer.outage(Some(ports::FaultKind::Throttled));
-    all.standing(&first()).await.unwrap_err();
+    all.health(&first()).await.unwrap_err();
     balancer.outage(None);
     assert_eq!(standings(&balancer).await, 3);
     // Another agent, with the same configuration, does not forget them.
@@ -91,7 +91,7 @@ async fn after_a_reboot_with_fewer_instances_none_stays_registered() {
 async fn standings(balancer: &FakeBalancer) -> usize {
     let mut registered = 0;
     for number in 0..4 {
-        let standing = balancer.standing(&target(number)).await.unwrap();
+        let standing = balancer.health(&target(number)).await.unwrap();
         registered += usize::from(!matches!(standing, TargetHealth::Absent | TargetHealth::Draining));
     }
     registered

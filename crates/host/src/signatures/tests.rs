@@ -103,7 +103,7 @@ impl Site {
             Guard::open(&self.settings, &"web".parse().unwrap(), self.dir.path(), ledger, assigned).unwrap();
         let store = Arc::new(FakeStore::new(3));
         store.offer(&release());
-        store.stage(&release(), &Progress::unheard()).await.unwrap();
+        store.stage(&release(), &Progress::ignored()).await.unwrap();
         Guarded { store, guard }
     }
 

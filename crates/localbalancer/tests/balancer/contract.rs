@@ -6,7 +6,7 @@ use crate::support::{self, Backend, Seen};
 use localbalancer::{Client, Faults, Server};
 use ports::{
     FaultKind, Target,
-    balancer::contract::{self, Surroundings},
+    balancer::contract::{self, Fixture},
 };
 use tokio::task::JoinHandle;
 
@@ -23,7 +23,7 @@ impl World {
     }
 }
 
-impl Surroundings for World {
+impl Fixture for World {
     type Balancer = Client;
 
     fn balancer(&self) -> &Client {

@@ -66,7 +66,7 @@ pub(crate) async fn admit(client: &Client, target: &Target) {
 /// Waits until the balancer says so of the target.
 pub(crate) async fn until_standing(client: &Client, target: &Target, wanted: &TargetHealth) {
     wait_for(&format!("{} to be {wanted:?}", target.host), || async {
-        client.standing(target).await.unwrap() == *wanted
+        client.health(target).await.unwrap() == *wanted
     })
     .await;
 }

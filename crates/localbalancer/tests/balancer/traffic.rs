@@ -38,7 +38,7 @@ async fn only_targets_in_service_get_requests() {
     sick.set_healthy(false);
     client.join(&sick.target).await.unwrap();
     wait_for("h3 to be unhealthy", || async {
-        client.standing(&sick.target).await.unwrap()
+        client.health(&sick.target).await.unwrap()
             == TargetHealth::Unhealthy { reason: "answered 503".to_owned() }
     })
     .await;
@@ -103,7 +103,7 @@ async fn without_a_drain_a_target_that_leaves_is_cut_at_once() {
     client.set_faults(&Faults { drain_off: true, ..Faults::default() }).await.unwrap();
     let held = hold(server.data_address(), "/hold", &backend).await;
     client.leave(&backend.target).await.unwrap();
-    assert_eq!(client.standing(&backend.target).await.unwrap(), TargetHealth::Absent);
+    assert_eq!(client.health(&backend.target).await.unwrap(), TargetHealth::Absent);
     assert_eq!(held.await.unwrap().unwrap().status, StatusCode::BAD_GATEWAY);
     server.shutdown().await;
 }
@@ -138,7 +138,7 @@ async fn a_caller_that_breaks_off_frees_the_target() {
     admit(&client, &backend.target).await;
     let held = hold(server.data_address(), "/hold", &backend).await;
     client.leave(&backend.target).await.unwrap();
-    assert_eq!(client.standing(&backend.target).await.unwrap(), TargetHealth::Draining);
+    assert_eq!(client.health(&backend.target).await.unwrap(), TargetHealth::Draining);
     // Its connection lives in a task that ends when nobody waits for the answer any more.
     held.abort();
     until_standing(&client, &backend.target, &TargetHealth::Absent).await;

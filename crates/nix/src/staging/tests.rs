@@ -29,7 +29,7 @@ fn store(folder: &Path, about_it: &str) -> (Store, Release) {
 async fn a_cache_that_is_down_does_not_end_the_search() {
     let folder = tempfile::tempdir().unwrap();
     let (store, release) = store(folder.path(), "true");
-    store.stage(&release, &Progress::unheard()).await.expect("it is staged");
+    store.stage(&release, &Progress::ignored()).await.expect("it is staged");
     let asked = standin::asked(folder.path());
     let fetches: Vec<&str> = asked.lines().filter(|line| line.contains("--realise")).collect();
     assert!(!fetches.is_empty(), "{asked}");
@@ -58,7 +58,7 @@ async fn only_a_path_that_nix_names_as_changed_is_damaged() {
         let folder = tempfile::tempdir().unwrap();
         let (store, release) =
             store(folder.path(), &format!("[ ! -e {}/later ] || {{ {about_it}; }}", folder.path().display()));
-        store.stage(&release, &Progress::unheard()).await.expect("it is staged");
+        store.stage(&release, &Progress::ignored()).await.expect("it is staged");
         fs::write(folder.path().join("later"), "").unwrap();
         let fault = store.verify(&release.id).await.expect_err(&about_it);
         assert_eq!(fault.kind, kind, "{about_it}: {fault:?}");
@@ -85,7 +85,7 @@ async fn only_caches_and_keys_that_were_refused_are_told_as_such() {
         let options = Options { trusted_public_keys: keys, ..standin::options(folder.path(), &arms, "") };
         let source = folder.path().join("nix/store").join(NAME).display().to_string();
         let release = Release { id: NAME.parse().unwrap(), source, migrates: false };
-        let fault = standin::open(options).stage(&release, &Progress::unheard()).await.expect_err(setting);
+        let fault = standin::open(options).stage(&release, &Progress::ignored()).await.expect_err(setting);
         let text = Chain(&fault).to_string();
         assert_eq!(text.contains("trusted-users"), is_blamed, "{setting}: {text}");
         assert_eq!(fault.kind == FaultKind::Permanent, is_blamed, "{setting}: {text}");

@@ -4,7 +4,7 @@ use std::fs;
 
 use model::ReleaseId;
 use nixstore::Store;
-use ports::store::contract::{self, Surroundings};
+use ports::store::contract::{self, Fixture};
 
 use crate::{
     nixery::{self, Nixery, Recipe},
@@ -16,7 +16,7 @@ struct Around {
     store: Store,
 }
 
-impl Surroundings for Around {
+impl Fixture for Around {
     type Store = Store;
     fn store(&self) -> &Store {
         &self.store

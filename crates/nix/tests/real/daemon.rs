@@ -66,7 +66,7 @@ async fn all_of_it_works_through_a_daemon() {
     store.verify(&first.id).await.expect("it is pinned");
     nixery.tamper(&shared);
     store.verify(&first.id).await.expect_err("what it needs was changed");
-    store.stage(&second, &Progress::unheard()).await.expect("it is fetched again");
+    store.stage(&second, &Progress::ignored()).await.expect("it is fetched again");
     store.verify(&first.id).await.expect("it is whole");
     for _ in 0..world::KEEP {
         staged(&store, &nixery.offer(&Recipe::default())).await;
@@ -90,7 +90,7 @@ fn untrusted(nixery: &Nixery, cache: &str) -> (Daemon, Store) {
 
 /// What a failed attempt to stage says.
 async fn fault(store: &Store, release: &Release) -> String {
-    let fault = store.stage(release, &Progress::unheard()).await.expect_err("it was staged");
+    let fault = store.stage(release, &Progress::ignored()).await.expect_err("it was staged");
     assert_eq!(fault.kind, FaultKind::Transient, "{}", Chain(&fault));
     Chain(&fault).to_string()
 }
@@ -122,12 +122,12 @@ async fn only_the_trusted_can_have_damage_repaired() {
     let path = nixery.offer(&Recipe::default());
     let release = staged(&store, &path).await;
     nixery.tamper(&path);
-    let fault = store.stage(&release, &Progress::unheard()).await.expect_err("it is damaged");
+    let fault = store.stage(&release, &Progress::ignored()).await.expect_err("it is damaged");
     let text = Chain(&fault).to_string();
     assert_eq!(fault.kind, FaultKind::Permanent, "{text}");
     assert!(text.contains("trusted-users") && text.contains("nix-store --repair-path"), "{text}");
     nixery.run("nix-store", &["--repair-path", &path, "--option", "substituters", &nixery.cache()]);
-    store.stage(&release, &Progress::unheard()).await.expect("it was repaired as told");
+    store.stage(&release, &Progress::ignored()).await.expect("it was repaired as told");
 }
 
 #[tokio::test]

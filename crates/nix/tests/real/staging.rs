@@ -21,7 +21,7 @@ use crate::{
 pub(crate) async fn staged(store: &Store, path: &str) -> Release {
     let release = store.resolve(path).await.unwrap_or_else(|no| panic!("{path}: {no:?}"));
     store
-        .stage(&release, &Progress::unheard())
+        .stage(&release, &Progress::ignored())
         .await
         .unwrap_or_else(|fault| panic!("{path}: {}", Chain(&fault)));
     release
@@ -65,7 +65,7 @@ async fn what_nix_has_already_is_staged_without_a_cache_and_checked() {
     let spoilt = nixery.build(&Recipe::default());
     nixery.tamper(&spoilt);
     let release = store.resolve(&spoilt).await.unwrap();
-    let fault = store.stage(&release, &Progress::unheard()).await.expect_err("it is not what Nix has built");
+    let fault = store.stage(&release, &Progress::ignored()).await.expect_err("it is not what Nix has built");
     assert_eq!(fault.kind, FaultKind::Permanent);
     let text = Chain(&fault).to_string();
     assert!(text.contains("changed behind Nix's back, and cannot be fetched again"), "{text}");
@@ -83,14 +83,14 @@ async fn damage_to_what_a_release_needs_is_found_before_use_and_mended_by_stagin
     let text = Chain(&fault).to_string();
     assert!(text.contains(&format!("{shared}, which it needs, was changed")), "{text}");
     assert_eq!(store.staged().await.unwrap(), BTreeSet::new(), "it counts as staged no more");
-    store.stage(&release, &Progress::unheard()).await.expect("it is fetched again");
+    store.stage(&release, &Progress::ignored()).await.expect("it is fetched again");
     store.verify(&release.id).await.expect("it is whole");
     // Somebody took it away by force.
     nixery.run("nix-store", &["--delete", "--ignore-liveness", &one]);
     let text = Chain(&store.verify(&release.id).await.expect_err("it is gone")).to_string();
     assert!(text.contains("Nix does not have it any more"), "{text}");
     assert_eq!(store.staged().await.unwrap(), BTreeSet::new());
-    store.stage(&release, &Progress::unheard()).await.expect("it is fetched again");
+    store.stage(&release, &Progress::ignored()).await.expect("it is fetched again");
     store.verify(&release.id).await.expect("it is whole");
 }
 
@@ -106,7 +106,7 @@ async fn files_that_are_gone_are_damage_too() {
     fs::remove_dir_all(&shared).unwrap();
     let text = Chain(&store.verify(&release.id).await.expect_err("what it needs is gone")).to_string();
     assert!(text.contains(&format!("{shared}, which it needs, was changed")), "{text}");
-    store.stage(&release, &Progress::unheard()).await.expect("it is fetched again");
+    store.stage(&release, &Progress::ignored()).await.expect("it is fetched again");
     store.verify(&release.id).await.expect("it is whole");
 }
 
@@ -119,7 +119,7 @@ async fn an_attempt_that_is_killed_in_the_middle_is_no_harm() {
     let release = store.resolve(&path).await.unwrap();
     let attempt = tokio::spawn({
         let (store, release) = (store.clone(), release.clone());
-        async move { store.stage(&release, &Progress::unheard()).await }
+        async move { store.stage(&release, &Progress::ignored()).await }
     });
     let deadline = Instant::now() + Duration::from_secs(60);
     while !Path::new(&path).join("pad").exists() && !attempt.is_finished() {
@@ -135,7 +135,7 @@ async fn an_attempt_that_is_killed_in_the_middle_is_no_harm() {
     assert_eq!(store.staged().await.unwrap(), BTreeSet::new());
     assert!(!nixery.is_valid(&path), "half of it counts as whole");
     let store = world::store(&nixery);
-    store.stage(&release, &Progress::unheard()).await.expect("the next attempt works");
+    store.stage(&release, &Progress::ignored()).await.expect("the next attempt works");
     store.verify(&release.id).await.expect("it is whole");
 }
 
@@ -154,7 +154,7 @@ async fn attempts_at_once_do_not_trip_over_each_other() {
     });
     let theirs = theirs.unwrap();
     let (first, second) = (mine.resolve(&one).await.unwrap(), theirs.resolve(&two).await.unwrap());
-    let unheard = Progress::unheard();
+    let unheard = Progress::ignored();
     let done = tokio::join!(
         mine.stage(&first, &unheard),
         theirs.stage(&first, &unheard),
@@ -212,6 +212,6 @@ async fn what_is_signed_covers_the_closure_and_no_other_path_passes_for_the_push
     let release = staged(&store, &one).await;
     let hashes = store.hashes(&release.id).await.unwrap();
     assert!([&one, &shared].iter().all(|path| hashes.contains(&format!("{path} sha256:"))), "{hashes}");
-    let swapped = store.stage(&Release { source: two, ..release }, &Progress::unheard()).await.unwrap_err();
+    let swapped = store.stage(&Release { source: two, ..release }, &Progress::ignored()).await.unwrap_err();
     assert!(Chain(&swapped).to_string().contains("is not the path of"), "{swapped:?}");
 }

@@ -1,18 +1,18 @@
 //! What every [`Balancer`] owes its callers, as a test that real ones and the fake run alike.
 //!
 //! Absent on purpose: how targets get healthy and how time passes. Each implementation's own test brings
-//! that as [`Surroundings`].
+//! that as [`Fixture`].
 
 use std::future::Future;
 
 use super::{Balancer, Target, TargetHealth};
 use crate::FaultKind;
 
-/// How often [`Surroundings::pass_time`] is called for one wait, before the wait has failed.
+/// How often [`Fixture::pass_time`] is called for one wait, before the wait has failed.
 pub const PATIENCE: u32 = 1_000;
 
 /// What stands around a balancer under test. It starts with no target registered and both targets healthy.
-pub trait Surroundings: Sync {
+pub trait Fixture: Sync {
     /// The balancer under test.
     type Balancer: Balancer;
     /// The balancer under test.
@@ -37,45 +37,45 @@ pub trait Surroundings: Sync {
 ///
 /// # Panics
 /// Where the balancer breaks it, saying how.
-pub async fn check<S: Surroundings>(around: &S) {
-    let [one, two] = around.targets();
-    joins_and_leaves(around, &one).await;
-    targets_are_apart(around, &one, &two).await;
-    health_decides(around, &one).await;
-    drain_waits_for_requests(around, &one).await;
-    joining_ends_a_drain(around, &one).await;
-    faults_are_classified(around, &one).await;
-    lost_answers_do_no_harm(around, &one).await;
-    checking_changes_nothing(around, &one).await;
+pub async fn check<S: Fixture>(fixture: &S) {
+    let [one, two] = fixture.targets();
+    joins_and_leaves(fixture, &one).await;
+    targets_are_apart(fixture, &one, &two).await;
+    health_decides(fixture, &one).await;
+    drain_waits_for_requests(fixture, &one).await;
+    joining_ends_a_drain(fixture, &one).await;
+    faults_are_classified(fixture, &one).await;
+    lost_answers_do_no_harm(fixture, &one).await;
+    checking_changes_nothing(fixture, &one).await;
 }
 
-async fn checking_changes_nothing<S: Surroundings>(around: &S, target: &Target) {
-    let check = || async { around.balancer().check(target).await.expect("check") };
+async fn checking_changes_nothing<S: Fixture>(fixture: &S, target: &Target) {
+    let check = || async { fixture.balancer().check(target).await.expect("check") };
     check().await;
-    assert_eq!(standing(around, target).await, TargetHealth::Absent, "after a check");
-    join(around, target).await;
-    until(around, target, "joining", |s| *s == TargetHealth::InService).await;
+    assert_eq!(standing(fixture, target).await, TargetHealth::Absent, "after a check");
+    join(fixture, target).await;
+    until(fixture, target, "joining", |s| *s == TargetHealth::InService).await;
     check().await;
-    assert_eq!(standing(around, target).await, TargetHealth::InService, "after a check in service");
-    around.fail_next(FaultKind::Permanent).await;
-    around.balancer().check(target).await.expect_err("a balancer that refuses was found to be usable");
-    gone(around, target).await;
+    assert_eq!(standing(fixture, target).await, TargetHealth::InService, "after a check in service");
+    fixture.fail_next(FaultKind::Permanent).await;
+    fixture.balancer().check(target).await.expect_err("a balancer that refuses was found to be usable");
+    gone(fixture, target).await;
 }
 
-async fn joins_and_leaves<S: Surroundings>(around: &S, target: &Target) {
-    assert_eq!(standing(around, target).await, TargetHealth::Absent, "before it joined");
-    leave(around, target).await;
-    assert_eq!(standing(around, target).await, TargetHealth::Absent, "after it left without having joined");
-    join(around, target).await;
-    assert_ne!(standing(around, target).await, TargetHealth::Absent, "after it joined");
-    until(around, target, "joining", |s| *s == TargetHealth::InService).await;
-    join(around, target).await;
-    assert_eq!(standing(around, target).await, TargetHealth::InService, "after it joined twice");
-    leave(around, target).await;
-    leave(around, target).await;
+async fn joins_and_leaves<S: Fixture>(fixture: &S, target: &Target) {
+    assert_eq!(standing(fixture, target).await, TargetHealth::Absent, "before it joined");
+    leave(fixture, target).await;
+    assert_eq!(standing(fixture, target).await, TargetHealth::Absent, "after it left without having joined");
+    join(fixture, target).await;
+    assert_ne!(standing(fixture, target).await, TargetHealth::Absent, "after it joined");
+    until(fixture, target, "joining", |s| *s == TargetHealth::InService).await;
+    join(fixture, target).await;
+    assert_eq!(standing(fixture, target).await, TargetHealth::InService, "after it joined twice");
+    leave(fixture, target).await;
+    leave(fixture, target).await;
     for _ in 0..PATIENCE {
-        match standing(around, target).await {
-            TargetHealth::Draining => around.pass_time().await,
+        match standing(fixture, target).await {
+            TargetHealth::Draining => fixture.pass_time().await,
             TargetHealth::Absent => return,
             other => panic!("{} was {other:?} after it left", target.host),
         }
@@ -83,23 +83,23 @@ async fn joins_and_leaves<S: Surroundings>(around: &S, target: &Target) {
     panic!("{} still drains, with nothing in flight", target.host);
 }
 
-async fn targets_are_apart<S: Surroundings>(around: &S, one: &Target, two: &Target) {
-    join(around, one).await;
-    join(around, two).await;
-    until(around, one, "joining", |s| *s == TargetHealth::InService).await;
-    until(around, two, "joining", |s| *s == TargetHealth::InService).await;
-    leave(around, two).await;
-    until(around, two, "leaving", |s| *s == TargetHealth::Absent).await;
-    assert_eq!(standing(around, one).await, TargetHealth::InService, "when only the other one left");
-    gone(around, one).await;
+async fn targets_are_apart<S: Fixture>(fixture: &S, one: &Target, two: &Target) {
+    join(fixture, one).await;
+    join(fixture, two).await;
+    until(fixture, one, "joining", |s| *s == TargetHealth::InService).await;
+    until(fixture, two, "joining", |s| *s == TargetHealth::InService).await;
+    leave(fixture, two).await;
+    until(fixture, two, "leaving", |s| *s == TargetHealth::Absent).await;
+    assert_eq!(standing(fixture, one).await, TargetHealth::InService, "when only the other one left");
+    gone(fixture, one).await;
 }
 
-async fn health_decides<S: Surroundings>(around: &S, target: &Target) {
-    around.set_healthy(target, false).await;
-    join(around, target).await;
+async fn health_decides<S: Fixture>(fixture: &S, target: &Target) {
+    fixture.set_healthy(target, false).await;
+    join(fixture, target).await;
     for _ in 0..PATIENCE {
-        match standing(around, target).await {
-            TargetHealth::Initial => around.pass_time().await,
+        match standing(fixture, target).await {
+            TargetHealth::Initial => fixture.pass_time().await,
             TargetHealth::Unhealthy { reason } => {
                 assert!(!reason.is_empty(), "unhealthy without a reason");
                 break;
@@ -107,96 +107,96 @@ async fn health_decides<S: Surroundings>(around: &S, target: &Target) {
             other => panic!("{} was {other:?} while its health checks failed", target.host),
         }
     }
-    around.set_healthy(target, true).await;
-    until(around, target, "getting healthy", |s| *s == TargetHealth::InService).await;
-    around.set_healthy(target, false).await;
-    until(around, target, "getting unhealthy", |s| matches!(s, TargetHealth::Unhealthy { .. })).await;
-    around.set_healthy(target, true).await;
-    gone(around, target).await;
+    fixture.set_healthy(target, true).await;
+    until(fixture, target, "getting healthy", |s| *s == TargetHealth::InService).await;
+    fixture.set_healthy(target, false).await;
+    until(fixture, target, "getting unhealthy", |s| matches!(s, TargetHealth::Unhealthy { .. })).await;
+    fixture.set_healthy(target, true).await;
+    gone(fixture, target).await;
 }
 
-async fn drain_waits_for_requests<S: Surroundings>(around: &S, target: &Target) {
-    join(around, target).await;
-    until(around, target, "joining", |s| *s == TargetHealth::InService).await;
-    around.begin_request(target).await;
-    leave(around, target).await;
+async fn drain_waits_for_requests<S: Fixture>(fixture: &S, target: &Target) {
+    join(fixture, target).await;
+    until(fixture, target, "joining", |s| *s == TargetHealth::InService).await;
+    fixture.begin_request(target).await;
+    leave(fixture, target).await;
     for _ in 0..3 {
-        assert_eq!(standing(around, target).await, TargetHealth::Draining, "while a request is in flight");
-        around.pass_time().await;
+        assert_eq!(standing(fixture, target).await, TargetHealth::Draining, "while a request is in flight");
+        fixture.pass_time().await;
     }
-    around.end_request(target).await;
-    until(around, target, "draining", |s| *s == TargetHealth::Absent).await;
+    fixture.end_request(target).await;
+    until(fixture, target, "draining", |s| *s == TargetHealth::Absent).await;
 }
 
-async fn joining_ends_a_drain<S: Surroundings>(around: &S, target: &Target) {
-    join(around, target).await;
-    until(around, target, "joining", |s| *s == TargetHealth::InService).await;
-    around.begin_request(target).await;
-    leave(around, target).await;
-    assert_eq!(standing(around, target).await, TargetHealth::Draining, "while a request is in flight");
-    join(around, target).await;
-    until(around, target, "joining again", |s| *s == TargetHealth::InService).await;
-    around.end_request(target).await;
-    around.pass_time().await;
-    assert_eq!(standing(around, target).await, TargetHealth::InService, "after its drain was ended");
-    gone(around, target).await;
+async fn joining_ends_a_drain<S: Fixture>(fixture: &S, target: &Target) {
+    join(fixture, target).await;
+    until(fixture, target, "joining", |s| *s == TargetHealth::InService).await;
+    fixture.begin_request(target).await;
+    leave(fixture, target).await;
+    assert_eq!(standing(fixture, target).await, TargetHealth::Draining, "while a request is in flight");
+    join(fixture, target).await;
+    until(fixture, target, "joining again", |s| *s == TargetHealth::InService).await;
+    fixture.end_request(target).await;
+    fixture.pass_time().await;
+    assert_eq!(standing(fixture, target).await, TargetHealth::InService, "after its drain was ended");
+    gone(fixture, target).await;
 }
 
-async fn faults_are_classified<S: Surroundings>(around: &S, target: &Target) {
+async fn faults_are_classified<S: Fixture>(fixture: &S, target: &Target) {
     for kind in [FaultKind::Throttled, FaultKind::Transient, FaultKind::Permanent] {
-        around.fail_next(kind).await;
-        let fault = around.balancer().join(target).await.expect_err("the call was made to fail");
+        fixture.fail_next(kind).await;
+        let fault = fixture.balancer().join(target).await.expect_err("the call was made to fail");
         assert_eq!(fault.kind, kind, "{fault}: {}", fault.source);
         assert!(fault.attempted.contains(target.host.as_str()), "{fault:?} does not name the host");
-        assert_eq!(standing(around, target).await, TargetHealth::Absent, "after a call that failed");
+        assert_eq!(standing(fixture, target).await, TargetHealth::Absent, "after a call that failed");
     }
-    around.fail_next(FaultKind::Throttled).await;
-    around.balancer().standing(target).await.expect_err("a standing that is not known was made up");
+    fixture.fail_next(FaultKind::Throttled).await;
+    fixture.balancer().health(target).await.expect_err("a standing that is not known was made up");
 }
 
-async fn lost_answers_do_no_harm<S: Surroundings>(around: &S, target: &Target) {
-    around.lose_next_answer().await;
-    let fault = around.balancer().join(target).await.expect_err("the answer was lost");
+async fn lost_answers_do_no_harm<S: Fixture>(fixture: &S, target: &Target) {
+    fixture.lose_next_answer().await;
+    let fault = fixture.balancer().join(target).await.expect_err("the answer was lost");
     assert_eq!(fault.kind, FaultKind::Transient, "a lost answer");
-    assert_ne!(standing(around, target).await, TargetHealth::Absent, "the call had its effect");
-    join(around, target).await;
-    until(around, target, "joining", |s| *s == TargetHealth::InService).await;
-    around.lose_next_answer().await;
-    around.balancer().leave(target).await.expect_err("the answer was lost");
-    gone(around, target).await;
+    assert_ne!(standing(fixture, target).await, TargetHealth::Absent, "the call had its effect");
+    join(fixture, target).await;
+    until(fixture, target, "joining", |s| *s == TargetHealth::InService).await;
+    fixture.lose_next_answer().await;
+    fixture.balancer().leave(target).await.expect_err("the answer was lost");
+    gone(fixture, target).await;
 }
 
-async fn join<S: Surroundings>(around: &S, target: &Target) {
-    around.balancer().join(target).await.expect("join");
+async fn join<S: Fixture>(fixture: &S, target: &Target) {
+    fixture.balancer().join(target).await.expect("join");
 }
 
-async fn leave<S: Surroundings>(around: &S, target: &Target) {
-    around.balancer().leave(target).await.expect("leave");
+async fn leave<S: Fixture>(fixture: &S, target: &Target) {
+    fixture.balancer().leave(target).await.expect("leave");
 }
 
-async fn gone<S: Surroundings>(around: &S, target: &Target) {
-    leave(around, target).await;
-    until(around, target, "leaving", |s| *s == TargetHealth::Absent).await;
+async fn gone<S: Fixture>(fixture: &S, target: &Target) {
+    leave(fixture, target).await;
+    until(fixture, target, "leaving", |s| *s == TargetHealth::Absent).await;
 }
 
-async fn standing<S: Surroundings>(around: &S, target: &Target) -> TargetHealth {
-    around.balancer().standing(target).await.expect("standing")
+async fn standing<S: Fixture>(fixture: &S, target: &Target) -> TargetHealth {
+    fixture.balancer().health(target).await.expect("standing")
 }
 
 /// Waits for a standing; `doing` says what the target is at, for the panic.
-async fn until<S: Surroundings>(
-    around: &S,
+async fn until<S: Fixture>(
+    fixture: &S,
     target: &Target,
     doing: &str,
     wanted: impl Fn(&TargetHealth) -> bool,
 ) {
-    let mut last = standing(around, target).await;
+    let mut last = standing(fixture, target).await;
     for _ in 0..PATIENCE {
         if wanted(&last) {
             return;
         }
-        around.pass_time().await;
-        last = standing(around, target).await;
+        fixture.pass_time().await;
+        last = standing(fixture, target).await;
     }
     panic!("{} got stuck {doing}: {last:?}", target.host);
 }

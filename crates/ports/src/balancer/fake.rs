@@ -106,7 +106,7 @@ impl FakeBalancer {
     /// The target's standing now, without a call that could fail and without moving it on.
     #[must_use]
     pub fn now(&self, target: &Target) -> TargetHealth {
-        self.lock().standing(target)
+        self.lock().health(target)
     }
 
     /// Every call that reached the balancer.
@@ -136,7 +136,7 @@ impl FakeBalancer {
 }
 
 impl State {
-    fn standing(&self, target: &Target) -> TargetHealth {
+    fn health(&self, target: &Target) -> TargetHealth {
         match self.members.get(target) {
             None => TargetHealth::Absent,
             Some(Phase::Initial) => TargetHealth::Initial,
@@ -182,9 +182,9 @@ impl Balancer for FakeBalancer {
         })
     }
 
-    async fn standing(&self, target: &Target) -> Result<TargetHealth, Fault> {
+    async fn health(&self, target: &Target) -> Result<TargetHealth, Fault> {
         self.call(format!("describe {}", target.host), Call::Health(target.clone()), |state| {
-            let standing = state.standing(target);
+            let standing = state.health(target);
             state.advance(target);
             standing
         })
@@ -207,7 +207,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::balancer::contract::{self, Surroundings};
+    use crate::balancer::contract::{self, Fixture};
 
     /// Nothing here ever waits, so one poll is enough.
     fn finish<T>(future: impl Future<Output = T>) -> T {
@@ -221,7 +221,7 @@ mod tests {
         Target { host: host.parse().unwrap(), address: ([127, 0, 0, 1], port).into() }
     }
 
-    impl Surroundings for FakeBalancer {
+    impl Fixture for FakeBalancer {
         type Balancer = Self;
         fn balancer(&self) -> &Self {
             self
@@ -271,13 +271,13 @@ mod tests {
         balancer.stall(true);
         finish(balancer.join(&h1)).unwrap();
         for _ in 0..3 {
-            assert_eq!(finish(balancer.standing(&h1)).unwrap(), TargetHealth::Initial);
+            assert_eq!(finish(balancer.health(&h1)).unwrap(), TargetHealth::Initial);
         }
         finish(balancer.leave(&h1)).unwrap();
         for _ in 0..3 {
-            assert_eq!(finish(balancer.standing(&h1)).unwrap(), TargetHealth::Draining);
+            assert_eq!(finish(balancer.health(&h1)).unwrap(), TargetHealth::Draining);
         }
         balancer.forget(&h1);
-        assert_eq!(finish(balancer.standing(&h1)).unwrap(), TargetHealth::Absent);
+        assert_eq!(finish(balancer.health(&h1)).unwrap(), TargetHealth::Absent);
     }
 }

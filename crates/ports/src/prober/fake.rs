@@ -34,7 +34,7 @@ impl FakeProber {
 
     /// Probes of this address fail with these words from now on.
     pub fn fail(&self, address: SocketAddr, text: impl Into<String>) {
-        self.lock().answers.insert(address, Err(ProbeFailure::Missed(text.into())));
+        self.lock().answers.insert(address, Err(ProbeFailure::Failed(text.into())));
     }
 
     /// Nothing listens at this address from now on.
@@ -58,7 +58,7 @@ impl Prober for FakeProber {
     async fn probe(&self, spec: &ProbeSpec, address: SocketAddr) -> Result<(), ProbeFailure> {
         let mut state = self.lock();
         state.calls.push((spec.clone(), address));
-        let refused = || Err(ProbeFailure::Missed("connect: connection refused".into()));
+        let refused = || Err(ProbeFailure::Failed("connect: connection refused".into()));
         state.answers.get(&address).cloned().unwrap_or_else(refused)
     }
 }

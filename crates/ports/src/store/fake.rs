@@ -173,7 +173,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::store::contract::{self, Surroundings};
+    use crate::store::contract::{self, Fixture};
 
     /// Nothing here ever waits, so one poll is enough.
     fn finish<T>(future: impl Future<Output = T>) -> T {
@@ -193,7 +193,7 @@ mod tests {
         made: Mutex<usize>,
     }
 
-    impl Surroundings for Around {
+    impl Fixture for Around {
         type Store = FakeStore;
         fn store(&self) -> &FakeStore {
             &self.store
@@ -230,7 +230,7 @@ mod tests {
         store.offer(&release);
         store.fail([FaultKind::Throttled, FaultKind::Transient]);
         assert_eq!(
-            finish(store.stage(&release, &Progress::unheard())).unwrap_err().kind,
+            finish(store.stage(&release, &Progress::ignored())).unwrap_err().kind,
             FaultKind::Throttled
         );
         match finish(store.resolve(&release.source)) {
@@ -242,7 +242,7 @@ mod tests {
         store.outage(None);
         assert_eq!(finish(store.staged()).unwrap(), BTreeSet::new());
         assert_eq!(store.calls(), []);
-        finish(store.stage(&release, &Progress::unheard())).unwrap();
+        finish(store.stage(&release, &Progress::ignored())).unwrap();
         assert_eq!(store.calls(), [Call::Stage(release.id)]);
     }
 
@@ -250,7 +250,7 @@ mod tests {
     fn a_source_that_holds_another_release_now_is_not_staged() {
         let (store, old) = (FakeStore::new(2), release(1, false));
         store.offer(&Release { source: old.source.clone(), ..release(2, false) });
-        assert_eq!(finish(store.stage(&old, &Progress::unheard())).unwrap_err().kind, FaultKind::Permanent);
+        assert_eq!(finish(store.stage(&old, &Progress::ignored())).unwrap_err().kind, FaultKind::Permanent);
         assert_eq!(finish(store.staged()).unwrap(), BTreeSet::new());
     }
 }

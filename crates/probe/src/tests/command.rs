@@ -139,7 +139,7 @@ async fn what_cannot_be_run_says_why() {
         prober.probe(&spec, address()).await
     };
     // None of it is a word on the service.
-    let unasked = |words: &str| Err(ProbeFailure::Unasked(words.into()));
+    let unasked = |words: &str| Err(ProbeFailure::NotRun(words.into()));
     assert_eq!(run("/nowhere/check").await, unasked("run /nowhere/check: there is no such program"));
     assert_eq!(run("/dev/null").await, unasked("run /dev/null: it may not be executed"));
     let none = prober.probe(&ProbeSpec::Command { argv: vec![], timeout: PATIENCE }, address()).await;

@@ -25,7 +25,7 @@ use std::{
 use redb::{Database, Durability, ReadTransaction, ReadableDatabase as _, TableDefinition, WriteTransaction};
 
 use self::pending::Pending;
-use crate::{blocking, format::Stored};
+use crate::format::Stored;
 #[cfg(test)]
 pub(crate) use disk::Disk;
 pub use open::OpenError;
@@ -156,7 +156,7 @@ impl Store {
             self.pending().forget(&pending);
             Ok(answer)
         };
-        blocking(|| self.with(steps))
+        durable::blocking(|| self.with(steps))
     }
 
     fn get<T: Stored>(&self, key: &str) -> io::Result<Option<T>> {

@@ -7,7 +7,7 @@ use std::{net::SocketAddr, path::Path, time::Duration};
 
 use config::TargetGroup;
 use futures_util::future::join_all;
-use ports::{Balancer, Fault, Target, TargetHealth, balancer::as_one};
+use ports::{Balancer, Fault, Target, TargetHealth, balancer::combine_health};
 
 use super::{Aws, registrations::Registrations};
 use crate::cluster::link::Link;
@@ -43,7 +43,7 @@ impl Targets {
         let oldest = told.iter().map(|(_, age)| *age).max().unwrap_or_default();
         let names = self.groups.iter().map(|group| group.name.as_str());
         let named: Vec<_> = names.zip(told.into_iter().map(|(standing, _)| standing)).collect();
-        Ok(Some((as_one(&named), oldest)))
+        Ok(Some((combine_health(&named), oldest)))
     }
 }
 
@@ -61,25 +61,21 @@ impl Balancer for Targets {
         Ok(drain)
     }
 
-    async fn standing(&self, target: &Target) -> Result<TargetHealth, Fault> {
-        self.own.standing(target).await
+    async fn health(&self, target: &Target) -> Result<TargetHealth, Fault> {
+        self.own.health(target).await
     }
 
-    async fn standing_within(
-        &self,
-        target: &Target,
-        age: Duration,
-    ) -> Result<(TargetHealth, Duration), Fault> {
+    async fn health_within(&self, target: &Target, age: Duration) -> Result<(TargetHealth, Duration), Fault> {
         if !age.is_zero()
             && let Some(told) = self.told(target, age).await?
         {
             return Ok(told);
         }
-        self.own.standing_within(target, age).await
+        self.own.health_within(target, age).await
     }
 
-    async fn objection_to_two(&self) -> Result<Option<String>, Fault> {
-        self.own.objection_to_two().await
+    async fn two_targets_obstacle(&self) -> Result<Option<String>, Fault> {
+        self.own.two_targets_obstacle().await
     }
 
     async fn check(&self, target: &Target) -> Result<(), Fault> {

@@ -20,6 +20,10 @@ impl Link {
     ///
     /// # Errors
     /// AWS wants fewer calls: then this host is not to make any of its own.
+    #[cfg_attr(
+        not(feature = "aws"),
+        allow(dead_code, reason = "only AWS has groups that the leader asks about")
+    )]
     pub(crate) async fn standing(
         &self,
         group: &str,

@@ -57,9 +57,6 @@ pub(crate) enum LinkError {
         /// What was heard last.
         last: String,
     },
-    /// This agent is in no cluster yet.
-    #[error("propose to the fleet: this agent is in no cluster yet")]
-    NoCluster,
 }
 
 /// What leads from one agent to the others.

@@ -104,7 +104,7 @@ impl ChannelPoller {
     async fn look(&mut self) -> Result<(), String> {
         let before = self.heard().map(|heard| heard.mark);
         let channel = self.channel().await?;
-        let looked = timeout(LOOK, channel.look(self.tag.as_deref())).await;
+        let looked = timeout(LOOK, channel.poll(self.tag.as_deref())).await;
         match looked
             .map_err(|_| format!("no answer within {} s", LOOK.as_secs()))?
             .map_err(|fault| words(&fault))?

@@ -178,7 +178,7 @@ impl Drainable {
         let unwell = |fault: &Fault| {
             warn!(service = %self.service, error = %Chain(fault), "leave the balancer");
         };
-        let standing = in_time(balancer.standing(target)).await.inspect_err(unwell);
+        let standing = in_time(balancer.health(target)).await.inspect_err(unwell);
         let Ok(standing) = standing else { return Left::Wait };
         let left = notice::Leaving { standing: Some(&standing), ..leaving }.left();
         if left == Left::Deregister {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ports::channel::{Address, NoAddress};
+use ports::channel::{Address, InvalidAddress};
 use toml::Value;
 
 use crate::{
@@ -32,5 +32,5 @@ fn address(value: &Value) -> Result<Address, String> {
     if ADDRESS_LIMIT_BYTES < text.len() {
         return Err(format!("must be at most {ADDRESS_LIMIT_BYTES} bytes long"));
     }
-    text.parse().map_err(|wrong: NoAddress| wrong.to_string())
+    text.parse().map_err(|wrong: InvalidAddress| wrong.to_string())
 }

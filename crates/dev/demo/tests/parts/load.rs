@@ -47,7 +47,7 @@ impl Fleet {
     async fn until(&self, index: usize, wanted: TargetHealth) {
         let target = self.target(index);
         wait_for(&format!("{} to be {wanted:?}", target.host), || async {
-            (self.client.standing(&target).await.unwrap() == wanted).then_some(())
+            (self.client.health(&target).await.unwrap() == wanted).then_some(())
         })
         .await;
     }

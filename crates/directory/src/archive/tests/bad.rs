@@ -66,7 +66,7 @@ async fn a_second_name_is_a_copy() {
     let archive = with(|tar| add(tar, "bin/migrate", EntryType::Link, "bin/serve", b""));
     let release = around.resolve(&around.place.put(archive)).await;
     assert!(release.migrates);
-    around.store.stage(&release, &Progress::unheard()).await.expect("it is staged");
+    around.store.stage(&release, &Progress::ignored()).await.expect("it is staged");
     around.store.verify(&release.id).await.expect("it is whole");
 }
 

@@ -72,7 +72,7 @@ async fn the_digest_of_a_staged_archive_does_not_stand_in_for_its_content() {
     let around = Around::new();
     let archive = empty_files([]);
     let source = around.place.put(archive.clone());
-    around.store.stage(&around.resolve(&source).await, &Progress::unheard()).await.unwrap();
+    around.store.stage(&around.resolve(&source).await, &Progress::ignored()).await.unwrap();
     let forged = source.replace("/web-", "/api-");
     around.place.lock().archives.insert(forged.clone(), vec![0; archive.len()].into());
     assert!(around.refusal(&forged).await.contains("its SHA-256 is"));
@@ -126,7 +126,7 @@ fn fuzzed_archives_are_staged_whole_or_refused_as_invalid() {
         runtime.block_on(async {
             match around.store.resolve(&around.place.put(fuzzed(fuzzer))).await {
                 Ok(release) => {
-                    around.store.stage(&release, &Progress::unheard()).await.unwrap();
+                    around.store.stage(&release, &Progress::ignored()).await.unwrap();
                     around.store.verify(&release.id).await.unwrap();
                 }
                 // A fault would be tried again and again, and blame the host.

@@ -117,7 +117,7 @@ impl World {
     async fn query_standing(&self, ticket: Ticket, age: Duration) -> Event {
         let read = match &self.balancer {
             Some((balancer, target)) => {
-                limited(BALANCER_LIMIT, "ask the balancer", balancer.standing_within(target, age)).await
+                limited(BALANCER_LIMIT, "ask the balancer", balancer.health_within(target, age)).await
             }
             None => Err(headless()),
         };
