@@ -45,7 +45,7 @@ async fn is_as_before(stage: &mut Stage, first: &v1::PushResponse, source: &str,
     let again = stage.push_at(1, source, None).await?.expect_err("a quarantined release is refused");
     assert_eq!(exit_of(&again), Some(5), "{again:?}");
     assert!(again.message().contains(failed) && again.message().contains("quarantined"), "{again:?}");
-    assert!(next_of(&again).is_some_and(|next| next.contains("quarantine lift")), "{again:?}");
+    assert!(next_of(&again).is_some_and(|next| next.contains("quarantine release")), "{again:?}");
     Ok(())
 }
 

@@ -152,7 +152,7 @@ fn next(refusal: &Refusal, service: Option<&ServiceName>) -> Option<String> {
         }
         Refusal::Quarantined { release, .. } => format!(
             "push another release, or allow this one again: \
-             `deployinator quarantine lift {release} --service {of} --reason WHY`"
+             `deployinator quarantine release {release} --service {of} --reason WHY`"
         ),
         Refusal::NothingBefore => "push the release that you want".into(),
         Refusal::Busy { rollout, .. } => {
@@ -213,7 +213,7 @@ mod tests {
         assert_eq!(status.code(), Code::FailedPrecondition);
         assert_eq!(status.message(), "release abc-web-2 is quarantined: exited with code 3");
         assert_eq!(exit_of(&status), Some(Exit::Rejected));
-        assert!(next_of(&status).unwrap().contains("quarantine lift abc-web-2"));
+        assert!(next_of(&status).unwrap().contains("quarantine release abc-web-2"));
     }
 
     #[test]

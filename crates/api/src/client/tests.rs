@@ -87,7 +87,7 @@ async fn a_refusal_is_final_and_keeps_its_next_step() {
     let error = client(&[no.address(), other.address()]).push(push()).await.unwrap_err();
     assert_eq!(error.exit(), Exit::Rejected);
     assert_eq!(error.to_string(), "push /srv/web to web: release abc is quarantined: exited");
-    assert!(error.next().unwrap().contains("quarantine lift abc"));
+    assert!(error.next().unwrap().contains("quarantine release abc"));
     assert!(other.script().pushed.is_empty(), "another agent was asked after a refusal");
 }
 

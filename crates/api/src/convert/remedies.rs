@@ -27,7 +27,7 @@ fn command(remedy: &Remedy) -> String {
             (format!("migration resolve {release} {verdict} --service {service}"), true)
         }
         Remedy::ReleaseQuarantine(release, service) => {
-            (format!("quarantine lift {release} --service {service}"), true)
+            (format!("quarantine release {release} --service {service}"), true)
         }
         Remedy::Sign(release, service) => (format!("sign {release} --service {service} --key FILE"), false),
         Remedy::Admit(host) => (format!("hosts admit {host}"), false),

@@ -60,7 +60,9 @@ pub(crate) fn for_errors(line: &str) -> String {
 
 /// Text for people: short ids, and on a terminal wrapped lines, with each suggested command on its own.
 fn laid_out(text: &str, width: Option<usize>, indent: usize) -> String {
-    paint::copyable(&paint::wrap(&suggested(&ids::shortened(text)), width, indent), width)
+    // Agents suggest the old name, because the command lines of 0.1.0 and 0.2.0 know no other.
+    let text = text.replace("deployinator quarantine release ", "deployinator quarantine lift ");
+    paint::copyable(&paint::wrap(&suggested(&ids::shortened(&text)), width, indent), width)
 }
 
 /// Prints a warning to standard error.
