@@ -51,15 +51,15 @@ impl Archive {
             None => (source, None),
         };
         if is_signed(address) {
-            let words = "its address holds a signature or a token, which expires and would be shown to everybody: let hosts read it without, or with a header from store.headers";
+            let words = "its address contains a signature or a token, which expires and would be visible to all users: use an address without one, and set store.headers if hosts must authenticate";
             return Err(words.to_owned());
         }
         let address: Address = address.parse().map_err(|error| format!("its address {error}"))?;
         let sha256 = match beside {
             Some(digest) => digest_of(digest)
-                .ok_or_else(|| format!("{digest:?} is no SHA-256, which has 64 hexadecimal digits"))?,
+                .ok_or_else(|| format!("{digest:?} is not a SHA-256: expected 64 hexadecimal digits"))?,
             None => in_name(source).ok_or(
-                "its SHA-256 is neither in its name nor given: name it as `deployinator pack` does, or give --sha256",
+                "its SHA-256 is unknown: keep the file name from `deployinator pack`, or pass --sha256",
             )?,
         };
         Ok(Self { address, sha256 })

@@ -29,7 +29,7 @@ fn of(path: &Path) -> Result<Option<Vec<u8>>, Trouble> {
 pub(crate) fn carry(from: &Path, to: &Path) -> Result<(), Trouble> {
     let Some(value) = of(from)? else { return Ok(()) };
     rustix::fs::lsetxattr(to, NAME, &value, XattrFlags::empty())
-        .map_err(|error| Trouble::io("give the file capabilities of its source to", to)(error.into()))
+        .map_err(|error| Trouble::io("copy file capabilities to", to)(error.into()))
 }
 
 /// What is wrong with the capabilities of a release: only root can give them to a copy.

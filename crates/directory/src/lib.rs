@@ -106,7 +106,7 @@ impl Store {
         user: Option<u32>,
     ) -> Result<(), Fault> {
         let (shelf, id, service) = (Arc::clone(&self.shelf), release.clone(), service.clone());
-        let attempted = format!("make the staged {release} ready");
+        let attempted = format!("prepare the staged {release}");
         blocking(&attempted, move || shelf.begin(&id, &service, user)).await
     }
 
@@ -118,7 +118,7 @@ impl Store {
         if release.migrates || !self.shelf.place(&release.id).join("bin/migrate").exists() {
             return Ok(());
         }
-        let why = "it has a bin/migrate, and was pushed as a release without one";
+        let why = "it has a bin/migrate, but was pushed as a release without one";
         Err(Fault::new(FaultKind::Permanent, format!("stage {}", release.id), why))
     }
 

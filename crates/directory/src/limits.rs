@@ -33,9 +33,9 @@ impl Limits {
     /// What is wrong with a tree of this size.
     pub(crate) fn problem(&self, entries: usize, bytes: u64) -> Option<String> {
         if entries > self.entries {
-            return Some(format!("holds more than {} files and directories", self.entries));
+            return Some(format!("contains more than {} files and directories", self.entries));
         }
-        (bytes > self.bytes).then(|| format!("holds more than {}", shown(self.bytes)))
+        (bytes > self.bytes).then(|| format!("contains more than {}", shown(self.bytes)))
     }
 
     /// What is wrong with the disk, for a tree of this size.
@@ -58,7 +58,7 @@ pub(crate) struct Disk {
 impl Disk {
     pub(crate) fn of(folder: &Path) -> Result<Self, Trouble> {
         let disk = rustix::fs::statvfs(folder)
-            .map_err(|error| Trouble::io("ask for the free space of", folder)(error.into()))?;
+            .map_err(|error| Trouble::io("check the free space of", folder)(error.into()))?;
         let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
         Ok(Self { free: bytes(disk.f_bavail), total: bytes(disk.f_blocks) })
     }
@@ -88,8 +88,8 @@ mod tests {
     #[test]
     fn a_limit_may_be_reached_but_not_passed() {
         assert_eq!(SMALL.problem(2, 2048), None);
-        assert_eq!(SMALL.problem(3, 0).unwrap(), "holds more than 2 files and directories");
-        assert_eq!(SMALL.problem(0, 2049).unwrap(), "holds more than 2.0 KiB");
+        assert_eq!(SMALL.problem(3, 0).unwrap(), "contains more than 2 files and directories");
+        assert_eq!(SMALL.problem(0, 2049).unwrap(), "contains more than 2.0 KiB");
     }
 
     #[test]

@@ -48,8 +48,7 @@ fn check_with(
 fn inside(root: &Path, real: &Path, target: &Path) -> Option<&'static str> {
     let into = |target: &Path| target.starts_with(root) || target.starts_with(real);
     let leads_back = into(target) || fs::canonicalize(target).is_ok_and(|target| into(&target));
-    leads_back
-        .then_some("into the directory that is pushed; hosts run a copy of it, so make the link relative")
+    leads_back.then_some("inside the pushed directory; hosts run a copy of it, so make the link relative")
 }
 
 /// What is wrong with a link to what is not here.
@@ -81,7 +80,7 @@ fn within(path: &Path, target: &Path) -> Option<&'static str> {
         }
     }
     (up > depth).then_some(
-        "which leads out of the release, and to another place from the copy that hosts run; link to an absolute path instead",
+        "which points outside the release and would resolve differently in the copy that hosts run; link to an absolute path instead",
     )
 }
 
@@ -102,10 +101,10 @@ mod tests {
             assert_eq!(check(root, &[of(path, Path::new(target))]), Ok(()), "{path} to {target}");
         }
         for (path, target, why) in [
-            ("a", "..", "leads out"),
-            ("a", "../b", "leads out"),
-            ("x/a", "../../b", "leads out"),
-            ("x/a", "./../../b", "leads out"),
+            ("a", "..", "points outside"),
+            ("a", "../b", "points outside"),
+            ("x/a", "../../b", "points outside"),
+            ("x/a", "./../../b", "points outside"),
             ("a", "b/..", "`..` after a name"),
             ("a", "b/../../c", "`..` after a name"),
         ] {

@@ -40,7 +40,7 @@ pub(crate) fn is_worn(place: &Path, listing: &Listing, originals: &Originals) ->
 }
 
 fn lost(place: &Path, listed: &Listed) -> Trouble {
-    let why = format!("{} is not what it was", listed.path.display());
+    let why = format!("{} was modified", listed.path.display());
     Trouble::Tampered { path: place.to_owned(), why }
 }
 
@@ -51,7 +51,7 @@ fn is_whole(place: &Path, listed: &Listed) -> Result<bool, Trouble> {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             return Ok(false);
         }
-        Err(error) => return Err(Trouble::io("look at", path)(error)),
+        Err(error) => return Err(Trouble::io("inspect", path)(error)),
     };
     Ok(match listed.mark {
         Mark::Directory => found.is_dir(),
@@ -93,7 +93,7 @@ pub(crate) fn mend(
         let folder = target.parent().unwrap_or(place);
         while_writable(folder, || {
             set_aside(&target, aside, listed)?;
-            fs::rename(beside, &target).map_err(Trouble::io("put back", &target))
+            fs::rename(beside, &target).map_err(Trouble::io("restore", &target))
         })?;
         if listed.mark != Mark::Link {
             let mode = Permissions::from_mode(listed.mode());
@@ -117,16 +117,16 @@ fn set_aside(target: &Path, aside: &Path, listed: &Listed) -> Result<(), Trouble
     let number: String = hash_of(&listed.path)[..8].iter().map(|byte| format!("{byte:02x}")).collect();
     let folder = aside.join(number);
     write::remove(&folder)?;
-    fs::create_dir_all(&folder).map_err(Trouble::io("make", &folder))?;
+    fs::create_dir_all(&folder).map_err(Trouble::io("create", &folder))?;
     let to = folder.join(target.file_name().unwrap_or_default());
     fs::rename(target, &to).map_err(Trouble::io("move aside", target))?;
-    tracing::warn!(from = %target.display(), to = %to.display(), "what was changed in a staged release is moved aside");
+    tracing::warn!(from = %target.display(), to = %to.display(), "moved a modified file out of a staged release");
     Ok(())
 }
 
 /// An agent that is not root obeys the modes that it has set itself.
 fn while_writable(folder: &Path, work: impl FnOnce() -> Result<(), Trouble>) -> Result<(), Trouble> {
-    let before = fs::metadata(folder).map_err(Trouble::io("look at", folder))?.permissions();
+    let before = fs::metadata(folder).map_err(Trouble::io("inspect", folder))?.permissions();
     let writable = Permissions::from_mode(before.mode() | 0o700);
     fs::set_permissions(folder, writable).map_err(Trouble::io("make writable", folder))?;
     let done = work();

@@ -42,7 +42,7 @@ impl Originals {
                 .recursive(true)
                 .mode(0o700)
                 .create(&below)
-                .map_err(Trouble::io("make", below))?;
+                .map_err(Trouble::io("create", below))?;
         }
         fs::set_permissions(&folder, Permissions::from_mode(0o700)).map_err(Trouble::io("close", &folder))?;
         Ok(Self { folder })
@@ -131,10 +131,10 @@ impl Originals {
     pub(crate) fn put(&self, listed: &Listed, to: &Path) -> Result<(), Trouble> {
         let kept = self.file(&listed.content);
         match listed.mark {
-            Mark::Directory => fs::create_dir(to).map_err(Trouble::io("make", to)),
+            Mark::Directory => fs::create_dir(to).map_err(Trouble::io("create", to)),
             Mark::Link => {
                 let target = fs::read(&kept).map_err(Trouble::io("read", kept))?;
-                symlink(OsString::from_vec(target), to).map_err(Trouble::io("make the link", to))
+                symlink(OsString::from_vec(target), to).map_err(Trouble::io("create the link", to))
             }
             Mark::File | Mark::Program => write::put_file(&kept, listed, to),
         }

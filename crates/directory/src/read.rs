@@ -53,7 +53,7 @@ pub(crate) fn scan_those(
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             return Err(Trouble::Unfit(format!("there is no directory {} on this host", root.display())));
         }
-        Err(error) => return Err(Trouble::io("look at", root)(error)),
+        Err(error) => return Err(Trouble::io("inspect", root)(error)),
     }
     let mut entries = Vec::new();
     let mut bytes = 0_u64;
@@ -80,7 +80,7 @@ pub(crate) fn scan_those(
 
 fn look(root: &Path, path: PathBuf, counts: impl Fn(&Metadata) -> bool) -> Result<Option<Entry>, Trouble> {
     let whole = root.join(&path);
-    let found = fs::symlink_metadata(&whole).map_err(Trouble::io("look at", &whole))?;
+    let found = fs::symlink_metadata(&whole).map_err(Trouble::io("inspect", &whole))?;
     if !counts(&found) {
         return Ok(None);
     }
@@ -101,7 +101,7 @@ fn look(root: &Path, path: PathBuf, counts: impl Fn(&Metadata) -> bool) -> Resul
         };
         let path = path.display();
         return Err(Trouble::Unfit(format!(
-            "{path} is {what}; only files, directories and links are content"
+            "{path} is {what}; only files, directories and links are allowed"
         )));
     };
     let others = others(&kind, found.permissions().mode());
@@ -204,6 +204,6 @@ fn open(path: &Path) -> Result<(File, Metadata), Trouble> {
             _ => Trouble::io("open", path)(error),
         }
     })?;
-    let found = file.metadata().map_err(Trouble::io("look at", path))?;
+    let found = file.metadata().map_err(Trouble::io("inspect", path))?;
     Ok((file, found))
 }

@@ -48,7 +48,7 @@ pub(crate) struct Shelf {
 
 impl Shelf {
     pub(crate) fn open(folder: PathBuf, keep: usize, limits: Limits) -> Result<Self, Trouble> {
-        fs::create_dir_all(&folder).map_err(Trouble::io("make", &folder))?;
+        fs::create_dir_all(&folder).map_err(Trouble::io("create", &folder))?;
         for found in fs::read_dir(&folder).map_err(Trouble::io("list", &folder))? {
             let found = found.map_err(Trouble::io("list", &folder))?;
             if found.file_name().as_encoded_bytes().starts_with(UNFINISHED.as_bytes()) {
@@ -105,7 +105,7 @@ impl Shelf {
             Ok(_) if self.is_folder(id) => (),
             Ok(_) => return Err(Trouble::Tampered { path: place, why: "it is not a directory".into() }),
             Err(error) if error.kind() == ErrorKind::NotFound => return Err(Trouble::NotStaged(place)),
-            Err(error) => return Err(Trouble::io("look at", place)(error)),
+            Err(error) => return Err(Trouble::io("inspect", place)(error)),
         }
         let Some(listing) = self.originals.listing(id)? else {
             return self.recognise(id).map(|_| place);
@@ -131,7 +131,7 @@ impl Shelf {
         let staged = |found: &fs::Metadata| found.is_symlink() || found.permissions().readonly();
         let found = match list(read::scan_those(&place, &self.limits, staged)) {
             Ok(listing) if listing.id() == *id => return Ok(listing),
-            Ok(listing) => format!("its content is {}", listing.id()),
+            Ok(listing) => format!("its content hash is {}", listing.id()),
             Err(Trouble::Unfit(why)) => why,
             Err(trouble) => return Err(trouble),
         };
@@ -174,7 +174,7 @@ impl Shelf {
         self.lend(id, service, user)?;
         if let Err(trouble) = self.date(id, service) {
             // Caches may then show an old page for longer; that is no reason not to serve.
-            tracing::warn!(release = %id, "its files keep their old times: {trouble}");
+            tracing::warn!(release = %id, "failed to update the release's modification times: {trouble}");
         }
         Ok(())
     }
@@ -185,7 +185,7 @@ impl Shelf {
         let beside = self.folder.join(format!("{UNFINISHED}mended"));
         let mended =
             mend::mend(&self.place(id), &listing, &self.originals, &self.originals.aside(id), &beside)?;
-        tracing::warn!(release = %id, ?mended, "put back what was changed in a staged release");
+        tracing::warn!(release = %id, ?mended, "restored modified files in a staged release");
         Ok(())
     }
 
@@ -237,7 +237,7 @@ impl Shelf {
             standing.remove(id);
         }
         if let Err(trouble) = self.tidy(&standing) {
-            tracing::warn!("tidy up after old releases: {trouble}");
+            tracing::warn!("failed to clean up after old releases: {trouble}");
         }
         Ok(removed)
     }

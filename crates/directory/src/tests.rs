@@ -219,21 +219,21 @@ async fn what_cannot_be_copied_is_refused() {
     symlink("../../other", root.join("bin/other")).unwrap();
     let refused = around.refusal(&root).await;
     assert!(
-        refused.starts_with("bin/other is a link to ../../other, which leads out of the release"),
+        refused.starts_with("bin/other is a link to ../../other, which points outside the release"),
         "{refused}"
     );
     fs::remove_file(root.join("bin/other")).unwrap();
 
     let socket = UnixListener::bind(root.join("socket")).unwrap();
     let refused = around.refusal(&root).await;
-    assert_eq!(refused, "socket is a socket; only files, directories and links are content");
+    assert_eq!(refused, "socket is a socket; only files, directories and links are allowed");
     drop(socket);
     fs::remove_file(root.join("socket")).unwrap();
 
     let fifo = rustix::fs::FileType::Fifo;
     rustix::fs::mknodat(rustix::fs::CWD, root.join("pipe"), fifo, rustix::fs::Mode::RUSR, 0).unwrap();
     let refused = around.refusal(&root).await;
-    assert_eq!(refused, "pipe is a pipe; only files, directories and links are content");
+    assert_eq!(refused, "pipe is a pipe; only files, directories and links are allowed");
 }
 
 #[tokio::test]
@@ -241,7 +241,7 @@ async fn devices_are_refused() {
     let around = Around::new().await;
     // Nobody may make devices here, but every system has some.
     let refused = around.refusal(Path::new("/dev")).await;
-    assert!(refused.contains("only files, directories and links are content"), "{refused}");
+    assert!(refused.contains("only files, directories and links are allowed"), "{refused}");
 }
 
 #[tokio::test]
@@ -252,10 +252,10 @@ async fn a_release_has_limits() {
     write(&root, "third", "", 0o644);
     around.resolve(&root).await;
     write(&root, "fourth", "", 0o644);
-    assert_eq!(around.refusal(&root).await, "holds more than 3 files and directories");
+    assert_eq!(around.refusal(&root).await, "contains more than 3 files and directories");
     fs::remove_file(root.join("fourth")).unwrap();
     write(&root, "third", &"x".repeat(100), 0o644);
-    assert_eq!(around.refusal(&root).await, "holds more than 100 bytes");
+    assert_eq!(around.refusal(&root).await, "contains more than 100 bytes");
 }
 
 #[tokio::test]
@@ -277,7 +277,7 @@ async fn a_source_that_is_gone_or_another_one_now_is_not_staged() {
     let (kind, words) = around.stage_fault(&release).await;
     let now = around.resolve(&root).await.id;
     assert_eq!(kind, FaultKind::Permanent);
-    assert!(words.contains(&format!("holds {now} now: it was changed since the push")), "{words}");
+    assert!(words.contains(&format!("now contains {now}: it was changed since the push")), "{words}");
 
     write(&root, "bin/serve", "changed", 0o644);
     let (kind, words) = around.stage_fault(&release).await;

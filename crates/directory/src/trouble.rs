@@ -14,10 +14,10 @@ pub(crate) enum Trouble {
     #[error("{} changed while it was read", .0.display())]
     Changing(PathBuf),
     /// A source that held the release when it was resolved, on some host, holds another one.
-    #[error("{} holds {found} now: it was changed since the push, or differs on this host", path.display())]
+    #[error("{} now contains {found}: it was changed since the push, or differs on this host", path.display())]
     Other { path: PathBuf, found: ReleaseId },
     /// A copy is not what was copied.
-    #[error("the copy in {} came out as {found}", path.display())]
+    #[error("the copy in {} differs from its source: its content hash is {found}", path.display())]
     BadCopy { path: PathBuf, found: ReleaseId },
     /// A staged release is not what was staged.
     #[error("{} was changed after it was staged: {why}", path.display())]
@@ -27,7 +27,7 @@ pub(crate) enum Trouble {
     Unmended { changed: Box<Trouble>, source: Box<Trouble> },
     /// A private file cannot be given to the service that needs it.
     #[error(
-        "{} is private, and the file system below it cannot let user {user} read it: it keeps no access lists; have everybody read the file in the pushed directory, or move agent.state_dir to ext4, XFS or Btrfs",
+        "{} is private, and user {user} cannot be given read access because the file system does not support ACLs; make the file world-readable in the pushed directory, or move agent.state_dir to ext4, XFS or Btrfs",
         path.display()
     )]
     NoAccessLists { path: PathBuf, user: u32 },

@@ -157,6 +157,6 @@ pub(crate) fn date(place: &Path, listing: &Listing, at_secs: i64) -> Result<(), 
     let paths = listing.0.iter().map(|listed| place.join(&listed.path));
     paths.chain([place.to_owned()]).try_for_each(|path: PathBuf| {
         rustix::fs::utimensat(CWD, &path, &times, AtFlags::SYMLINK_NOFOLLOW)
-            .map_err(|error| Trouble::io("set the time of", path)(error.into()))
+            .map_err(|error| Trouble::io("set the modification time of", path)(error.into()))
     })
 }

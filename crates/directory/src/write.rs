@@ -29,18 +29,18 @@ pub(crate) fn copy(
     to: &Path,
     progress: &Progress,
 ) -> Result<Listing, Trouble> {
-    fs::create_dir(to).map_err(Trouble::io("make", to))?;
+    fs::create_dir(to).map_err(Trouble::io("create", to))?;
     let mut listing = Listing::default();
     let mut so_far = StageProgress { bytes: content::bytes(entries), ..StageProgress::default() };
     for entry in entries {
         let target = to.join(&entry.path);
         let content = match &entry.kind {
             Kind::Directory => {
-                fs::create_dir(&target).map_err(Trouble::io("make", target))?;
+                fs::create_dir(&target).map_err(Trouble::io("create", target))?;
                 [0; 32]
             }
             Kind::Link { target: leads_to } => {
-                symlink(leads_to, &target).map_err(Trouble::io("make the link", target))?;
+                symlink(leads_to, &target).map_err(Trouble::io("create the link", target))?;
                 [0; 32]
             }
             Kind::File { .. } => {
@@ -121,7 +121,7 @@ fn make_writable(root: PathBuf) -> Result<(), Trouble> {
             .map_err(Trouble::io("make writable", &folder))?;
         for found in fs::read_dir(&folder).map_err(Trouble::io("list", &folder))? {
             let found = found.map_err(Trouble::io("list", &folder))?;
-            if found.file_type().map_err(Trouble::io("look at", &folder))?.is_dir() {
+            if found.file_type().map_err(Trouble::io("inspect", &folder))?.is_dir() {
                 folders.push(found.path());
             }
         }

@@ -106,7 +106,7 @@ impl Inner {
             answered => answered?,
         };
         let infos = info::path_infos(&json);
-        let mut infos = infos.map_err(|why| unreadable("read what a cache has", why))?;
+        let mut infos = infos.map_err(|why| unreadable("query a cache", why))?;
         Ok(infos.remove(path.as_str()).flatten())
     }
 
@@ -128,7 +128,7 @@ impl Inner {
                     return Err(unfit(format!("there is no executable {place}/serve")));
                 }
                 Programs::Missing => return Err(unfit(format!("there is no {place}"))),
-                Programs::Nowhere => return Err(unfit(format!("{place} is no directory"))),
+                Programs::Nowhere => return Err(unfit(format!("{place} is not a directory"))),
                 Programs::Elsewhere(target) => {
                     let there = place.follow(&self.options.store_dir, &target);
                     place = there.ok_or_else(|| {
@@ -137,7 +137,7 @@ impl Inner {
                 }
             }
         }
-        Err(unfit(format!("bin is more than {LINKS} links away")))
+        Err(unfit(format!("bin is behind more than {LINKS} symbolic links")))
     }
 
     /// What the cache's listing of the path says: a small file beside it, which Nix writes and never reads. Nothing where there is none.
@@ -182,7 +182,7 @@ impl Inner {
         };
         let bin = serde_json::from_str(&json).map_err(|error| error.to_string());
         let programs = bin.and_then(|bin| listing::programs(&bin));
-        programs.map_err(|why| unreadable("read what is in a path", why))
+        programs.map_err(|why| unreadable("list the contents of a path", why))
     }
 }
 

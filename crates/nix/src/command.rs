@@ -38,7 +38,7 @@ pub(crate) enum Failed {
         source: std::io::Error,
     },
     /// It took too long and was killed.
-    #[error("no end within {} s", .0.as_secs())]
+    #[error("timed out after {} s", .0.as_secs())]
     TooLong(Duration),
     /// It ended as it does when something went wrong.
     #[error("{}", self.complaint())]
@@ -49,7 +49,7 @@ pub(crate) enum Failed {
         said: Vec<String>,
     },
     /// It said something that this build cannot read.
-    #[error("its answer cannot be read: {0}")]
+    #[error("its output cannot be parsed: {0}")]
     Unreadable(String),
 }
 

@@ -21,6 +21,6 @@ fn can_start(program: &Path) -> Result<bool, Trouble> {
     match fs::metadata(program) {
         Ok(found) => Ok(found.is_file() && found.permissions().mode() & 0o111 != 0),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(false),
-        Err(error) => Err(Trouble::io("look at", program)(error)),
+        Err(error) => Err(Trouble::io("inspect", program)(error)),
     }
 }

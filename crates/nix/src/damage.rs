@@ -41,21 +41,20 @@ impl Inner {
     pub(crate) async fn mend(&self, paths: &[String]) -> Result<(), Trouble> {
         let damaged = self.damaged(paths).await?;
         for path in &damaged {
-            tracing::warn!(%path, "a store path was changed behind Nix's back; it is fetched again");
+            tracing::warn!(%path, "a store path was modified outside Nix; fetching it again");
             let ask = Ask::store(FETCH).args(["--realise", "--repair", path.as_str()]);
             if let Err(Trouble::Nix { source, .. }) = self.nix.answer(self.fetching(ask)).await {
                 if source.said().iter().any(|line| line.contains("repairing is not allowed")) {
                     return Err(Trouble::MayNotRepair { path: path.clone() });
                 }
-                let why = format!("it was changed behind Nix's back, and cannot be fetched again: {source}");
+                let why = format!("it was modified outside Nix and cannot be fetched again: {source}");
                 return Err(Trouble::Damaged { path: path.clone(), why });
             }
         }
         match self.damaged(&damaged).await?.first() {
             None => Ok(()),
             Some(path) => {
-                let why =
-                    "it was changed behind Nix's back, and is so still after it was fetched again".into();
+                let why = "it was modified outside Nix, and fetching it again did not repair it".into();
                 Err(Trouble::Damaged { path: path.clone(), why })
             }
         }

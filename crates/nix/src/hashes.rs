@@ -24,7 +24,7 @@ impl Store {
             return Err(Fault::new(
                 ports::FaultKind::Transient,
                 attempted,
-                "Nix did not name one for each path",
+                "Nix did not return a hash for every path",
             ));
         }
         Ok(paths.iter().zip(hashes.lines()).map(|(path, hash)| format!("{path} {hash}\n")).collect())

@@ -138,7 +138,7 @@ impl Store {
         let attempted = format!("open the roots in {}", options.roots_dir.display());
         let open = || -> Result<Roots, Trouble> {
             let cache = &options.cache_dir;
-            std::fs::create_dir_all(cache).map_err(Trouble::io("make", cache))?;
+            std::fs::create_dir_all(cache).map_err(Trouble::io("create", cache))?;
             Roots::open(options.roots_dir.clone())
         };
         let roots = open().map_err(|trouble| trouble.into_fault(&attempted))?;

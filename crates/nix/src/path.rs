@@ -31,7 +31,7 @@ impl StorePath {
         };
         if let Some((first, _)) = base.split_once('/') {
             return Err(match check_base(first) {
-                Ok(()) => format!("is something inside a store path; push {dir}/{first} itself"),
+                Ok(()) => format!("is inside a store path; push {dir}/{first} itself"),
                 Err(problem) => problem,
             });
         }
@@ -76,12 +76,15 @@ fn check_base(base: &str) -> Result<(), String> {
         return Err(format!("is not a store path: {base:?} is not HASH-NAME"));
     };
     if hash.len() != HASH_LETTERS {
-        return Err(format!("is not a store path: its hash has {} letters, not {HASH_LETTERS}", hash.len()));
+        return Err(format!(
+            "is not a store path: its hash has {} characters, not {HASH_LETTERS}",
+            hash.len()
+        ));
     }
     if let Some(other) =
         hash.chars().find(|letter| !letter.is_ascii() || !ALPHABET.contains(&(*letter as u8)))
     {
-        return Err(format!("is not a store path: {other:?} is no letter of a hash"));
+        return Err(format!("is not a store path: {other:?} is not valid in a hash"));
     }
     let fits = (1..=NAME_LETTERS).contains(&name.len())
         && !name.starts_with('.')
@@ -92,7 +95,7 @@ fn check_base(base: &str) -> Result<(), String> {
         ));
     }
     if Path::new(name).extension().is_some_and(|extension| extension == "drv") {
-        return Err("is a derivation, which says how something is built; push what it builds".into());
+        return Err("is a derivation; build it and push its output".into());
     }
     Ok(())
 }
@@ -136,14 +139,14 @@ mod tests {
             ),
             ("/nix/store/../etc/passwd".to_owned(), "\"..\" is not HASH-NAME"),
             ("/nix/store/".to_owned(), "\"\" is not HASH-NAME"),
-            (format!("/nix/store/{bad_letter}-web"), "'e' is no letter of a hash"),
-            (format!("/nix/store/{short}-web"), "its hash has 31 letters, not 32"),
+            (format!("/nix/store/{bad_letter}-web"), "'e' is not valid in a hash"),
+            (format!("/nix/store/{short}-web"), "its hash has 31 characters, not 32"),
             (format!("/nix/store/{HASH}-"), "1 to 211 letters"),
             (format!("/nix/store/{HASH}-.web"), "no leading dot"),
             (format!("/nix/store/{HASH}-w b"), "1 to 211 letters"),
-            (format!("/nix/store/{}-web", "ä".repeat(16)), "'ä' is no letter"),
+            (format!("/nix/store/{}-web", "ä".repeat(16)), "'ä' is not valid"),
             (format!("/nix/store/{HASH}-{}", "n".repeat(212)), "1 to 211 letters"),
-            (format!("/nix/store/{HASH}-web.drv"), "push what it builds"),
+            (format!("/nix/store/{HASH}-web.drv"), "push its output"),
         ] {
             let problem = parse(&text).expect_err(&text);
             assert!(problem.contains(expected), "{text}: {problem}");

@@ -22,7 +22,7 @@ pub(crate) struct Roots {
 
 impl Roots {
     pub(crate) fn open(folder: PathBuf) -> Result<Self, Trouble> {
-        fs::create_dir_all(&folder).map_err(Trouble::io("make", &folder))?;
+        fs::create_dir_all(&folder).map_err(Trouble::io("create", &folder))?;
         Ok(Self { folder, changed: Mutex::default() })
     }
 

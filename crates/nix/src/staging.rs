@@ -80,7 +80,7 @@ impl Inner {
         let store = self.options.store_dir.ancestors().find(|dir| dir.exists());
         let store = store.unwrap_or(&self.options.store_dir);
         let disk = rustix::fs::statvfs(store)
-            .map_err(|error| Trouble::io("ask for the free space of", store)(error.into()))?;
+            .map_err(|error| Trouble::io("check the free space of", store)(error.into()))?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
         let needed = plan.unpacked_bytes.saturating_add(self.options.reserve_bytes);
         if needed <= free {
@@ -123,7 +123,7 @@ impl Inner {
             });
             match ran.await {
                 Err(Trouble::Nix { source, .. }) if !last && tripped(&source) => {
-                    tracing::warn!(%path, why = %source, "Nix tripped over itself; once more");
+                    tracing::warn!(%path, why = %source, "Nix crashed or had a database error; retrying");
                 }
                 Err(trouble) => return Err(trouble),
                 Ok(_) => {
@@ -160,7 +160,7 @@ impl Inner {
     async fn explain(&self, path: &StorePath, plan: &Plan, trouble: Trouble) -> Trouble {
         let Trouble::Nix { source, .. } = &trouble else { return trouble };
         if source.said().iter().any(|line| line.contains("No space left on device")) {
-            return Trouble::no_space(&self.options.store_dir, "became full while it was fetched".into());
+            return Trouble::no_space(&self.options.store_dir, "ran out of space during the fetch".into());
         }
         if let Some(said) = source.said().iter().find(|line| self.is_refused(line)) {
             return Trouble::NotATrustedUser { said: said.clone() };
@@ -223,12 +223,12 @@ impl Inner {
                 Some(damaged) if damaged == path.as_str() => {
                     Err(gone("it was changed after it was staged".into()))
                 }
-                Some(damaged) => Err(gone(format!("{damaged}, which it needs, was changed"))),
+                Some(damaged) => Err(gone(format!("its dependency {damaged} was changed"))),
             },
             Err(Trouble::Nix { source: Failed::Ended { said, .. }, .. })
                 if said.iter().any(|line| line.contains("is not valid")) =>
             {
-                Err(gone("Nix does not have it any more".into()))
+                Err(gone("it is missing from the Nix store".into()))
             }
             Err(trouble) => Err(trouble),
         };
@@ -259,12 +259,12 @@ impl Inner {
             Ok(paths) => {
                 if let Err(trouble) = self.delete(&paths).await {
                     let error = ports::fault::Chain(&trouble).to_string();
-                    tracing::warn!(%error, "old store paths are left to nix-collect-garbage");
+                    tracing::warn!(%error, "failed to delete old store paths; leaving them to nix-collect-garbage");
                 }
             }
             Err(trouble) => {
                 let error = ports::fault::Chain(&trouble).to_string();
-                tracing::warn!(%error, "old store paths are left to nix-collect-garbage");
+                tracing::warn!(%error, "failed to delete old store paths; leaving them to nix-collect-garbage");
             }
         }
         Ok(removed)
@@ -293,7 +293,7 @@ impl Inner {
         if dead.is_empty() {
             return Ok(());
         }
-        tracing::info!(paths = dead.len(), "deletes store paths that only old releases needed");
+        tracing::info!(paths = dead.len(), "deleting store paths that only old releases needed");
         self.nix.answer(Ask::store(SWEEP).args(["--delete"]).args(dead)).await.map(drop)
     }
 }

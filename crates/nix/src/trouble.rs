@@ -28,27 +28,27 @@ pub(crate) enum Trouble {
     Unfit { path: String, problem: String },
     /// It was pushed as something that it is not.
     #[error(
-        "{path} {}, and was pushed as a release {}: the cache that was asked at the push told another story; push it again",
+        "{path} {}, but was pushed as a release {}: the cache reported different contents at the time of the push; push it again",
         if *.migrates { "has a bin/migrate" } else { "has no bin/migrate" },
         if *.migrates { "without one" } else { "with one" }
     )]
     OtherStory { path: String, migrates: bool },
     /// Every cache that was asked answered, and none has it.
     #[error(
-        "{path} is in no cache that this host asks ({}): publish it there with all that it needs; if it is there, the cache denies this host access",
+        "{path} is not in any cache that this host uses ({}): publish it there with its closure; if it is already there, check that this host has access to the cache",
         words::list(asked)
     )]
     NotInCache { path: String, asked: Vec<String> },
     /// There is nobody to ask.
     #[error(
-        "{path} is not in this host's store, and this host asks no cache: set store.substituters, or Nix's own substituters"
+        "{path} is not in this host's store, and no cache is configured: set store.substituters, or Nix's own substituters"
     )]
     NoCaches { path: String },
     /// Those that answered do not have it, and not all answered.
-    #[error("{path} is in no cache that answered, and {}", silences(silent))]
+    #[error("{path} is not in any reachable cache, and {}", silences(silent))]
     Unreachable { path: String, silent: Vec<Silent> },
     /// A cache has it, and stopped in the middle of it.
-    #[error("{path} was not fetched to its end: {why}")]
+    #[error("the download of {path} was interrupted: {why}")]
     CutShort { path: String, why: String },
     /// Nobody who is trusted has signed it.
     #[error(
@@ -59,26 +59,26 @@ pub(crate) enum Trouble {
     NotSigned { path: String, signatures: Vec<String>, keys: Vec<String> },
     /// A cache sent neither the listing nor all of the path.
     #[error(
-        "look at {place} in {cache}, which gave no listing of it: publish with `write-nar-listing=true`, so that the whole release need not be read"
+        "inspect {place} in {cache}, which has no listing for it: publish with `write-nar-listing=true` to avoid downloading the whole release"
     )]
     NotListed { place: String, cache: String, source: Failed },
     /// The daemon goes by what a cache said a while ago.
     #[error(
-        "{path} is in a cache by now, but Nix's daemon remembers for up to an hour that it was not: add the user that the agent runs as to trusted-users in the daemon's nix.conf, or set narinfo-cache-negative-ttl = 0 there"
+        "{path} is in a cache now, but the Nix daemon remembers a failed lookup for up to an hour: add the agent's user to trusted-users in the daemon's nix.conf, or set narinfo-cache-negative-ttl = 0 there"
     )]
     Remembered { path: String },
     /// The daemon asks and trusts only whom it is configured for.
     #[error(
-        "Nix's daemon does not take store.substituters and store.trusted_public_keys from the user that the agent runs as: add that user to trusted-users in the daemon's nix.conf, or configure caches and keys there ({said})"
+        "the Nix daemon ignores store.substituters and store.trusted_public_keys from the agent's user: add that user to trusted-users in the daemon's nix.conf, or configure caches and keys there ({said})"
     )]
     NotATrustedUser { said: String },
     /// The daemon repairs only for whom it is configured for.
     #[error(
-        "{path} is damaged, and Nix's daemon repairs nothing for the user that the agent runs as: add that user to trusted-users in the daemon's nix.conf, or run `nix-store --repair-path {path}` as root"
+        "{path} is damaged, and the Nix daemon does not allow the agent's user to repair it: add that user to trusted-users in the daemon's nix.conf, or run `nix-store --repair-path {path}` as root"
     )]
     MayNotRepair { path: String },
     /// The disk is too full.
-    #[error("{} {problem}: free some, with nix-collect-garbage for one", path.display())]
+    #[error("{} {problem}: free up space, for example with nix-collect-garbage", path.display())]
     NoSpace { path: PathBuf, problem: String },
     /// What is staged is not what was staged.
     #[error("{path} is damaged: {why}")]
@@ -93,7 +93,7 @@ pub(crate) enum Trouble {
     )]
     NixMissing { looked: Vec<String> },
     /// It cannot do what is needed.
-    #[error("{} is Nix {found}, and 2.8 is the oldest that can be used", program.display())]
+    #[error("{} is Nix {found}; 2.8 or later is required", program.display())]
     NixTooOld { program: PathBuf, found: String },
     /// Nix said no, and nobody knows better why.
     #[error("{doing}")]
@@ -104,7 +104,7 @@ pub(crate) enum Trouble {
 }
 
 fn silences(silent: &[Silent]) -> String {
-    let each = silent.iter().map(|silent| format!("{} gave no answer ({})", silent.cache, silent.why));
+    let each = silent.iter().map(|silent| format!("{} did not answer ({})", silent.cache, silent.why));
     each.collect::<Vec<_>>().join(", ")
 }
 

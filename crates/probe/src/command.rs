@@ -42,7 +42,7 @@ impl Runner {
     /// Runs `argv`, and says how it ended. Asked while another one runs, it waits for the end of that.
     pub(crate) async fn run(&self, argv: &[String], timeout: Duration) -> Result<(), ProbeFailure> {
         let [program, arguments @ ..] = argv else {
-            return Err(ProbeFailure::NotRun("no program was named".into()));
+            return Err(ProbeFailure::NotRun("the command is empty".into()));
         };
         let _turn = self.turn.lock().await;
         let failed = |why: String| ProbeFailure::NotRun(format!("run {program}: {why}"));
@@ -60,7 +60,7 @@ impl Runner {
             // Gone before the next one begins, as far as that can be waited for.
             let _ = time::timeout(GONE_LIMIT, group.ended()).await;
             return Err(ProbeFailure::Failed(format!(
-                "{program} did not end within {}{}",
+                "{program} did not exit within {}{}",
                 shown(timeout),
                 output.last_words()
             )));
@@ -105,7 +105,7 @@ struct Group {
 impl Group {
     fn new(child: Child) -> io::Result<Self> {
         let head = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
-        let head = head.ok_or_else(|| io::Error::other("the system gave it no process id"))?;
+        let head = head.ok_or_else(|| io::Error::other("it has no process id"))?;
         Ok(Self { head, child: Some(child) })
     }
 
@@ -129,7 +129,8 @@ impl Group {
 
     /// Takes the exit status of a program that has ended.
     fn reap(&mut self) -> io::Result<ExitStatus> {
-        let mut child = self.child.take().ok_or_else(|| io::Error::other("its end was taken before"))?;
+        let mut child =
+            self.child.take().ok_or_else(|| io::Error::other("its exit status was already collected"))?;
         child.wait()
     }
 }
@@ -200,14 +201,14 @@ fn how(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exited with code {code}"),
         (None, Some(signal)) => format!("was killed by signal {signal}"),
-        (None, None) => "ended, and nobody saw how".to_owned(),
+        (None, None) => "exited with an unknown status".to_owned(),
     }
 }
 
 fn why(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::NotFound => "there is no such program".to_owned(),
-        io::ErrorKind::PermissionDenied => "it may not be executed".to_owned(),
+        io::ErrorKind::PermissionDenied => "permission denied".to_owned(),
         _ => error.to_string(),
     }
 }

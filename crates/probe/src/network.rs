@@ -166,7 +166,7 @@ fn request(
 ) -> Result<Request<Empty<Bytes>>, ProbeFailure> {
     let invalid = |error: &dyn std::fmt::Display| ProbeFailure::Failed(format!("GET {path}: {error}"));
     if !path.starts_with('/') {
-        return Err(invalid(&"a path starts with `/`"));
+        return Err(invalid(&"the path must start with `/`"));
     }
     let mut request = Request::get(path).body(Empty::new()).map_err(|error| invalid(&error))?;
     let sent = request.headers_mut();
@@ -187,13 +187,13 @@ fn no_connection(timeout: Duration) -> ProbeFailure {
 
 fn why(error: &hyper::Error) -> String {
     if error.is_incomplete_message() || error.is_canceled() || error.is_closed() {
-        return "the connection was closed before an answer".into();
+        return "the connection was closed before a response".into();
     }
     if error.is_parse_too_large() {
-        return "the answer's header is too long".into();
+        return "the response header is too long".into();
     }
     if error.is_parse() {
-        return "the answer is not HTTP".into();
+        return "the response is not HTTP".into();
     }
     let source = std::error::Error::source(error).and_then(|source| source.downcast_ref::<io::Error>());
     source.map_or_else(|| error.to_string(), reason)

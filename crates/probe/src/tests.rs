@@ -139,9 +139,9 @@ async fn every_failure_has_words_for_people() {
     for (answer, words) in [
         ("HTTP/1.1 503 Service Unavailable\r\n\r\n", "GET /healthz answered 503"),
         ("HTTP/1.1 302 Found\r\nlocation: /elsewhere\r\n\r\n", "GET /healthz answered 302"),
-        ("", "GET /healthz: the connection was closed before an answer"),
-        ("HTTP/1.1 20", "GET /healthz: the connection was closed before an answer"),
-        ("SSH-2.0-OpenSSH_9.9\r\n", "GET /healthz: the answer is not HTTP"),
+        ("", "GET /healthz: the connection was closed before a response"),
+        ("HTTP/1.1 20", "GET /healthz: the connection was closed before a response"),
+        ("SSH-2.0-OpenSSH_9.9\r\n", "GET /healthz: the response is not HTTP"),
     ] {
         let mut service = service(Some(answer)).await;
         let probed = probe(&http("/healthz", PATIENCE), service.address).await;

@@ -13,17 +13,17 @@ use crate::{Machine, NodeId, types::Types};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// Not taken: another node leads, or none does at the moment. Ask that one.
-    #[error("propose: this node does not lead; {}", whereabouts(leader.as_ref()))]
+    #[error("propose: this node is not the leader; {}", whereabouts(leader.as_ref()))]
     NotLeader {
         /// The leader, if this node knows it.
         leader: Option<(NodeId, SocketAddr)>,
     },
     /// Not taken: this node leads, but has not heard from a majority for too long.
-    #[error("propose: no majority of the voters answers this leader")]
+    #[error("propose: this leader cannot reach a majority of the voters")]
     NoQuorum,
     /// Taken, and not seen committed: it may commit still, or never. Only asking again for the same thing, in a way
     /// that the machine recognises, makes it certain.
-    #[error("propose: not seen committed within {within:?}, but it may commit still")]
+    #[error("propose: not confirmed within {within:?}, but it may still commit")]
     Unknown {
         /// How long was waited.
         within: Duration,
@@ -35,7 +35,7 @@ pub enum ProposeError {
         reason: String,
     },
     /// This node stopped while it was asked. It may have sent the command to the others before, who commit it then, or never.
-    #[error("propose: this node stopped meanwhile ({reason}), but it may commit still")]
+    #[error("propose: this node stopped during the proposal ({reason}), but it may still commit")]
     StoppedMeanwhile {
         /// Why.
         reason: String,
@@ -54,7 +54,9 @@ impl ProposeError {
 }
 
 fn whereabouts(leader: Option<&(NodeId, SocketAddr)>) -> String {
-    leader.map_or("no leader is known".to_owned(), |(node, address)| format!("{node} at {address} does"))
+    leader.map_or("no leader is known".to_owned(), |(node, address)| {
+        format!("the leader is {node} at {address}")
+    })
 }
 
 /// Why the members were not changed.
@@ -64,7 +66,7 @@ pub enum ChangeError {
     #[error("change members")]
     Propose(#[from] ProposeError),
     /// Another change is not complete yet.
-    #[error("change members: another change is under way")]
+    #[error("change members: another change is in progress")]
     InProgress,
     /// The group must keep a voter.
     #[error("change members: no voter would be left")]
@@ -82,7 +84,7 @@ pub enum ChangeError {
         node: NodeId,
     },
     /// A node that is to vote did not get the log in time. Nothing was changed.
-    #[error("make {node} a voter: it lacked {lag} entries after {within:?}")]
+    #[error("make {node} a voter: it was still {lag} entries behind after {within:?}")]
     NotCaughtUp {
         /// The node.
         node: NodeId,
@@ -101,10 +103,10 @@ fn list(nodes: &BTreeSet<NodeId>) -> String {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BootstrapError {
     /// This node is in a group already.
-    #[error("bootstrap: this node is in a group already")]
+    #[error("bootstrap: this node is already in a cluster")]
     Initialised,
     /// The list of members lacks this node.
-    #[error("bootstrap: the list of members lacks this node, {node}")]
+    #[error("bootstrap: the list of members does not include this node, {node}")]
     NotAMember {
         /// This node.
         node: NodeId,
@@ -121,10 +123,10 @@ pub enum BootstrapError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
     /// This node does not lead.
-    #[error("hand over leadership: this node does not lead")]
+    #[error("hand over leadership: this node is not the leader")]
     NotLeader,
     /// There is no other voter, or none that answered lately.
-    #[error("hand over leadership: no other voter answers")]
+    #[error("hand over leadership: no other voter is reachable")]
     NoSuccessor,
     /// The successor did not take over in time.
     #[error("hand over leadership: {to} did not take over within {within:?}")]

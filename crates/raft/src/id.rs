@@ -42,7 +42,7 @@ impl TryFrom<String> for NodeId {
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'))
         {
-            "may hold only letters, digits, `-`, `_` and `.`"
+            "may contain only letters, digits, `-`, `_` and `.`"
         } else {
             return Ok(Self(value));
         };

@@ -73,7 +73,7 @@ impl<M: Machine> Line<M> {
 fn unsaid<M: Machine>(peers: &Peers) -> Result<(), Unreachable<Types<M>>> {
     if peers.leader_is_silent() {
         return Err(Unreachable::from_string(
-            "not said: no quorum was heard of, and the others are to elect",
+            "not sent: this leader has lost its quorum and pauses so that the others can elect a new one",
         ));
     }
     Ok(())
@@ -170,7 +170,7 @@ impl<M: Machine> Line<M> {
                 return Ok(SnapshotResponse::new(vote.into()));
             }
             if held_bytes != sent {
-                return Err(Unreachable::from_string("another snapshot was begun meanwhile").into());
+                return Err(Unreachable::from_string("another snapshot transfer has started").into());
             }
         }
         unsaid(&self.peers)?;

@@ -234,7 +234,7 @@ impl<M: Machine> Node<M> {
         if leads && !self.inner.stopping.swap(true, Ordering::AcqRel) {
             // Whether it worked or not, the others elect a leader; this only saves them the wait.
             if let Err(error) = self.transfer_leadership(self.inner.timers.election_max).await {
-                tracing::info!(node = %self.inner.node, %error, "stopping as leader");
+                tracing::info!(node = %self.inner.node, %error, "stopping without handing over leadership");
             }
         }
         self.halt().await;

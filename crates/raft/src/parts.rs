@@ -149,7 +149,7 @@ async fn forget<V>(place: Weak<Mutex<Place<V>>>, which: u64, patience: Duration)
         let Some(arrived) = place.arrived.as_ref().filter(|_| begun == which) else { return };
         until = arrived.touched + patience;
         if until <= Instant::now() {
-            tracing::info!(of = %arrived.announced.of, "a snapshot was broken off on its way here");
+            tracing::info!(of = %arrived.announced.of, "an incoming snapshot transfer was interrupted");
             place.arrived = None;
             return;
         }

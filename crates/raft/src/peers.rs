@@ -91,14 +91,14 @@ impl Peers {
         let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
         let Err(error) = answered else {
             if let Some((since, true)) = lines.silent.remove(to) {
-                tracing::info!(peer = %to, after_s = since.elapsed().as_secs(), "a peer answers again");
+                tracing::info!(peer = %to, after_s = since.elapsed().as_secs(), "a peer is reachable again");
             }
             return;
         };
         let (since, told) = lines.silent.entry(to.clone()).or_insert((Instant::now(), false));
         if !*told && self.timers.election_max <= since.elapsed() {
             *told = true;
-            tracing::warn!(peer = %to, %error, "a peer does not answer");
+            tracing::warn!(peer = %to, %error, "a peer is unreachable");
         }
     }
 

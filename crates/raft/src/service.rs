@@ -156,7 +156,7 @@ fn state_of<M: Machine>(request: &PeerRequest, upto: Option<&LogId<M>>) -> Strin
 fn refusal(request: &PeerRequest, not_taken: &NotTaken) -> Status {
     let PeerRequest { from, .. } = request;
     if !matches!(not_taken, NotTaken::Missing | NotTaken::Deposed) {
-        tracing::warn!(%from, why = %not_taken, "a snapshot is not taken");
+        tracing::warn!(%from, why = %not_taken, "rejected a snapshot");
     }
     Status::failed_precondition(format!("take a snapshot of node {from}: {not_taken}"))
 }

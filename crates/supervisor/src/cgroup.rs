@@ -56,16 +56,16 @@ pub struct Delegation {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoCgroups {
     /// The system has none of version 2.
-    #[error("this system has no cgroups of version 2")]
+    #[error("this system does not have cgroup v2")]
     Missing,
     /// The controllers belong to version 1.
-    #[error("the cgroups of version 2 of this system, at {mount}, have no controllers: version 1 has them", mount = mount.display())]
+    #[error("cgroup v2 at {mount} has no controllers: they are bound to cgroup v1", mount = mount.display())]
     Bare {
         /// Where they are.
         mount: PathBuf,
     },
     /// The agent's own cgroup was not handed over to it.
-    #[error("the agent's cgroup {path} is not its own to divide; {ADVICE}", path = path.display())]
+    #[error("the agent's cgroup {path} is not delegated to it; {ADVICE}", path = path.display())]
     NotDelegated {
         /// The agent's own, below the root of the tree.
         path: PathBuf,
@@ -164,7 +164,7 @@ pub fn enforceable(limits: &Limits, found: Result<&Delegation, &NoCgroups>) -> (
     }
     let verb = if lost.len() == 1 { "is" } else { "are" };
     let why: Vec<String> = why.into_iter().collect();
-    (kept, Some(format!("{} {verb} not kept: {}", lost.join(" and "), why.join("; "))))
+    (kept, Some(format!("{} {verb} not enforced: {}", lost.join(" and "), why.join("; "))))
 }
 
 /// Where cgroups of version 2 are.

@@ -108,8 +108,7 @@ impl KeeperClient {
             Reply::Observed(observation) => Ok(*observation),
             reply if reply.is_unknown() => {
                 let problem = format!(
-                    "the keeper is of an earlier build, and cannot run a program as the configuration asks; it is \
-                     replaced when the service is started next: deployinator restart {}",
+                    "the keeper is from an earlier build and does not support this configuration; it is replaced at the next start of the service: deployinator restart {}",
                     self.options.service
                 );
                 Err(self.fault(kind, attempted, io::Error::new(io::ErrorKind::Unsupported, problem)))
@@ -172,7 +171,7 @@ impl KeeperClient {
             Reply::Observed(_) | Reply::Tail(_) | Reply::Leaving => self.fault(
                 FaultKind::Permanent,
                 attempted,
-                io::Error::other("the answer is of another request"),
+                io::Error::other("the reply belongs to a different request"),
             ),
         }
     }

@@ -77,7 +77,7 @@ fn text(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     file.take(FILE_LIMIT_BYTES + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > FILE_LIMIT_BYTES {
-        return Err(io::Error::other(format!("it is longer than {FILE_LIMIT_BYTES} bytes")));
+        return Err(io::Error::other(format!("it is larger than {FILE_LIMIT_BYTES} bytes")));
     }
     model::text::decode(&bytes).map_err(io::Error::other)
 }
@@ -123,7 +123,7 @@ impl Reader<'_> {
             match self.next() {
                 Some('=') => break,
                 Some('\n') | None => {
-                    return Err((line, "holds no `=`; write NAME=VALUE, or # before a comment".to_owned()));
+                    return Err((line, "has no `=`; write NAME=VALUE, or # before a comment".to_owned()));
                 }
                 Some(c) => name.push(c),
             }
@@ -132,7 +132,7 @@ impl Reader<'_> {
         check_name(name).map_err(|problem| (line, problem))?;
         let value = self.value(line)?;
         if value.contains('\0') {
-            return Err((line, "must not hold a zero byte".to_owned()));
+            return Err((line, "must not contain a NUL byte".to_owned()));
         }
         Ok(Some((name.to_owned(), value)))
     }
@@ -180,7 +180,7 @@ impl Reader<'_> {
         let mut value = String::new();
         loop {
             match self.next() {
-                None => return Err((line, format!("the quote {quote} that begins here does not end"))),
+                None => return Err((line, format!("the quote {quote} opened here is not closed"))),
                 Some(c) if c == quote => return Ok(value),
                 Some('\\') if quote == '"' => match self.next() {
                     Some('\n') | None => (),
@@ -199,7 +199,7 @@ impl Reader<'_> {
             match c {
                 '\n' => return Ok(()),
                 c if c.is_whitespace() => (),
-                _ => return Err((line, "holds something after the closing quote".to_owned())),
+                _ => return Err((line, "has text after the closing quote".to_owned())),
             }
         }
         Ok(())
@@ -211,8 +211,7 @@ fn check_name(name: &str) -> Result<(), String> {
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
     if !fits {
         return Err(
-            "the name before `=` may hold only letters, digits and `_`, starts with no digit, and has no \
-                    `export` before it"
+            "the name before `=` may contain only letters, digits and `_`, must not start with a digit, and must not be preceded by `export`"
                 .to_owned(),
         );
     }

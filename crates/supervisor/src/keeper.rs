@@ -65,16 +65,16 @@ pub enum KeeperError {
         source: io::Error,
     },
     /// Another keeper runs there.
-    #[error("another keeper holds {path}", path = path.display())]
+    #[error("another keeper has locked {path}", path = path.display())]
     Held {
         /// The directory.
         path: PathBuf,
     },
     /// What an earlier keeper wrote cannot be used.
-    #[error("read what the last keeper knew")]
+    #[error("read the previous keeper's record")]
     Record(#[from] RecordError),
     /// What an earlier keeper left running cannot be adopted.
-    #[error("adopt what the last keeper left")]
+    #[error("adopt the previous keeper's processes")]
     Adopt(#[source] io::Error),
     /// No event can be waited for.
     #[error("wait for events")]
@@ -134,7 +134,7 @@ async fn keep(dir: &Path, lock: &File) -> Result<(), KeeperError> {
     keeper.mind(&door.path());
     let desk = Desk::new(events, keeper.watch(), keeper.log_limit());
     let mut attending = tokio::spawn(desk::attend_all(listener, desk.clone(), clients.clone()));
-    tracing::info!(pid = std::process::id(), dir = %dir.display(), "keeper up");
+    tracing::info!(pid = std::process::id(), dir = %dir.display(), "keeper started");
     while !keeper.is_done() {
         tokio::select! {
             _ = terminated.recv() => {
@@ -162,12 +162,12 @@ async fn keep(dir: &Path, lock: &File) -> Result<(), KeeperError> {
         match door.mend() {
             Ok(None) => (),
             Ok(Some(listener)) => {
-                tracing::warn!(path = %door.path().display(), "the socket was removed, and is made anew");
+                tracing::warn!(path = %door.path().display(), "the socket was removed; recreating it");
                 keeper.mind(&door.path());
                 attending.abort();
                 attending = tokio::spawn(desk::attend_all(listener, desk.clone(), clients.clone()));
             }
-            Err(error) => tracing::warn!(%error, "make the socket anew"),
+            Err(error) => tracing::warn!(%error, "failed to recreate the socket"),
         }
     }
     door.close();
@@ -176,7 +176,7 @@ async fn keep(dir: &Path, lock: &File) -> Result<(), KeeperError> {
     drop(keeper);
     drop(happened);
     clients.gone_within(FAREWELL).await;
-    tracing::info!("keeper gone");
+    tracing::info!("keeper exiting");
     Ok(())
 }
 

@@ -81,7 +81,7 @@ impl Drop for Borne {
     fn drop(&mut self) {
         for (resource, before) in self.before.drain(..) {
             if let Err(error) = setrlimit(resource, before) {
-                tracing::error!(%error, ?resource, "lay a limit aside");
+                tracing::error!(%error, ?resource, "failed to restore the keeper's own resource limit");
             }
         }
     }

@@ -60,9 +60,7 @@ pub(crate) fn stat(pid: u32) -> io::Result<Option<Stat>> {
     let Some(length) = unless_gone(read)? else { return Ok(None) };
     match parse(pid, &String::from_utf8_lossy(&line[..length])) {
         Some((stat, is_dead)) => Ok((!is_dead).then_some(stat)),
-        None => {
-            Err(io::Error::new(io::ErrorKind::InvalidData, format!("/proc/{pid}/stat cannot be understood")))
-        }
+        None => Err(io::Error::new(io::ErrorKind::InvalidData, format!("/proc/{pid}/stat cannot be parsed"))),
     }
 }
 
@@ -82,9 +80,7 @@ pub(crate) fn identify(pid: u32) -> io::Result<Identity> {
     let line = fs::read(format!("/proc/{pid}/stat"))?;
     match parse(pid, &String::from_utf8_lossy(&line)) {
         Some((stat, _)) => Ok(stat.identity()),
-        None => {
-            Err(io::Error::new(io::ErrorKind::InvalidData, format!("/proc/{pid}/stat cannot be understood")))
-        }
+        None => Err(io::Error::new(io::ErrorKind::InvalidData, format!("/proc/{pid}/stat cannot be parsed"))),
     }
 }
 

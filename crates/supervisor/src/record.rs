@@ -122,7 +122,7 @@ pub enum RecordError {
         source: io::Error,
     },
     /// It is not what a keeper wrote. What runs cannot be known from it, so nothing is done.
-    #[error("{path}: {problem}; find out what runs, stop it, and remove the file", path = path.display())]
+    #[error("{path}: {problem}; stop any running processes of the service, then remove the file", path = path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -207,15 +207,15 @@ fn parse(text: &[u8]) -> Result<Record, String> {
     let text = std::str::from_utf8(text).map_err(|_| "is not text")?;
     let (header, body) = text.split_once('\n').ok_or("has no header line")?;
     let words: Vec<&str> = header.split(' ').collect();
-    let [MAGIC, version, sum] = words[..] else { return Err("has a header that no keeper wrote".to_owned()) };
+    let [MAGIC, version, sum] = words[..] else { return Err("has an invalid header".to_owned()) };
     if ![PLAIN, VERSION].iter().any(|known| version == known.to_string()) {
-        return Err(format!("is of version {version}, this keeper reads {VERSION}"));
+        return Err(format!("has version {version}, but this keeper reads version {VERSION}"));
     }
-    let body = body.strip_suffix('\n').ok_or("is cut off")?;
+    let body = body.strip_suffix('\n').ok_or("is truncated")?;
     if sum != format!("{:016x}", checksum(body.as_bytes())) {
         return Err("does not match its checksum".to_owned());
     }
-    serde_json::from_str(body).map_err(|e| format!("cannot be understood: {e}"))
+    serde_json::from_str(body).map_err(|e| format!("cannot be parsed: {e}"))
 }
 
 /// FNV-1a: it finds a torn or flipped byte, which is all that is asked of it.

@@ -41,10 +41,10 @@ pub enum AuthorityError {
         source: io::Error,
     },
     /// There is one already.
-    #[error("{} is there already", .0.display())]
+    #[error("{} already exists", .0.display())]
     Exists(PathBuf),
     /// What is there is no CA that was made here.
-    #[error("{} is no CA of `deployinator ca new`: {problem}", folder.display())]
+    #[error("{} is not a CA created by `deployinator ca new`: {problem}", folder.display())]
     Malformed {
         /// Where it is.
         folder: PathBuf,
@@ -52,7 +52,7 @@ pub enum AuthorityError {
         problem: String,
     },
     /// No certificate can be made of this.
-    #[error("make a certificate")]
+    #[error("create a certificate")]
     Make(#[from] rcgen::Error),
 }
 
@@ -131,7 +131,7 @@ impl Authority {
         let der = der.map_err(|error| malformed(format!("ca.crt: {error}")))?;
         let own = EndEntityCert::try_from(&der).map_err(|error| malformed(format!("ca.crt: {error}")))?;
         let fleet = own.valid_uri_names().find(|name| name.starts_with("spiffe://")).map(str::to_owned);
-        let fleet = fleet.ok_or_else(|| malformed("ca.crt names no fleet".into()))?;
+        let fleet = fleet.ok_or_else(|| malformed("ca.crt does not name a fleet".into()))?;
         let key = KeyPair::from_pem(&read(&folder.join("ca.key"))?);
         let key = key.map_err(|error| malformed(format!("ca.key: {error}")))?;
         Ok(Self { fleet, certificate, key, addresses: Vec::new() })
@@ -211,7 +211,7 @@ fn read(path: &Path) -> Result<String, AuthorityError> {
 }
 
 fn make(folder: &Path) -> Result<(), AuthorityError> {
-    let failed = |source| AuthorityError::File { did: "make", path: folder.to_owned(), source };
+    let failed = |source| AuthorityError::File { did: "create", path: folder.to_owned(), source };
     fs::create_dir_all(folder).map_err(failed)
 }
 

@@ -173,7 +173,7 @@ impl Book {
         let text = serde_json::to_vec(&*self.lock()).map_err(io::Error::from);
         // After a restart the fleet is asked again, so a failure is no reason to refuse a caller.
         if let Err(error) = text.and_then(|text| durable::replace(&self.file, &text, durable::PUBLIC)) {
-            tracing::warn!(%error, file = %self.file.display(), "known keys and bans are not saved");
+            tracing::warn!(%error, file = %self.file.display(), "failed to save known keys and bans");
         }
     }
 

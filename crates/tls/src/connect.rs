@@ -41,7 +41,7 @@ pub enum ConnectError {
     #[error(transparent)]
     Network(#[from] io::Error),
     /// It has no TLS, or no longer answers.
-    #[error("it does not answer in TLS: it is no agent, or its transport.tls is not set")]
+    #[error("it does not answer in TLS: it is not an agent, or its transport.tls is not set")]
     Plaintext,
     /// Its key, or that of this end, is known to nobody.
     #[error("{0}")]
@@ -187,7 +187,7 @@ impl Connector {
 
     async fn reach(&self, uri: &Uri) -> io::Result<TcpStream> {
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-        let mut last = io::Error::new(io::ErrorKind::NotFound, "its name has no address");
+        let mut last = io::Error::new(io::ErrorKind::NotFound, "its name does not resolve to an address");
         for address in lookup_host((host, uri.port_u16().unwrap_or_default())).await? {
             match self.reach_at(address).await {
                 Ok(stream) => {

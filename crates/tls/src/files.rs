@@ -67,8 +67,8 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, FilesError> {
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, FilesError> {
     match CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>() {
         Ok(found) if !found.is_empty() => Ok(found),
-        Ok(_) => Err(FilesError::malformed(path, "holds no certificate in PEM")),
-        Err(error) => Err(FilesError::malformed(path, format!("is no PEM: {error}"))),
+        Ok(_) => Err(FilesError::malformed(path, "contains no PEM certificate")),
+        Err(error) => Err(FilesError::malformed(path, format!("is not valid PEM: {error}"))),
     }
 }
 
@@ -109,7 +109,7 @@ pub fn ca_warning(path: &Path, fleet: &str, after: Duration) -> Result<Option<St
         (!named.eq_ignore_ascii_case(fleet)).then(|| named.to_owned())
     };
     let others: Option<Vec<_>> = all.iter().map(another).collect();
-    Ok(others.map(|others| format!("is that of the fleet {}, not of {fleet}", others.join(" and "))))
+    Ok(others.map(|others| format!("belongs to the fleet {}, not to {fleet}", others.join(" and "))))
 }
 
 /// Looks whether a file holds a CA.
@@ -124,7 +124,7 @@ pub fn check_ca(path: &Path) -> Result<(), FilesError> {
 pub(crate) fn folder(folder: &Path) -> Result<(Name, Key, Signed), FilesError> {
     let [cas, certificate, key] = in_folder(folder);
     let (anchors, chain, now) = (ca(&cas, "")?.anchors, certificates(&certificate)?, UnixTime::now());
-    let unfit = |distrust| FilesError::malformed(&certificate, format!("does not do: {distrust}"));
+    let unfit = |distrust| FilesError::malformed(&certificate, format!("cannot be used: {distrust}"));
     let name = trust::name(&anchors, &chain, None, "", now).map_err(unfit)?;
     let signed = Signed { anchors, fleet: name.fleet.clone() };
     match signed.caller(&chain, now) {
@@ -142,8 +142,8 @@ pub(crate) fn folder(folder: &Path) -> Result<(Name, Key, Signed), FilesError> {
         ));
     }
     let private = PrivateKeyDer::from_pem_slice(&text)
-        .map_err(|error| FilesError::malformed(&key, format!("holds no private key in PEM: {error}")))?;
+        .map_err(|error| FilesError::malformed(&key, format!("contains no PEM private key: {error}")))?;
     let key = Key::new(chain, private)
-        .map_err(|error| FilesError::malformed(&key, format!("does not fit tls.crt: {error}")))?;
+        .map_err(|error| FilesError::malformed(&key, format!("does not match tls.crt: {error}")))?;
     Ok((name, key, signed))
 }

@@ -73,7 +73,7 @@ impl Key {
     /// The key in this file, which is made if there is none. It signs its own certificate, because TLS wants one.
     pub(crate) fn own(path: &Path) -> Result<Self, FilesError> {
         let unfit = |error: &dyn fmt::Display| {
-            FilesError::malformed(path, format!("holds no key that can be used: {error}"))
+            FilesError::malformed(path, format!("contains no usable key: {error}"))
         };
         if !path.exists() {
             // Whole or not at all, and one for two commands that start together.

@@ -87,7 +87,7 @@ impl fmt::Display for Name {
 
 /// Text that is no name of a host or a person.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no spiffe://FLEET/host/NAME or spiffe://FLEET/person/NAME")]
+#[error("{0:?} is not of the form spiffe://FLEET/host/NAME or spiffe://FLEET/person/NAME")]
 pub struct InvalidName(String);
 
 impl FromStr for Name {

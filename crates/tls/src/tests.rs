@@ -158,7 +158,7 @@ fn a_certificate_is_told_what_is_wrong_with_it() {
         let told = said.unwrap_err().to_string();
         assert!(told.contains(why), "{told:?} does not say {why:?}");
     }
-    assert!(anchors(&h1, now).unwrap_err().contains("no CA"), "a host's key signs nobody's name");
+    assert!(anchors(&h1, now).unwrap_err().contains("not a CA"), "a host's key signs nobody's name");
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn files_are_read_again_and_a_broken_one_changes_nothing() {
     ca.issue(Kind::Host, &host("h2"), 60, &other).unwrap();
     fs::copy(other.join("tls.key"), folder.join("tls.key")).unwrap();
     let refused = h1.refresh().unwrap_err().to_string();
-    assert!(refused.contains("tls.key does not fit tls.crt"), "{refused}");
+    assert!(refused.contains("tls.key does not match tls.crt"), "{refused}");
     assert_eq!(h1.name().to_string(), "spiffe://prod/host/h1");
     assert!(Credentials::open(&folder).is_err());
     assert!(Credentials::open(dir.path()).unwrap_err().to_string().contains("ca.crt"));
@@ -193,7 +193,7 @@ fn a_ca_is_kept_and_never_overwritten() {
     let folder = dir.path().join("ca");
     Authority::new(&host("prod")).unwrap().write(&folder).unwrap();
     let again = Authority::new(&host("prod")).unwrap().write(&folder).unwrap_err().to_string();
-    assert!(again.contains("is there already"), "{again}");
+    assert!(again.contains("already exists"), "{again}");
     let ca = Authority::open(&folder).unwrap();
     let h1 = issue(&ca, Kind::Host, "h1", dir.path());
     assert_eq!(h1.name().to_string(), "spiffe://prod/host/h1");

@@ -15,7 +15,7 @@ use webpki::{
 use crate::name::{Kind, Name, bare};
 
 /// What is wrong with a file whose CAs are all over.
-pub(crate) const CA_ENDED: &str = "holds a CA that has expired";
+pub(crate) const CA_ENDED: &str = "contains a CA that has expired";
 
 /// Why a certificate does not do.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -206,8 +206,8 @@ pub(crate) fn anchors(
     certificates: &[CertificateDer<'static>],
     now: UnixTime,
 ) -> Result<Vec<TrustAnchor<'static>>, &'static str> {
-    const UNREADABLE: &str = "holds a certificate that cannot be read";
-    let (mut anchors, mut why) = (Vec::new(), "holds no certificate");
+    const UNREADABLE: &str = "contains a certificate that cannot be read";
+    let (mut anchors, mut why) = (Vec::new(), "contains no certificate");
     for certificate in certificates {
         let own = EndEntityCert::try_from(certificate).map_err(|_| UNREADABLE)?;
         match own.verify_for_usage(ALL_VERIFICATION_ALGS, &[], &[], now, KeyUsage::client_auth(), None, None)
@@ -220,7 +220,7 @@ pub(crate) fn anchors(
             Err(Error::CertNotValidYet { not_before, .. }) => {
                 anchors.extend(self::anchors(std::slice::from_ref(certificate), not_before)?);
             }
-            _ => return Err("holds a certificate that is no CA's"),
+            _ => return Err("contains a certificate that is not a CA certificate"),
         }
     }
     if anchors.is_empty() { Err(why) } else { Ok(anchors) }

@@ -65,11 +65,11 @@ impl Cloud {
         let server =
             Server::start(Options { settings, ..Options::default() }).await.context("start fakeaws")?;
         let control = server.control();
-        let group = control.put_group(SERVICE, options).await.context("make a target group")?;
+        let group = control.put_group(SERVICE, options).await.context("create a target group")?;
         let balancer = NewBalancer { name: "front".to_owned(), ..NewBalancer::default() };
-        control.make_balancer(&balancer).await.context("make a load balancer")?;
+        control.make_balancer(&balancer).await.context("create a load balancer")?;
         let listener = NewListener { address: ([127, 0, 0, 1], 0).into(), group: SERVICE.to_owned() };
-        let front = control.listen(&balancer.name, &listener).await.context("make a listener")?.address;
+        let front = control.listen(&balancer.name, &listener).await.context("create a listener")?.address;
         Ok(Self { control, front, group, server })
     }
 
@@ -113,7 +113,7 @@ impl Cloud {
     /// # Errors
     /// It does not.
     pub async fn reset_counters(&self) -> Result<()> {
-        self.control.reset(SERVICE).await.context("count from now")
+        self.control.reset(SERVICE).await.context("reset the counters")
     }
 
     /// The fewest targets that were healthy at a time since the counters were reset.
@@ -121,7 +121,7 @@ impl Cloud {
     /// # Errors
     /// It does not say.
     pub async fn healthy_min(&self) -> Result<u32> {
-        let samples = self.control.samples(SERVICE).await.context("what states targets were in")?;
+        let samples = self.control.samples(SERVICE).await.context("read the targets' state history")?;
         samples.iter().map(|sample| sample.healthy).min().context("at least one sample")
     }
 }

@@ -178,7 +178,7 @@ impl Fleet {
     /// It cannot be started.
     pub fn start(&mut self, number: usize) -> Result<()> {
         let agent = &mut self.agents[number];
-        ensure!(agent.child.is_none(), "the agent of {} runs already", agent.host);
+        ensure!(agent.child.is_none(), "the agent of {} is already running", agent.host);
         let log =
             File::options().create(true).append(true).open(&agent.log).context("open the agent's log")?;
         let program = agent.program.as_ref().unwrap_or(&self.programs.agent);
@@ -201,7 +201,7 @@ impl Fleet {
     pub fn kill(&mut self, number: usize) -> Result<ExitStatus> {
         let agent = &mut self.agents[number];
         let mut child =
-            agent.child.take().with_context(|| format!("the agent of {} does not run", agent.host))?;
+            agent.child.take().with_context(|| format!("the agent of {} is not running", agent.host))?;
         child.kill().context("kill the agent")?;
         child.wait().context("wait for the agent")
     }
@@ -226,7 +226,7 @@ impl Fleet {
     pub fn pid(&self, number: usize) -> Result<Pid> {
         let agent = &self.agents[number];
         let child =
-            agent.child.as_ref().with_context(|| format!("the agent of {} does not run", agent.host))?;
+            agent.child.as_ref().with_context(|| format!("the agent of {} is not running", agent.host))?;
         i32::try_from(child.id()).ok().and_then(Pid::from_raw).context("a process id")
     }
 
@@ -307,7 +307,7 @@ impl Fleet {
         loop {
             if let Some((host, status)) = self.ended() {
                 bail!(
-                    "waited until {what}, but the agent of {host} ended: {status} {}\n{}",
+                    "waited until {what}, but the agent of {host} exited: {status} {}\n{}",
                     status.signal().unwrap_or(0),
                     self.log_tail(&host)
                 );

@@ -10,11 +10,11 @@ use std::{
 /// How a release misbehaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Bad {
-    /// It never gets healthy.
+    /// The service never becomes healthy.
     Health,
-    /// It exits at once.
+    /// The service exits immediately.
     Exit,
-    /// Its migration fails.
+    /// The migration fails.
     Migrate,
 }
 

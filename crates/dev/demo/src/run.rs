@@ -13,7 +13,7 @@ const EXIT_INTERRUPTED: u8 = 130;
 /// none; `name` is what the program calls itself when it says why.
 pub fn to_the_end<E: Display>(name: &str, failed: u8, work: impl Future<Output = Result<u8, E>>) -> ExitCode {
     if let Err(error) = reaper::adopt() {
-        eprintln!("{name}: adopt what is left behind: {error}");
+        eprintln!("{name}: become the reaper of orphaned processes: {error}");
         return ExitCode::from(failed);
     }
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
@@ -25,7 +25,7 @@ pub fn to_the_end<E: Display>(name: &str, failed: u8, work: impl Future<Output =
     };
     let code = runtime.block_on(async {
         tokio::select! {
-            () = interrupted() => { eprintln!("\ninterrupted: everything is being stopped"); EXIT_INTERRUPTED }
+            () = interrupted() => { eprintln!("\ninterrupted: stopping all processes"); EXIT_INTERRUPTED }
             ended = work => ended.unwrap_or_else(|error| { eprintln!("{name}: {error:#}"); failed }),
         }
     });

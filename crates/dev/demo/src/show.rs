@@ -35,29 +35,29 @@ use crate::{
 /// Exit code of a show that did not end as it should, whatever the rollout did.
 const EXIT_SHOW_FAILED: u8 = 70;
 
-/// A fleet rolls on this machine: real agents, a balancer, load, and a release pushed through the public API.
+/// Run a rollout on this machine, with real agents, a load balancer, traffic, and a release pushed through the public API.
 #[derive(Debug, Parser)]
 #[command(name = "cargo demo")]
 struct Arguments {
-    /// Hosts of the fleet.
+    /// Number of hosts in the fleet.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=60))]
     hosts: u8,
-    /// Hosts that may be out at once.
+    /// Number of hosts that may be out of service at once.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=60))]
     max_unavailable: u8,
-    /// Start the new release beside the old one, so that no host leaves service. A single host always does.
+    /// Start the new release beside the old one, so that no host leaves service. Always on with a single host.
     #[arg(long)]
     beside: bool,
-    /// Release 2 never gets healthy, exits at once, or its migration fails.
+    /// Make release 2 fail in the given way.
     #[arg(long)]
     bad: Option<Bad>,
     /// Kill an agent with SIGKILL in the middle of the rollout, and start it again.
     #[arg(long)]
     kill: Option<Victim>,
-    /// Stay up after the rollout, until Ctrl-C.
+    /// Keep the fleet running after the rollout, until Ctrl-C.
     #[arg(long)]
     keep: bool,
-    /// In a stand-in for AWS on this machine: the hosts find each other by EC2 tags, and roll behind an ALB.
+    /// Run against a local fake of AWS: hosts discover each other by EC2 tags and are deployed behind an ALB.
     #[arg(long)]
     aws: bool,
 }
@@ -70,7 +70,7 @@ impl Arguments {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Victim {
-    /// The agent that leads.
+    /// The cluster's leader.
     Leader,
     /// The agent of the host that has the slot.
     Holder,
@@ -136,14 +136,14 @@ async fn show(arguments: Arguments) -> Result<u8> {
         restart.args(["restart", "--service", SERVICE, "--wait", "--by", "demo"]);
         quietly(restart).await.context("restart")?;
         say(&format!(
-            "with beside = {BESIDE_PORT}, a restart has shown that the service can run twice on a host"
+            "with beside = {BESIDE_PORT}, a restart confirmed that two instances of the service can run on one host"
         ));
     }
 
     stage.front.reset_counters().await?;
     let load = Load::start(LoadOptions::new(stage.front.address()));
     let second = stage.release(&Recipe { bad: arguments.bad, ..Recipe::good("release-2") })?;
-    say(&format!("load runs against http://{}; release 2 is pushed now", stage.front.address()));
+    say(&format!("sending load to http://{}; pushing release 2", stage.front.address()));
     println!();
     let killer = arguments.kill.map(|victim| {
         let struck = Arc::new(AtomicBool::new(false));
@@ -157,7 +157,7 @@ async fn show(arguments: Arguments) -> Result<u8> {
             killer.await.context("kill an agent")??;
         } else {
             killer.abort();
-            say("nobody was killed: the rollout ended before any host was touched");
+            say("no agent was killed: the rollout ended before any host was changed");
         }
     }
     // What the last host does after its change counts as well.
@@ -176,10 +176,10 @@ async fn set(arguments: &Arguments) -> Result<Stage> {
     let dir = tempfile::Builder::new()
         .prefix("deployinator-demo-")
         .tempdir()
-        .context("make a directory for the demo")?;
+        .context("create a directory for the demo")?;
     let service = dir.path().join(service::program::NAME);
     let me = std::env::current_exe().context("find this program")?;
-    symlink(&me, &service).with_context(|| format!("make {}", service.display()))?;
+    symlink(&me, &service).with_context(|| format!("create {}", service.display()))?;
     let programs = Programs::with_service(service)?;
     let mut shape = Shape { hosts: arguments.hosts.into(), ..Shape::default() };
     if arguments.overlaps() {
@@ -207,10 +207,10 @@ async fn set(arguments: &Arguments) -> Result<Stage> {
         }
         let (tag, value) = cloud::TAG;
         say(&format!(
-            "{hosts} instances are launched with tag {tag}={value}, and an agent starts on each: {addresses}"
+            "launched {hosts} instances with tag {tag}={value}; starting an agent on each: {addresses}"
         ));
     } else {
-        say(&format!("{hosts} agents start, each on an address of its own: {addresses}"));
+        say(&format!("starting {hosts} agents, each on its own address: {addresses}"));
     }
     let began = Instant::now();
     fleet.start_all()?;
@@ -218,7 +218,7 @@ async fn set(arguments: &Arguments) -> Result<Stage> {
     let status = fleet.status().await?;
     let leader = status.leader.unwrap_or_default();
     say(&format!(
-        "they formed cluster {} by themselves ({}); {leader} leads",
+        "the agents formed cluster {} ({}); the leader is {leader}",
         status.cluster,
         seconds(began.elapsed())
     ));
@@ -228,7 +228,7 @@ async fn set(arguments: &Arguments) -> Result<Stage> {
 async fn quietly(mut command: tokio::process::Command) -> Result<()> {
     let output = command.stdin(Stdio::null()).output().await.context("run deployinator")?;
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    ensure!(output.status.success(), "it ended with {}:\n{out}{err}", output.status);
+    ensure!(output.status.success(), "it failed with {}:\n{out}{err}", output.status);
     Ok(())
 }
 
@@ -274,14 +274,14 @@ impl Stage {
     async fn push_live(&self, release: &Path) -> Result<u8> {
         let status =
             self.push(release).await.stdin(Stdio::null()).status().await.context("run deployinator push")?;
-        let code = status.code().with_context(|| format!("deployinator push was ended by {status}"))?;
+        let code = status.code().with_context(|| format!("deployinator push was killed by {status}"))?;
         u8::try_from(code).context("the exit code of deployinator push")
     }
 
     async fn sum_up(&self, totals: &Totals, took: Duration, code: u8) -> Result<()> {
         let address = self.fleet.lock().await.status().await?.answered_by;
         let fleet = self.fleet.lock().await;
-        let number = fleet.number(&address).context("the host that answers")?;
+        let number = fleet.number(&address).context("find the host that answered")?;
         let address = fleet.agents[number].address;
         drop(fleet);
         let mut client = DeployinatorClient::new(trust::connect(address).await?);
@@ -289,12 +289,12 @@ impl Stage {
             client.history(HistoryRequest { service: SERVICE.to_owned(), limit: 0 }).await?.into_inner();
         let pushed =
             history.rollouts.iter().filter(|rollout| rollout.kind == i32::from(api::v1::RolloutKind::Push));
-        let rollout = pushed.map(|rollout| rollout.id).max().context("the rollout in the history")?;
+        let rollout = pushed.map(|rollout| rollout.id).max().context("find the rollout in the history")?;
         let times = summary::times(address, SERVICE, rollout).await?;
         println!();
         say("summary");
         print!("{}", times.table());
-        println!("  push to end: {}", seconds(took));
+        println!("  rollout time: {}", seconds(took));
         let Totals { requests, long_requests, uploads, .. } = totals;
         println!("  requests: {requests} sent, {long_requests} of them long, {uploads} of them uploads");
         println!("  failed: {}", totals.failed);
@@ -302,7 +302,7 @@ impl Stage {
             println!("    {times} × {reason}");
         }
         let runs = releases::runs(&self.runs_of("release-2"));
-        println!("  migration of release 2: ran {runs} × (counted by itself)");
+        println!("  migration of release 2: ran {runs} × (counted by the migration)");
         let least = self.front.in_service_min().await?;
         println!("  hosts in service: never fewer than {least} while the load ran");
         println!("  exit code: {code}");
@@ -313,7 +313,7 @@ impl Stage {
         let agents = self.fleet.lock().await.addresses().join(",");
         let cli = self.programs.cli.display();
         println!();
-        say("everything stays up until Ctrl-C. To try:");
+        say("the fleet keeps running until Ctrl-C. Commands to try:");
         println!("  export DEPLOYINATOR_AGENTS={agents}");
         println!("  export DEPLOYINATOR_TLS={}", self.dir.path().join(trust::PERSON).display());
         println!("  {cli} status");
@@ -334,7 +334,7 @@ impl Stage {
 async fn kill(fleet: Arc<Mutex<Fleet>>, victim: Victim, struck: Arc<AtomicBool>) -> Result<()> {
     let deadline = Instant::now() + Duration::from_secs(60);
     let number = loop {
-        ensure!(Instant::now() < deadline, "waited 60 s until a host was in the middle of its change");
+        ensure!(Instant::now() < deadline, "no host began its change within 60 s");
         let fleet = fleet.lock().await;
         if let Ok(status) = fleet.status().await
             && let Some(host) = host_to_kill(&status, victim)

@@ -29,8 +29,8 @@ fn trust() -> Result<&'static Trust> {
     if let Some(trust) = TRUST.get() {
         return Ok(trust);
     }
-    let authority = Authority::new(&"demo".parse().context("a fleet's name")?).context("make a CA")?;
-    let folder = tempfile::tempdir().context("make a directory")?;
+    let authority = Authority::new(&"demo".parse().context("a fleet's name")?).context("create a CA")?;
+    let folder = tempfile::tempdir().context("create a directory")?;
     issue(&authority, Kind::Person, PERSON, folder.path())?;
     let person = Credentials::open(folder.path()).context("use a certificate")?;
     Ok(TRUST.get_or_init(|| Trust { authority, person }))
@@ -38,7 +38,7 @@ fn trust() -> Result<&'static Trust> {
 
 fn issue(authority: &Authority, kind: Kind, name: &str, folder: &Path) -> Result<()> {
     let name = name.parse().context("a name for a certificate")?;
-    authority.issue(kind, &name, DAYS, folder).context("make a certificate")?;
+    authority.issue(kind, &name, DAYS, folder).context("create a certificate")?;
     Ok(())
 }
 

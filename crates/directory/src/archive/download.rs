@@ -82,7 +82,7 @@ impl<'a> Download<'a> {
             return Ok(());
         }
         Err(Trouble::Unfit(format!(
-            "its SHA-256 is {}, and not {}: it was not uploaded whole, or is another archive",
+            "its SHA-256 is {}, expected {}: the upload is incomplete, or it is a different archive",
             hex(&found),
             hex(&self.archive.sha256)
         )))
@@ -110,11 +110,12 @@ impl<'a> Download<'a> {
 
     async fn arrives(&mut self) -> Result<Option<Bytes>, Fault> {
         let bytes = timeout(SILENCE, self.body.next()).await;
-        let late = |_| self.fault(FaultKind::Transient, format!("nothing came for {} s", SILENCE.as_secs()));
+        let late =
+            |_| self.fault(FaultKind::Transient, format!("no data received for {} s", SILENCE.as_secs()));
         let bytes = bytes.map_err(late)??;
         match self.head.length {
             Some(length) if bytes.is_none() && self.read < length => {
-                let words = format!("it ended after {} of {length} bytes", self.read);
+                let words = format!("the download ended after {} of {length} bytes", self.read);
                 Err(self.fault(FaultKind::Transient, words))
             }
             _ => Ok(bytes),
@@ -125,7 +126,7 @@ impl<'a> Download<'a> {
     async fn go_on(&mut self, mut fault: Fault) -> Result<(), Fault> {
         let resume = Resume { from: self.read, tag: self.head.tag.clone() };
         while 0 < self.read && fault.kind != FaultKind::Permanent && self.came.elapsed() < PATIENCE {
-            tracing::debug!(archive = %self.archive.address, bytes = self.read, "goes on after a cut: {}", Chain(&fault));
+            tracing::debug!(archive = %self.archive.address, bytes = self.read, "resuming an interrupted download: {}", Chain(&fault));
             sleep(PAUSE).await;
             match self.origin.open(&self.archive.address, Some(&resume)).await {
                 Ok(opened) => {

@@ -71,7 +71,7 @@ impl Archives {
                 State::Ended(_, ended) => break ended,
             }
             if fetch.changed().await.is_err() {
-                let gone = io::Error::other("the task that did it has ended");
+                let gone = io::Error::other("the download task exited unexpectedly");
                 break Err(Arc::new(Trouble::io("fetch", source)(gone)));
             }
         };
@@ -118,7 +118,7 @@ impl Archives {
         let head = self.origin.open(&archive.address, None).await?.head;
         match head.length {
             Some(length) if length != known.bytes => Err(Trouble::Unfit(format!(
-                "it has {length} bytes in place of {}: it was not uploaded whole, or is another archive",
+                "it has {length} bytes, expected {}: the upload is incomplete, or it is a different archive",
                 known.bytes
             ))),
             _ => Ok(()),
@@ -170,7 +170,7 @@ fn refusal(source: &str, trouble: Arc<Trouble>) -> NotARelease {
     if !is_to_blame {
         return Fault::new(trouble.kind(), format!("fetch {source}"), trouble).into();
     }
-    let next = "make the archive with `deployinator pack DIR`, upload it as it is, and push its address";
+    let next = "create the archive with `deployinator pack DIR`, upload it unchanged, and push its address";
     NotARelease::Invalid {
         source_name: source.to_owned(),
         problem: trouble.to_string(),

@@ -253,7 +253,7 @@ async fn an_archive_is_the_release_that_its_directory_is_and_is_staged_as_that()
     assert_eq!(around.place.lock().asked, [0, 0]);
     around.place.lock().archives.insert(source.clone(), Bytes::from_static(b"half"));
     let said = around.refusal(&source).await;
-    assert!(said.starts_with("it has 4 bytes in place of "), "{said}");
+    assert!(said.starts_with("it has 4 bytes, expected "), "{said}");
     around.place.lock().archives.clear();
     assert_eq!(around.refusal(&source).await, "it answered 404", "no other host could fetch it");
 }

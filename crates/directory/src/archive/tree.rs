@@ -53,7 +53,7 @@ pub(super) struct Tree<'a> {
 impl<'a> Tree<'a> {
     /// In a new folder.
     pub(super) fn new(root: &'a Path, bounds: &'a dyn Bounds) -> Result<Self, Trouble> {
-        fs::create_dir(root).map_err(Trouble::io("make", root))?;
+        fs::create_dir(root).map_err(Trouble::io("create", root))?;
         let disk = Flushing::begin(root)?;
         let (found, buffer) = (HashMap::new(), vec![0; BUFFER_BYTES]);
         Ok(Self { root, bounds, found, bytes: 0, name_bytes: 0, disk, buffer })
@@ -74,7 +74,7 @@ impl<'a> Tree<'a> {
 
     fn make_folder(&self, path: &Path) -> Result<(), Trouble> {
         let target = self.root.join(path);
-        fs::create_dir(&target).map_err(Trouble::io("make", target))
+        fs::create_dir(&target).map_err(Trouble::io("create", target))
     }
 
     /// A file of `length` bytes.
@@ -102,7 +102,7 @@ impl<'a> Tree<'a> {
             file.write_all(&self.buffer[..count]).map_err(Trouble::io("write", &target))?;
         }
         if bytes != length {
-            return Err(Trouble::Unfit(format!("it ends in the middle of {}", path.display())));
+            return Err(Trouble::Unfit(format!("it is truncated in {}", path.display())));
         }
         self.finish(path, &file, mode, bytes, hash.finalize().into())
     }
@@ -114,7 +114,7 @@ impl<'a> Tree<'a> {
         else {
             let (path, first) = (path.display(), first.display());
             return Err(Trouble::Unfit(format!(
-                "{path} is a second name of {first}, which is no file before it"
+                "{path} is a hard link to {first}, which is not an earlier file in the archive"
             )));
         };
         // As private as the first.
@@ -131,7 +131,7 @@ impl<'a> Tree<'a> {
     pub(super) fn link(&mut self, path: &Path, target: &Path) -> Result<(), Trouble> {
         self.make_way(path)?;
         let link = self.root.join(path);
-        symlink(target, &link).map_err(Trouble::io("make the link", link))?;
+        symlink(target, &link).map_err(Trouble::io("create the link", link))?;
         self.note(path, Kind::Link { target: target.to_owned() }, 0o777, [0; 32])
     }
 
@@ -177,7 +177,7 @@ impl<'a> Tree<'a> {
     /// Makes the folders around something new that did not come before it. One that is a link, say, is no way in.
     fn make_way(&mut self, path: &Path) -> Result<(), Trouble> {
         if self.found.contains_key(path) {
-            return Err(Trouble::Unfit(format!("{} is in it twice", path.display())));
+            return Err(Trouble::Unfit(format!("{} appears twice", path.display())));
         }
         let mut missing = Vec::new();
         for around in path.ancestors().skip(1).filter(|around| !around.as_os_str().is_empty()) {
@@ -186,7 +186,7 @@ impl<'a> Tree<'a> {
                 Some(_) => {
                     let (path, around) = (path.display(), around.display());
                     return Err(Trouble::Unfit(format!(
-                        "{path} leads through {around}, which is no directory"
+                        "{path} is below {around}, which is not a directory"
                     )));
                 }
                 None => missing.push(around),
@@ -230,7 +230,7 @@ pub(super) fn below(path: &Path) -> Result<PathBuf, Trouble> {
             Component::Normal(name) => below.push(name),
             Component::CurDir => (),
             Component::ParentDir | Component::RootDir | Component::Prefix(_) => {
-                return Err(Trouble::Unfit(format!("{} leads out of its folder", path.display())));
+                return Err(Trouble::Unfit(format!("{} points outside the archive", path.display())));
             }
         }
     }
@@ -240,8 +240,8 @@ pub(super) fn below(path: &Path) -> Result<PathBuf, Trouble> {
 /// What is read does not make sense.
 pub(super) fn broken(error: &std::io::Error) -> Trouble {
     Trouble::Unfit(match error.kind() {
-        ErrorKind::UnexpectedEof => "it ends in the middle".to_owned(),
-        _ => format!("it is no .tar.zst, or damaged ({error})"),
+        ErrorKind::UnexpectedEof => "it is truncated".to_owned(),
+        _ => format!("it is damaged or not a .tar.zst ({error})"),
     })
 }
 
@@ -282,6 +282,8 @@ impl Flushing {
 
     fn end(self) -> std::io::Result<()> {
         drop(self.steps);
-        self.thread.join().unwrap_or_else(|_| Err(std::io::Error::other("the thread that does it has ended")))
+        self.thread
+            .join()
+            .unwrap_or_else(|_| Err(std::io::Error::other("the worker thread exited unexpectedly")))
     }
 }

@@ -61,7 +61,7 @@ fn blame_names(trouble: Trouble) -> Trouble {
         Trouble::Io { source, .. }
             if matches!(source.kind(), ErrorKind::InvalidFilename | ErrorKind::InvalidInput) =>
         {
-            Trouble::Unfit(format!("it has a name that the file system refuses ({source})"))
+            Trouble::Unfit(format!("it contains a name that the file system rejects ({source})"))
         }
         other => other,
     }
@@ -82,7 +82,7 @@ fn take(tree: &mut Tree<'_>, entry: &mut tar::Entry<'_, impl Read>) -> Result<()
         return tree.folder(&path, mode);
     }
     if path.as_os_str().is_empty() {
-        return Err(Trouble::Unfit("the archive's own folder is no directory in it".into()));
+        return Err(Trouble::Unfit("the archive's root entry is not a directory".into()));
     }
     if is_file && !has_lost_holes(entry) {
         return tree.file(&path, mode, entry.size(), entry);
@@ -93,16 +93,16 @@ fn take(tree: &mut Tree<'_>, entry: &mut tar::Entry<'_, impl Read>) -> Result<()
         _ => (),
     }
     let what = if is_file {
-        "a file with holes that were left out"
+        "a sparse file in an unsupported format"
     } else if kind.is_fifo() {
         "a pipe"
     } else if kind.is_character_special() || kind.is_block_special() {
         "a device"
     } else {
-        "of an unknown kind"
+        "of an unknown type"
     };
     let path = path.display();
-    Err(Trouble::Unfit(format!("{path} is {what}; only files, directories and links are content")))
+    Err(Trouble::Unfit(format!("{path} is {what}; only files, directories and links are allowed")))
 }
 
 /// Whether a file comes without its holes, and with a list of them that `tar` does not read.
@@ -129,7 +129,7 @@ impl Bounds for Archived<'_> {
         let swells = || {
             let packed = shown(packed);
             format!(
-                "it is of {packed}, and unpacks to more than {MOST_TIMES} times that: it would fill the disk"
+                "it is {packed} and unpacks to more than {MOST_TIMES} times that size, which could fill the disk"
             )
         };
         (most < bytes).then(swells).or_else(|| self.shelf.limits.problem(entries, bytes))
@@ -180,7 +180,7 @@ impl<R: Read> Read for Gate<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let left = self.left.get();
         if left == 0 {
-            return Err(io::Error::other("too much stands between two files"));
+            return Err(io::Error::other("too much metadata between two files"));
         }
         let most = usize::try_from(left).unwrap_or(usize::MAX).min(into.len());
         let count = self.from.read(&mut into[..most])?;

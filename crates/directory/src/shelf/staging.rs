@@ -58,7 +58,7 @@ impl Shelf {
                 write::remove(&self.place(id)).map(|()| true)
             }
             Err(changed @ Trouble::Tampered { .. }) => {
-                tracing::warn!(release = %id, "mends a staged release from its source: {changed}");
+                tracing::warn!(release = %id, "repairing a staged release from its source: {changed}");
                 let mended = self.mend_from_source(id, source).map(|()| false);
                 mended.map_err(|source| Trouble::Unmended {
                     changed: Box::new(changed),
@@ -115,7 +115,7 @@ impl Shelf {
             .and_then(|disk| self.has_space(&self.limits.beside_copies(disk.total), &disk, files, bytes));
         let kept = has_room.and_then(|()| self.originals.copy(&place, listing));
         if let Err(trouble) = kept {
-            tracing::warn!(release = %id, "no copy is kept to mend it from: {trouble}");
+            tracing::warn!(release = %id, "failed to keep a copy of the release for repairs: {trouble}");
         }
     }
 

@@ -53,7 +53,7 @@ async fn a_cache_that_keeps_no_listing_and_does_not_send_all_is_told_with_what_w
         store(folder.path(), "*path-info*) INFO ;;\n*\"store ls\"*) kill -9 $$ ;;\n*) exit 1 ;;");
     let Err(NotARelease::Fault(fault)) = store.resolve(&path).await else { panic!("it is no fault") };
     let text = Chain(&fault).to_string();
-    assert!(text.contains("https://cache.invalid, which gave no listing of it"), "{text}");
+    assert!(text.contains("https://cache.invalid, which has no listing for it"), "{text}");
     assert!(text.contains("write-nar-listing=true") && text.contains("signal: 9"), "{text}");
 }
 

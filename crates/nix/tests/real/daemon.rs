@@ -76,7 +76,7 @@ async fn all_of_it_works_through_a_daemon() {
     assert!(!nixery.is_valid(&one) && !nixery.is_valid(&shared));
     let none = format!("{}/00000000000000000000000000000000-none", nixery.store_dir().display());
     let text = format!("{:?}", store.resolve(&none).await.expect_err("it is nowhere"));
-    assert!(text.contains("is in no cache that this host asks"), "{text}");
+    assert!(text.contains("is not in any cache that this host uses"), "{text}");
 }
 
 /// As for an agent that is not root, and leaves caches and keys to `nix.conf`.
@@ -106,12 +106,15 @@ async fn who_is_not_trusted_hears_what_is_wrong_and_not_that() {
     let aside = nixery.path("aside");
     fs::rename(&info, &aside).unwrap();
     let text = fault(&store, &release).await;
-    assert!(text.contains("is in no cache that this host asks"), "{text}");
+    assert!(text.contains("is not in any cache that this host uses"), "{text}");
 
     // The daemon remembers that answer, and does not take it from this user to ask again.
     fs::rename(&aside, &info).unwrap();
     let text = fault(&store, &release).await;
-    assert!(text.contains("remembers for up to an hour") && text.contains("trusted-users"), "{text}");
+    assert!(
+        text.contains("remembers a failed lookup for up to an hour") && text.contains("trusted-users"),
+        "{text}"
+    );
     staged(&store, &nixery.offer(&Recipe::default())).await;
 }
 

@@ -67,12 +67,12 @@ async fn what_no_cache_has_is_told_with_the_caches_and_comes_once_it_is_publishe
         .unwrap();
 
     let (problem, next) = refusal(&store, &path).await;
-    assert_says(&problem, &["is in no cache that this host asks", &nixery.cache(), &second]);
+    assert_says(&problem, &["is not in any cache that this host uses", &nixery.cache(), &second]);
     assert!(!problem.contains(&path), "it is named before: {problem}");
     assert_says(&next, &["nix copy"]);
     let (kind, text) = fault(&store, &path).await;
     assert_eq!(kind, FaultKind::Transient, "{text}");
-    assert_says(&text, &["is in no cache that this host asks", &nixery.cache(), &second, "publish"]);
+    assert_says(&text, &["is not in any cache that this host uses", &nixery.cache(), &second, "publish"]);
 
     // A moment later it is there: that there was nothing is not remembered.
     nixery.run("nix", &["copy", "--from", &kept_cache, "--no-check-sigs", &path]);
@@ -97,7 +97,7 @@ async fn what_is_needed_and_in_no_cache_is_named() {
     assert_eq!(found, release(&path));
     let (kind, text) = fault(&store, &path).await;
     assert_eq!(kind, FaultKind::Transient, "{text}");
-    assert_says(&text, &[&format!("{dependency} is in no cache")]);
+    assert_says(&text, &[&format!("{dependency} is not in any cache")]);
 }
 
 #[tokio::test]
@@ -157,13 +157,13 @@ async fn a_cache_that_refuses_and_one_that_is_dark_are_named() {
         let store = with(&nixery, |options| options.substituters = Some(vec![cache.clone()]));
         match store.resolve(&path).await {
             Err(NotARelease::Fault(fault)) => {
-                assert_says(&Chain(&fault).to_string(), &["is in no cache that answered", &cache]);
+                assert_says(&Chain(&fault).to_string(), &["is not in any reachable cache", &cache]);
             }
             other => panic!("{cache} gave {other:?}"),
         }
         let (kind, text) = fault(&store, &path).await;
         assert_eq!(kind, FaultKind::Transient, "{text}");
-        assert_says(&text, &["is in no cache that answered", &cache, why]);
+        assert_says(&text, &["is not in any reachable cache", &cache, why]);
     }
     // One that answers is enough.
     let both = vec![caches::closed(), nixery.cache()];
@@ -203,7 +203,7 @@ async fn a_cache_that_denies_access_is_thought_of_where_nothing_is_found() {
     let cache = caches::start(Manner::Denies(nixery.path("cache")));
     let store = with(&nixery, |options| options.substituters = Some(vec![cache.clone()]));
     let (_, text) = fault(&store, &path).await;
-    assert_says(&text, &["is in no cache that this host asks", &cache, "denies this host access"]);
+    assert_says(&text, &["is not in any cache that this host uses", &cache, "has access to the cache"]);
 }
 
 #[tokio::test]
@@ -215,7 +215,7 @@ async fn a_cache_that_goes_dark_in_the_middle_is_given_up_and_the_next_attempt_w
     let store = with(&nixery, |options| options.substituters = Some(vec![cache.clone()]));
     let (kind, text) = fault(&store, &path).await;
     assert_eq!(kind, FaultKind::Transient, "{text}");
-    assert_says(&text, &["was not fetched to its end", "unable to download", &cache]);
+    assert_says(&text, &["was interrupted", "unable to download", &cache]);
     let store = world::store(&nixery);
     store.stage(&release(&path), &Progress::ignored()).await.expect("a half-done attempt is no harm");
     store.verify(&release(&path).id).await.expect("it is whole");

@@ -68,7 +68,7 @@ async fn what_nix_has_already_is_staged_without_a_cache_and_checked() {
     let fault = store.stage(&release, &Progress::ignored()).await.expect_err("it is not what Nix has built");
     assert_eq!(fault.kind, FaultKind::Permanent);
     let text = Chain(&fault).to_string();
-    assert!(text.contains("changed behind Nix's back, and cannot be fetched again"), "{text}");
+    assert!(text.contains("modified outside Nix and cannot be fetched again"), "{text}");
     assert!(!store.staged().await.unwrap().contains(&release.id));
 }
 
@@ -81,14 +81,14 @@ async fn damage_to_what_a_release_needs_is_found_before_use_and_mended_by_stagin
     nixery.tamper(&shared);
     let fault = store.verify(&release.id).await.expect_err("what it needs was changed");
     let text = Chain(&fault).to_string();
-    assert!(text.contains(&format!("{shared}, which it needs, was changed")), "{text}");
+    assert!(text.contains(&format!("its dependency {shared} was changed")), "{text}");
     assert_eq!(store.staged().await.unwrap(), BTreeSet::new(), "it counts as staged no more");
     store.stage(&release, &Progress::ignored()).await.expect("it is fetched again");
     store.verify(&release.id).await.expect("it is whole");
     // Somebody took it away by force.
     nixery.run("nix-store", &["--delete", "--ignore-liveness", &one]);
     let text = Chain(&store.verify(&release.id).await.expect_err("it is gone")).to_string();
-    assert!(text.contains("Nix does not have it any more"), "{text}");
+    assert!(text.contains("missing from the Nix store"), "{text}");
     assert_eq!(store.staged().await.unwrap(), BTreeSet::new());
     store.stage(&release, &Progress::ignored()).await.expect("it is fetched again");
     store.verify(&release.id).await.expect("it is whole");
@@ -105,7 +105,7 @@ async fn files_that_are_gone_are_damage_too() {
     fs::set_permissions(&shared, fs::Permissions::from_mode(0o755)).unwrap();
     fs::remove_dir_all(&shared).unwrap();
     let text = Chain(&store.verify(&release.id).await.expect_err("what it needs is gone")).to_string();
-    assert!(text.contains(&format!("{shared}, which it needs, was changed")), "{text}");
+    assert!(text.contains(&format!("its dependency {shared} was changed")), "{text}");
     store.stage(&release, &Progress::ignored()).await.expect("it is fetched again");
     store.verify(&release.id).await.expect("it is whole");
 }

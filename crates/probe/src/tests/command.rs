@@ -141,9 +141,9 @@ async fn what_cannot_be_run_says_why() {
     // None of it is a word on the service.
     let unasked = |words: &str| Err(ProbeFailure::NotRun(words.into()));
     assert_eq!(run("/nowhere/check").await, unasked("run /nowhere/check: there is no such program"));
-    assert_eq!(run("/dev/null").await, unasked("run /dev/null: it may not be executed"));
+    assert_eq!(run("/dev/null").await, unasked("run /dev/null: permission denied"));
     let none = prober.probe(&ProbeSpec::Command { argv: vec![], timeout: PATIENCE }, address()).await;
-    assert_eq!(none, unasked("no program was named"));
+    assert_eq!(none, unasked("the command is empty"));
 }
 
 const HANGS: &str = "sleep 1000 & echo $! >> $DIR/pids; sh -c 'sleep 1000' & echo $! >> $DIR/pids; \
@@ -159,7 +159,7 @@ async fn one_that_hangs_is_killed_with_all_that_it_started() {
         assert!(timeout < PATIENCE, "the script never hangs");
         let _ = fs::remove_file(script.file("pids"));
         let failed = script.probe(timeout).await.expect_err("it hangs");
-        assert!(failed.starts_with(&format!("check did not end within {}", shown(timeout))), "{failed}");
+        assert!(failed.starts_with(&format!("check did not exit within {}", shown(timeout))), "{failed}");
     }
     let pids = script.pids(3).await;
     gone(&pids).await;

@@ -107,6 +107,6 @@ async fn a_header_is_read_as_curl_reads_it() {
 async fn a_header_without_measure_is_called_one() {
     let lines = "x: y\r\n".repeat(6000);
     let service = service(Some(format!("HTTP/1.1 200 OK\r\n{lines}\r\n").leak())).await;
-    let refused = Err("GET /: the answer's header is too long".to_owned());
+    let refused = Err("GET /: the response header is too long".to_owned());
     assert_eq!(probe(&http("/", PATIENCE), service.address).await, refused);
 }

@@ -36,7 +36,7 @@ pub(super) fn check<M: Machine>(store: &Store) -> Result<(), OpenError> {
 
     let covered = snapshot.and_then(|snapshot| snapshot.meta.last_log_id);
     if purged > covered {
-        return Err(damaged("entries are gone that no snapshot holds".to_owned()));
+        return Err(damaged("log entries are missing that no snapshot covers".to_owned()));
     }
     let mut next = purged.map_or(0, |purged| purged.index() + 1);
     for entry in raw_entries(store).map_err(|source| OpenError::Unusable { path: path(), source })? {
@@ -48,7 +48,7 @@ pub(super) fn check<M: Machine>(store: &Store) -> Result<(), OpenError> {
         next += 1;
     }
     if committed.as_ref().is_some_and(|committed| committed.index() >= next) && committed > covered {
-        return Err(damaged("entries are gone that were committed".to_owned()));
+        return Err(damaged("committed log entries are missing".to_owned()));
     }
     Ok(())
 }

@@ -170,7 +170,7 @@ fn flushes(store: Weak<Inner>, pause: impl Fn() -> Duration + Send + 'static) ->
     }));
     Box::new(move |done| {
         if let Err(mpsc::error::SendError(done)) = sender.send(done) {
-            done(Err(io::Error::other("the task that flushes has ended")));
+            done(Err(io::Error::other("the flush task has exited")));
         }
     })
 }

@@ -26,7 +26,7 @@ pub(super) fn start(store: Weak<Inner>) -> io::Result<Flushes> {
     thread::Builder::new().name("raft-flush".to_owned()).spawn(move || run(&store, &waiting))?;
     Ok(Box::new(move |done| {
         if let Err(mpsc::SendError(done)) = sender.send(done) {
-            done(Err(io::Error::other("the thread that flushes has ended")));
+            done(Err(io::Error::other("the flush thread has exited")));
         }
     }))
 }

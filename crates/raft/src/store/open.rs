@@ -36,7 +36,7 @@ pub enum OpenError {
         path: PathBuf,
     },
     /// The file was written by a later release.
-    #[error("open {}: it has format {found}, this release knows up to {supported}; run the release that wrote it, or a newer one", path.display())]
+    #[error("open {}: it has format {found}, this release supports up to {supported}; run the release that wrote it, or a newer one", path.display())]
     NewerFormat {
         /// The file.
         path: PathBuf,
@@ -66,7 +66,7 @@ pub enum OpenError {
         expected: ClusterId,
     },
     /// The file is torn, damaged, or not one of ours.
-    #[error("open {}: it is damaged ({problem}); this node cannot come back, and its host joins again under a new node id", path.display())]
+    #[error("open {}: it is damaged ({problem}); this node cannot be recovered, and its host rejoins under a new node id", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -74,7 +74,7 @@ pub enum OpenError {
         problem: String,
     },
     /// There was a file before, and now there is none.
-    #[error("open {}: it is gone; this node cannot come back, and its host joins again under a new node id", path.display())]
+    #[error("open {}: it is missing; this node cannot be recovered, and its host rejoins under a new node id", path.display())]
     Gone {
         /// The file.
         path: PathBuf,
@@ -259,7 +259,7 @@ fn field<T: serde::de::DeserializeOwned>(
     bytes: Option<Vec<u8>>,
 ) -> Result<T, OpenError> {
     let damaged = |problem| OpenError::Damaged { path: path.to_owned(), problem };
-    let bytes = bytes.ok_or_else(|| damaged(format!("it does not name its {key}")))?;
+    let bytes = bytes.ok_or_else(|| damaged(format!("its {key} is missing")))?;
     serde_json::from_slice(&bytes).map_err(|error| damaged(format!("its {key} is not readable: {error}")))
 }
 
@@ -268,7 +268,7 @@ fn field<T: serde::de::DeserializeOwned>(
 fn guarded<T>(path: &Path, step: impl FnOnce() -> Result<T, DatabaseError>) -> Result<T, OpenError> {
     let path = path.to_owned();
     let Some(result) = caught(step) else {
-        return Err(OpenError::Damaged { path, problem: "its structure makes no sense".to_owned() });
+        return Err(OpenError::Damaged { path, problem: "its structure is invalid".to_owned() });
     };
     result.map_err(|error| match error {
         DatabaseError::DatabaseAlreadyOpen => OpenError::Locked { path },

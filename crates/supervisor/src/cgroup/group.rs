@@ -33,7 +33,7 @@ impl Group {
         match fs::create_dir(&self.dir) {
             // Somebody is in it still, who should not be; the limits hold for all.
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
-            made => made.map_err(trouble("make", &self.dir))?,
+            made => made.map_err(trouble("create", &self.dir))?,
         }
         let visitors = fs::read_dir("/proc/self/task").map_or(1, |tasks| tasks.count() as u64);
         self.limit(&Limits { processes: limits.processes.map(|most| most + visitors), ..*limits })
@@ -128,7 +128,7 @@ impl Group {
 impl Drop for Visit {
     fn drop(&mut self) {
         if let Err(error) = join(&self.home) {
-            tracing::error!(%error, home = %self.home.display(), "return to the keeper's own cgroup");
+            tracing::error!(%error, home = %self.home.display(), "failed to return to the keeper's own cgroup");
         }
     }
 }

@@ -75,11 +75,11 @@ fn limits_that_cannot_be_kept_are_named_and_the_others_are_kept() {
     let part = Delegation { controllers: [Controller::Memory].into(), ..whole };
     let (kept, lost) = enforceable(&limits, Ok(&part));
     assert_eq!(kept, Limits { cpu_weight: None, ..limits });
-    assert_eq!(lost.unwrap(), "limits.cpu_weight is not kept: there is no cpu controller");
+    assert_eq!(lost.unwrap(), "limits.cpu_weight is not enforced: there is no cpu controller");
     let (kept, lost) = enforceable(&limits, Err(&NoCgroups::Missing));
     assert_eq!(kept, Limits { cpu_weight: None, memory_bytes: None, ..limits });
     let said =
-        "limits.memory_bytes and limits.cpu_weight are not kept: this system has no cgroups of version 2";
+        "limits.memory_bytes and limits.cpu_weight are not enforced: this system does not have cgroup v2";
     assert_eq!(lost.unwrap(), said);
     assert_eq!(enforceable(&Limits::default(), Err(&NoCgroups::Missing)), (Limits::default(), None));
 }

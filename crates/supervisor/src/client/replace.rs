@@ -36,7 +36,7 @@ impl KeeperClient {
     ) -> Result<Reply, SupervisorError> {
         let reply = self.ask(attempted, request, ANSWER_LIMIT).await?;
         if reply.is_unknown() && self.retire().await.is_ok() {
-            tracing::info!("replaced a keeper that does not know what it was asked");
+            tracing::info!("replaced a keeper that does not support the request");
             return self.ask(attempted, request, ANSWER_LIMIT).await;
         }
         Ok(reply)

@@ -49,12 +49,12 @@ impl KeeperClient {
             }
             if let Some(status) = ended {
                 return Err(io::Error::other(format!(
-                    "the keeper ended ({status}){}",
+                    "the keeper exited ({status}){}",
                     words(dir, said_before)
                 )));
             }
             if Instant::now() >= until {
-                let problem = format!("the keeper did not come up within {ANSWER_LIMIT:?}");
+                let problem = format!("the keeper did not start within {ANSWER_LIMIT:?}");
                 return Err(io::Error::new(io::ErrorKind::TimedOut, problem));
             }
             // Looked at before the next try to connect: another client's keeper may have been quicker.
@@ -65,17 +65,14 @@ impl KeeperClient {
 
     fn launch(&self, log: &File) -> io::Result<Child> {
         let [program, arguments @ ..] = &self.options.keeper_command[..] else {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidInput,
-                "no command was given that runs a keeper",
-            ));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the keeper command is empty"));
         };
         let gone = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
         let mut ran = Path::new(program);
         let mut child = command(ran, arguments, log)?.spawn();
         if let Some(otherwise) = self.options.otherwise.as_deref().filter(|_| child.as_ref().is_err_and(gone))
         {
-            tracing::warn!(gone = %ran.display(), instead = %otherwise.display(), "the keeper's program is gone");
+            tracing::warn!(gone = %ran.display(), instead = %otherwise.display(), "the keeper's executable is missing; using the fallback");
             ran = otherwise;
             child = command(ran, arguments, log)?.spawn();
         }
@@ -90,7 +87,7 @@ impl KeeperClient {
         let Some((pid, files)) = pid.zip(self.options.open_files) else { return };
         let maximum = getrlimit(Resource::Nofile).maximum;
         if let Err(error) = prlimit(Some(pid), Resource::Nofile, Rlimit { current: Some(files), maximum }) {
-            tracing::warn!(%error, files, "limit the open files of a keeper");
+            tracing::warn!(%error, files, "failed to set the keeper's open file limit");
         }
     }
 }
@@ -124,6 +121,6 @@ fn words(dir: &Path, said_before: u64) -> String {
     };
     match read() {
         Ok(said) if !said.is_empty() => format!(": {said}"),
-        _ => format!(" without a word in {}", dir.join(logs::OWN).display()),
+        _ => format!(" and wrote nothing to {}", dir.join(logs::OWN).display()),
     }
 }

@@ -42,15 +42,15 @@ fn comments_and_empty_lines_are_skipped_and_the_order_is_kept() {
 #[test]
 fn what_means_nothing_is_named_by_its_line_and_never_shown() {
     for (text, line, problem) in [
-        ("A=1\n\nsecret\nB=2", 3, "holds no `=`"),
-        ("export A=secret", 1, "no `export`"),
-        ("1A=secret", 1, "starts with no digit"),
+        ("A=1\n\nsecret\nB=2", 3, "has no `=`"),
+        ("export A=secret", 1, "preceded by `export`"),
+        ("1A=secret", 1, "must not start with a digit"),
         ("=secret", 1, "name before `=`"),
-        ("# x\nA='secret\n\n", 2, "does not end"),
+        ("# x\nA='secret\n\n", 2, "is not closed"),
         ("A=\"b\nc\" secret", 2, "after the closing quote"),
         ("PORT=1", 1, "set by Deployinator"),
         ("DEPLOYINATOR_HOST=x", 1, "set by Deployinator"),
-        ("A=1\nB=secret\0", 2, "zero byte"),
+        ("A=1\nB=secret\0", 2, "NUL byte"),
     ] {
         let (at, said) = parse(text).unwrap_err();
         assert_eq!(at, line, "{text:?}: {said}");

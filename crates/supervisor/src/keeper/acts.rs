@@ -181,7 +181,7 @@ impl Keeper {
         if lane.alive {
             lane.expect_end(until, reply);
             if let Err(error) = self.tell_to_stop(writer) {
-                tracing::warn!(%error, ?writer, "tell it to stop");
+                tracing::warn!(%error, ?writer, "failed to send the stop signal");
             }
             return;
         }

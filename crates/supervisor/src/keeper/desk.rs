@@ -45,7 +45,7 @@ impl ClientCount {
     /// Waits until all have their answer, `limit` at the most.
     pub(super) async fn gone_within(&self, limit: Duration) {
         if timeout(limit, self.0.acquire_many(GUESTS_LIMIT)).await.is_err() {
-            tracing::warn!("a client did not take its answer");
+            tracing::warn!("a client did not read its reply");
         }
     }
 }
@@ -93,7 +93,7 @@ pub(super) async fn attend_all(listener: UnixListener, desk: Desk, clients: Clie
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                tracing::warn!(%error, "accept a client");
+                tracing::warn!(%error, "failed to accept a client");
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
             }

@@ -68,7 +68,7 @@ impl Keeper {
         match NotifySocket::named(name, &self.events) {
             Ok(ears) => self.ears = Some(ears),
             Err(error) => {
-                tracing::warn!(%error, "listen to the service");
+                tracing::warn!(%error, "failed to open the service's notify socket");
                 self.listen_again = Some(Instant::now() + LISTEN_AGAIN);
             }
         }
@@ -90,7 +90,7 @@ impl Keeper {
         }
         let ready = service.said.ready;
         if ready != was.ready {
-            tracing::info!(pid, ready, "the service said whether it is ready");
+            tracing::info!(pid, ready, "the service reported its readiness");
             self.tell_at = None;
             self.told = Instant::now();
             self.publish();

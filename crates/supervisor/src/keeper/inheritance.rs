@@ -39,7 +39,7 @@ pub(super) fn detach() -> io::Result<()> {
 /// To give up a disadvantage takes privileges; without them it stays, as it does for every program of such a user.
 fn become_ordinary() {
     let refused = |what: &str, error: &dyn std::fmt::Display| {
-        tracing::warn!(%error, "what is started here inherits the agent's {what}");
+        tracing::warn!(%error, "services and migrations will inherit the agent's {what}");
     };
     if let Err(error) = fs::write("/proc/self/oom_score_adj", "0") {
         refused("OOM score", &error);
@@ -50,7 +50,7 @@ fn become_ordinary() {
     // Not simply all processors: some may have been set apart when the system was started.
     let processors = sched_getaffinity(Some(Pid::INIT)).and_then(|all| sched_setaffinity(None, &all));
     if let Err(error) = processors {
-        refused("choice of processors", &error);
+        refused("CPU affinity", &error);
     }
 }
 
@@ -61,7 +61,7 @@ fn become_ordinary() {
 pub(super) fn hear_what_was_ignored() -> io::Result<()> {
     for number in ignored(&fs::read_to_string("/proc/self/status")?) {
         if let Err(error) = signal(SignalKind::from_raw(number)) {
-            tracing::warn!(%error, number, "what is started here ignores a signal, as the agent does");
+            tracing::warn!(%error, number, "services and migrations will inherit a signal that the agent ignores");
         }
     }
     Ok(())

@@ -65,7 +65,7 @@ impl Keeper {
             .or_else(|e| if may_go_unrecorded { Ok(()) } else { Err(Reply::fault(&attempted, &e)) })?;
         let log = match self.logs.create(writer, launch.fence, self.record.attempts, &launch.release) {
             Err(error) if may_go_unrecorded => {
-                tracing::error!(%error, "create a log; the output of this run is discarded");
+                tracing::error!(%error, "failed to create a log; the output of this run is discarded");
                 std::fs::File::options().write(true).open("/dev/null")
             }
             log => log,
@@ -88,12 +88,12 @@ impl Keeper {
         if let Some(group) = group.filter(|_| counted)
             && let Err(error) = group.limit(&launch.manner.limits)
         {
-            tracing::warn!(%error, "take back the room that the keeper had in a cgroup");
+            tracing::warn!(%error, "failed to restore the cgroup's limits after the keeper left it");
         }
         let pid = spawned.map_err(|source| not_started(&launch, &attempted, &source))?;
         if let Err(error) = limits::seal(&launch.manner.limits, pid, counted) {
             // It may be gone already; then its end will be seen.
-            tracing::warn!(%error, pid, "limit a process");
+            tracing::warn!(%error, pid, "failed to apply limits to a process");
         }
         // It cannot have been reaped yet: that is this thread's work. So the pid is still its own.
         let identity = processes::identify(pid).map_err(|e| {

@@ -163,7 +163,7 @@ async fn hear(socket: Arc<UnixDatagram>, events: mpsc::Sender<Event>) {
             Ok(Some(heard)) => heard,
             Ok(None) => continue,
             Err(error) => {
-                tracing::warn!(%error, "hear a service");
+                tracing::warn!(%error, "failed to read from the notify socket");
                 tokio::time::sleep(std::time::Duration::from_millis(100)).await;
                 continue;
             }

@@ -148,7 +148,7 @@ impl Keeper {
         let minded =
             self.alarm.as_ref().map(|alarm| inotify::add_watch(alarm.notices.get_ref(), file, REMOVED));
         if let Some(Err(error)) = minded {
-            tracing::warn!(%error, "watch the socket");
+            tracing::warn!(%error, "failed to watch the socket");
         }
     }
 
@@ -173,7 +173,7 @@ impl Keeper {
         let pause = match bounded {
             Ok(bytes) => self.growth.next(bytes, limit, now).unwrap_or_else(|| self.quiet()),
             Err(error) => {
-                tracing::warn!(%error, "bound the logs");
+                tracing::warn!(%error, "failed to enforce the log size limit");
                 UNWATCHED
             }
         };

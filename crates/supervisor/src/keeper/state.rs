@@ -107,7 +107,7 @@ impl Keeper {
         }
         let now = Instant::now();
         let alarm = Alarm::new(logs.dir(), &events)
-            .inspect_err(|error| tracing::warn!(%error, "watch the logs; they are looked at now and then"))
+            .inspect_err(|error| tracing::warn!(%error, "failed to watch the logs; polling them instead"))
             .ok();
         let mut keeper = Self {
             dir: dir.to_owned(),
@@ -173,7 +173,7 @@ impl Keeper {
             }
             _ => {
                 if let Err(error) = self.sweep(writer).await {
-                    tracing::warn!(%error, "clear what an earlier process left");
+                    tracing::warn!(%error, "failed to clean up leftover processes");
                 }
                 Stage::Ended(Exit::Unknown)
             }
@@ -287,7 +287,7 @@ impl Keeper {
         self.record.change += 1;
         self.record.forget_environments();
         if let Err(error) = self.save() {
-            tracing::error!(error = %ports::fault::Chain(&error), "record a change");
+            tracing::error!(error = %ports::fault::Chain(&error), "failed to record a change");
         }
         self.tell();
     }

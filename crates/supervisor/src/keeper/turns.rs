@@ -70,14 +70,14 @@ impl Keeper {
             if self.kill_mode(writer) == KillMode::Mixed
                 && let Err(error) = self.tell_to_stop(writer)
             {
-                tracing::warn!(%error, "tell what a process left to stop");
+                tracing::warn!(%error, "failed to send the stop signal to leftover processes");
             }
             self.finish_stop(writer);
             return;
         }
         let left = self.members(writer).map_or(0, |members| members.len());
         if let Err(error) = self.signal(writer, Signal::KILL) {
-            tracing::warn!(%error, "kill what a process left");
+            tracing::warn!(%error, "failed to kill leftover processes");
         }
         let killed = self
             .cgroup(writer)
@@ -92,10 +92,10 @@ impl Keeper {
         self.set_stage(writer, Stage::Ended(exit));
         // Durable first; told when nothing of it is left.
         if let Err(error) = self.save() {
-            tracing::error!(error = %Chain(&error), "record an exit");
+            tracing::error!(error = %Chain(&error), "failed to record an exit");
         }
         if let Err(error) = self.sweep(writer).await {
-            tracing::warn!(%error, "clear what a process left");
+            tracing::warn!(%error, "failed to clean up leftover processes");
         }
         self.look_at_logs();
         if writer == Writer::Service && self.record.service.as_ref().is_some_and(|service| service.keep) {
@@ -136,7 +136,7 @@ impl Keeper {
         match left {
             Ok(false) if !alive => self.stopped(writer),
             Ok(_) => (),
-            Err(error) => tracing::warn!(%error, "look at what is left"),
+            Err(error) => tracing::warn!(%error, "failed to check for leftover processes"),
         }
     }
 
@@ -170,7 +170,7 @@ impl Keeper {
         let cleared = self.sweep(Writer::Service).await;
         let begun = cleared.map_err(|e| Reply::fault("clear what an earlier process left", &e));
         if let Err(refusal) = begun.and_then(|()| self.begin(Writer::Service)) {
-            tracing::warn!(?refusal, "start the service again");
+            tracing::warn!(?refusal, "failed to restart the service");
             if let Some(service) = &mut self.record.service {
                 service.note = Some(format!("it could not be started again: {}", refusal.words()));
             }
@@ -220,7 +220,7 @@ impl Keeper {
         if self.unsaved
             && let Err(error) = self.save()
         {
-            tracing::error!(error = %Chain(&error), "write the record");
+            tracing::error!(error = %Chain(&error), "failed to write the record");
         }
         if self.clients.any() {
             self.idle_since = now;
@@ -230,7 +230,7 @@ impl Keeper {
     /// Without room it is as it is everywhere: a full disk takes no more output.
     pub(super) fn keep_room(&self, writer: Writer) {
         if let Err(error) = self.logs.keep_room(writer, self.log_limit_bytes()) {
-            tracing::warn!(%error, ?writer, "keep room for a log");
+            tracing::warn!(%error, ?writer, "failed to reserve disk space for a log");
         }
     }
 

@@ -74,7 +74,7 @@ fn the_format_of_version_1_is_read_for_ever() {
         Stage::Running(Identity { pid: 3, session: 2, started: 1 })
     );
     let newer = parse(b"deployinator-keeper 3 0\n{}\n").unwrap_err();
-    assert_eq!(newer, "is of version 3, this keeper reads 2");
+    assert_eq!(newer, "has version 3, but this keeper reads version 2");
 }
 
 #[test]

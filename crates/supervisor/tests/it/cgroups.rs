@@ -17,7 +17,7 @@ impl Below {
             mounts.lines().find(|line| line.contains(" - cgroup2 ")).and_then(|line| line.split(' ').nth(4));
         let name = world.root().file_name().unwrap().to_str().unwrap();
         let Some(mount) = mount else {
-            skipped("this system has no cgroups of version 2");
+            skipped("this system does not have cgroup v2");
             return None;
         };
         let dir = PathBuf::from(mount).join(format!("deployinator-test-{name}"));

@@ -126,7 +126,7 @@ async fn a_keeper_that_knows_no_manner_refuses_one_and_is_replaced_at_the_next_s
         matches!(&refused, SupervisorError::Fault(fault) if fault.kind == FaultKind::Permanent),
         "{said}"
     );
-    assert!(said.contains("the keeper is of an earlier build"), "{said}");
+    assert!(said.contains("the keeper is from an earlier build"), "{said}");
     assert!(said.ends_with("deployinator restart web"), "{said}");
     let asked = dismiss(&world, old);
     assert_eq!(asked, ["migrate", "observe", "retire", "migrate_in_manner", "retire"]);
@@ -159,7 +159,7 @@ async fn a_damaged_record_is_refused_with_its_name() {
     fs::write(&record, &whole[..whole.len() - 9]).unwrap();
     let refused = world.client.observe().await.unwrap_err();
     let said = Chain(&refused).to_string();
-    assert!(said.contains(&format!("{}: is cut off", record.display())), "{said}");
+    assert!(said.contains(&format!("{}: is truncated", record.display())), "{said}");
     fs::write(&record, whole).unwrap();
     world.client.observe().await.unwrap();
 }
@@ -181,7 +181,7 @@ async fn a_directory_has_one_keeper() {
         .output()
         .unwrap();
     let said = String::from_utf8_lossy(&second.stderr).into_owned();
-    assert!(!second.status.success() && said.contains("another keeper holds"), "{said}");
+    assert!(!second.status.success() && said.contains("another keeper has locked"), "{said}");
     assert_eq!(world.keeper(), keeper);
 }
 
@@ -208,7 +208,7 @@ async fn a_directory_may_have_any_name_and_is_nobody_elses() {
 async fn a_keeper_that_cannot_be_run_is_said_at_once() {
     let world = World::new();
     for (command, why) in
-        [("/nowhere/keeper", "run /nowhere/keeper"), ("false", "the keeper ended (exit status: 1)")]
+        [("/nowhere/keeper", "run /nowhere/keeper"), ("false", "the keeper exited (exit status: 1)")]
     {
         let mut options = world::options(&world.dir());
         options.keeper_command = vec![command.into()];

@@ -145,7 +145,7 @@ async fn a_ca_beside_keys_that_is_of_no_use_is_warned_of_and_stops_no_host() {
         crate::ca_warning(&file, fleet, std::time::Duration::from_hours(24 * days)).unwrap()
     };
     assert_eq!(warning("prod", 14), None);
-    assert_eq!(warning("web", 14).unwrap(), "is that of the fleet prod, not of web");
+    assert_eq!(warning("web", 14).unwrap(), "belongs to the fleet prod, not to web");
     assert_eq!(warning("prod", 40_000).unwrap(), "expires within 40000 days");
     for (year, says) in [(2001, Some("has expired")), (3001, None)] {
         let mut ca = rcgen::CertificateParams::default();

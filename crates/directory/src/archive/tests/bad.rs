@@ -34,19 +34,19 @@ async fn what_leads_out_or_is_no_content_is_refused_and_nothing_is_written_anywh
     let absolute = outside.to_str().unwrap();
     type Entry<'a> = (&'a str, EntryType, &'a str);
     let cases: [(&[Entry], &str); 10] = [
-        (&[("../outside", Regular, "")], "../outside leads out of its folder"),
-        (&[("bin/../../../outside", Regular, "")], "leads out of its folder"),
-        (&[(absolute, Regular, "")], "leads out of its folder"),
-        (&[("out", Symlink, "../..")], "out is a link to ../.., which leads out of the release"),
+        (&[("../outside", Regular, "")], "../outside points outside the archive"),
+        (&[("bin/../../../outside", Regular, "")], "points outside the archive"),
+        (&[(absolute, Regular, "")], "points outside the archive"),
+        (&[("out", Symlink, "../..")], "out is a link to ../.., which points outside the release"),
         (
             &[("out", Symlink, "../.."), ("out/outside", Regular, "")],
-            "leads through out, which is no directory",
+            "is below out, which is not a directory",
         ),
-        (&[("out", Link, "../outside")], "../outside leads out of its folder"),
-        (&[("out", Link, "none")], "out is a second name of none, which is no file before it"),
-        (&[("disk", Block, "")], "disk is a device; only files, directories and links are content"),
+        (&[("out", Link, "../outside")], "../outside points outside the archive"),
+        (&[("out", Link, "none")], "out is a hard link to none, which is not an earlier file in the archive"),
+        (&[("disk", Block, "")], "disk is a device; only files, directories and links are allowed"),
         (&[("pipe", Fifo, "")], "pipe is a pipe; only"),
-        (&[("bin/serve", Regular, "")], "bin/serve is in it twice"),
+        (&[("bin/serve", Regular, "")], "bin/serve appears twice"),
     ];
     for (entries, expected) in cases {
         let archive =
@@ -79,18 +79,21 @@ async fn what_would_fill_the_disk_or_the_memory_is_refused_early() {
     for no_length in [false, true] {
         around.place.lock().no_length = no_length;
         let said = around.refusal(&source).await;
-        assert!(said.contains("unpacks to more than 100 times that: it would fill the disk"), "{said}");
+        assert!(
+            said.contains("unpacks to more than 100 times that size, which could fill the disk"),
+            "{said}"
+        );
     }
     // A name of megabytes.
     let archive = with(|tar| add(tar, "name", EntryType::GNULongName, "", &zeros));
     let said = around.refusal(&around.place.put(archive)).await;
-    assert!(said.contains("too much stands between two files"), "{said}");
+    assert!(said.contains("too much metadata between two files"), "{said}");
     assert_eq!(around.unfinished(), [""; 0]);
     let few = Limits { entries: 3, reserve_bytes: 0, ..Limits::default() };
     let around = Around::with_limits(few);
     let archive = with(|tar| ["a", "b"].iter().for_each(|path| add(tar, path, EntryType::Regular, "", b"")));
     let said = around.refusal(&around.place.put(archive)).await;
-    assert_eq!(said, "holds more than 3 files and directories");
+    assert_eq!(said, "contains more than 3 files and directories");
 }
 
 #[tokio::test]
@@ -101,19 +104,19 @@ async fn what_is_not_whole_or_another_one_says_so() {
     let put = |bytes: &[u8]| drop(around.place.lock().archives.insert(source.clone(), bytes.to_vec().into()));
     put(&whole[..whole.len() / 2]);
     let said = around.refusal(&source).await;
-    assert!(said.starts_with("its SHA-256 is ") && said.contains("it was not uploaded whole"), "{said}");
+    assert!(said.starts_with("its SHA-256 is ") && said.contains("the upload is incomplete"), "{said}");
     put(&packed(&around.release()));
     let said = around.refusal(&source).await;
-    assert!(said.contains("or is another archive"), "{said}");
+    assert!(said.contains("or it is a different archive"), "{said}");
     // It was cut off before it got its name.
     let said = around.refusal(&around.place.put(whole[..whole.len() / 2].to_vec())).await;
-    assert_eq!(said, "it ends in the middle");
+    assert_eq!(said, "it is truncated");
     let said = around.refusal(&around.place.put(b"<html>no such page</html>".to_vec())).await;
-    assert!(said.starts_with("it is no .tar.zst, or damaged"), "{said}");
+    assert!(said.starts_with("it is damaged or not a .tar.zst"), "{said}");
     let said = around.refusal("https://releases.example/web.tar.zst").await;
-    assert!(said.starts_with("its SHA-256 is neither in its name nor given"), "{said}");
+    assert!(said.starts_with("its SHA-256 is unknown"), "{said}");
     let digest = "0".repeat(64);
     let said = around.refusal(&format!("https://releases.example/web-{digest}?X-Amz-Signature=abc")).await;
-    assert!(said.starts_with("its address holds a signature"), "{said}");
+    assert!(said.starts_with("its address contains a signature"), "{said}");
     assert_eq!(around.unfinished(), [""; 0]);
 }

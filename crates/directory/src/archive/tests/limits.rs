@@ -24,7 +24,7 @@ async fn depth_and_names_are_limited() {
     assert!(deep.contains("more than 256 levels deep"), "{deep}");
     for name in ["a".repeat(300), format!("{}/", "a".repeat(254)).repeat(16)] {
         let refusal = around.refusal(&around.place.put(empty_files([name]))).await;
-        assert!(refusal.contains("that the file system refuses"), "{refusal}");
+        assert!(refusal.contains("that the file system rejects"), "{refusal}");
     }
     let folder = format!("{}/", "a".repeat(250)).repeat(14);
     let long =

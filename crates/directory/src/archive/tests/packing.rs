@@ -53,7 +53,7 @@ fn what_is_no_release_is_not_packed() {
     let Err(NotARelease::Invalid { problem, .. }) = pack(&root, Vec::new(), drop) else {
         panic!("it was packed")
     };
-    assert!(problem.contains("leads out of the release"), "{problem}");
+    assert!(problem.contains("points outside the release"), "{problem}");
     fs::remove_dir_all(root.join("bin")).unwrap();
     let Err(NotARelease::Invalid { problem, .. }) = pack(&root, Vec::new(), drop) else {
         panic!("it was packed")
