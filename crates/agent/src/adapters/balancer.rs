@@ -27,12 +27,12 @@ impl Adapters {
 }
 
 /// The target groups in a [`declared`] balancer, each with its port. Empty for other kinds.
-pub(crate) fn target_groups_in(words: &str) -> Vec<(String, u16)> {
+pub(crate) fn target_groups_in(declaration: &str) -> Vec<(String, u16)> {
     let group = |part: &str| {
         let (arn, port) = part.split_once(" at ")?;
         Some((arn.to_owned(), port.parse().ok()?)).filter(|_| arn.starts_with("arn:"))
     };
-    words.split(", ").filter_map(group).collect()
+    declaration.split(", ").filter_map(group).collect()
 }
 
 /// The balancer as it is declared to the fleet: the same text on all hosts behind it. The text is replicated, so it must not change.
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_fleet_is_told_of_target_groups_can_be_read_back() {
+    fn declared_target_groups_can_be_parsed_back() {
         let group = |arn: &str, port| config::TargetGroup {
             arn: arn.to_owned(),
             region: "eu-west-1".into(),

@@ -1,4 +1,4 @@
-//! Fills in what a configuration leaves to the instance that the host runs on.
+//! Completes a partial configuration from the instance's metadata service.
 
 use std::time::Duration;
 
@@ -8,57 +8,57 @@ use tokio::time::{Instant, sleep};
 
 use super::{AdapterError, Aws};
 
-/// How long an agent that starts goes on asking: the metadata service may be late when a machine boots.
-pub(crate) const AT_START: Duration = Duration::from_secs(60);
-/// How long `deployinatord check` does.
-pub(crate) const FOR_A_CHECK: Duration = Duration::from_secs(10);
-/// Between two questions.
-const PAUSE: Duration = Duration::from_secs(1);
+/// How long a starting agent retries: the metadata service may come up late during boot.
+pub(crate) const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long `deployinatord check` waits for AWS.
+pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Why it is not known who the instance is.
+/// Why the instance's identity is unknown.
 #[derive(Debug, thiserror::Error)]
-#[cfg_attr(not(feature = "aws"), allow(dead_code, reason = "without AWS nobody is asked"))]
-pub(crate) enum Unknown {
-    /// It is not asked.
+#[cfg_attr(not(feature = "aws"), allow(dead_code, reason = "only a build with AWS queries metadata"))]
+pub(crate) enum MetadataError {
+    /// The metadata service cannot be queried at all, so retrying is pointless.
     #[error(transparent)]
-    NotAsked(#[from] AdapterError),
-    /// It has no address of the kind that the inventory goes by.
-    #[error("find where the others reach {host}: it has no {kind}; give it one, or set inventory.address")]
+    Unsupported(#[from] AdapterError),
+    /// The instance has no address of the kind that the inventory uses.
+    #[error("find the address of {host}: it has no {kind}; assign one, or set inventory.address")]
     NoAddress {
-        /// The host.
         host: HostId,
-        /// The kind, for people.
+        /// The kind of address, in words.
         kind: &'static str,
     },
-    /// It did not say.
+    /// The request to the metadata service failed.
     #[error(transparent)]
-    Unsaid(Box<dyn std::error::Error + Send + Sync>),
+    Request(Box<dyn std::error::Error + Send + Sync>),
 }
 
-/// Why there are no settings.
+/// Why the settings could not be resolved.
 #[derive(Debug)]
 pub(crate) enum SettingsError {
-    /// The instance did not say who it is.
-    Unknown {
-        /// Why.
-        why: Unknown,
-        /// The keys that would make the question needless.
+    /// The instance's identity could not be read.
+    Metadata {
+        why: MetadataError,
+        /// The keys to set in order to skip the lookup.
         keys: String,
     },
-    /// What it says does not go with the files.
+    /// The instance's values conflict with the files.
     Problems(Vec<Problem>),
 }
 
-/// Asks the instance who it is, for at most so long, and fills that in.
-pub(crate) async fn settled(partial: &Partial, limit: Duration) -> Result<Settings, SettingsError> {
-    let until = Instant::now() + limit;
+/// Reads the instance's identity, retrying for at most `limit`, and completes the settings with it.
+pub(crate) async fn resolve_settings(partial: &Partial, limit: Duration) -> Result<Settings, SettingsError> {
+    let deadline = Instant::now() + limit;
     let instance: Instance = loop {
         match Aws::instance(partial).await {
             Ok(instance) => break instance,
-            Err(why) if matches!(why, Unknown::NotAsked(_)) || until <= Instant::now() + PAUSE => {
-                return Err(SettingsError::Unknown { why, keys: partial.keys.join(", ") });
+            Err(why)
+                if matches!(why, MetadataError::Unsupported(_))
+                    || deadline <= Instant::now() + RETRY_DELAY =>
+            {
+                return Err(SettingsError::Metadata { why, keys: partial.keys.join(", ") });
             }
-            Err(_) => sleep(PAUSE).await,
+            Err(_) => sleep(RETRY_DELAY).await,
         }
     };
     partial.with(&instance).map_err(SettingsError::Problems)

@@ -1,6 +1,6 @@
-//! Builds the adapters behind the traits of `ports`, as the configuration says.
+//! Builds the adapters behind the traits of `ports`, according to the configuration.
 //!
-//! The rest of the agent holds trait objects, and knows no vendor. A new balancer is one file that implements [`ports::Balancer`], and one
+//! The rest of the agent holds trait objects, and is vendor-neutral. A new balancer is one file that implements [`ports::Balancer`], and one
 //! arm in [`Adapters::balancer`].
 
 #[cfg(feature = "aws")]
@@ -26,7 +26,7 @@ use self::no_aws::Aws;
 pub(crate) use self::{
     balancer::{declared, target_groups_in},
     headers::headers_for,
-    instance::{AT_START, FOR_A_CHECK, SettingsError, settled},
+    instance::{CHECK_TIMEOUT, STARTUP_TIMEOUT, SettingsError, resolve_settings},
 };
 use crate::{
     adapters::static_inventory::StaticInventory, configuration::Configuration, trust::keys::CloudIdentity,
@@ -35,18 +35,18 @@ use crate::{
 /// Why an adapter cannot be built.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AdapterError {
-    /// The clients are not in this build.
-    #[error("{0} needs AWS, and this build has no AWS in it; build with --features aws")]
+    /// This build has no AWS clients.
+    #[error("{0} needs AWS, but this build has no AWS support; build with --features aws")]
     NoAws(&'static str),
-    /// Nothing says which region to ask.
+    /// No region is configured or discoverable.
     #[error(
-        "find the region to ask: set inventory.region, or AWS_REGION; on an instance its metadata service says it"
+        "find the AWS region: set inventory.region or AWS_REGION; on an EC2 instance it comes from the metadata service"
     )]
     #[cfg_attr(not(feature = "aws"), allow(dead_code, reason = "only a build with AWS asks for a region"))]
     NoRegion,
-    /// Nothing says which region a bucket is in.
+    /// The region of a bucket is unknown.
     #[error(
-        "find the region of the bucket: add ?region=REGION to its address, or set AWS_REGION; on an instance its metadata service says it"
+        "find the region of the bucket: add ?region=REGION to its address, or set AWS_REGION; on an EC2 instance it comes from the metadata service"
     )]
     #[cfg_attr(not(feature = "aws"), allow(dead_code, reason = "only a build with AWS asks for a region"))]
     BucketRegion,
@@ -88,7 +88,7 @@ impl Adapters {
         self.aws.as_ref().map(Aws::balancer_groups)
     }
 
-    /// Proofs of identity, if `transport.tls` asks for the cloud's.
+    /// The cloud's identity proofs, if `transport.tls` is `"aws"`.
     pub(crate) fn identity(
         &self,
         settings: &Arc<Settings>,
@@ -98,7 +98,7 @@ impl Adapters {
         self.aws.as_ref().filter(|_| is_wanted).map(|aws| aws.identity(settings.clone(), inventory.clone()))
     }
 
-    /// Adds warnings about the cloud's setup to `found`, which keeps what was found if the caller gives up.
+    /// Adds warnings about the cloud setup to `found`, so that partial results survive a timeout in the caller.
     pub(crate) async fn warnings(&self, settings: &Settings, found: &mut Vec<String>) {
         if let Some(aws) = &self.aws {
             aws.warnings(settings, found).await;
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_build_without_aws_says_at_start_what_of_the_configuration_it_lacks() {
+    async fn a_build_without_aws_names_the_key_that_needs_it() {
         for (line, key) in [
             ("channel.url = \"s3://releases/web\"", "channel.url = \"s3://…\""),
             ("secrets.PASSWORD = \"ssm:/web\"", "service.NAME.secrets"),
@@ -148,18 +148,18 @@ mod tests {
                 ("10.toml".to_owned(), config::EXAMPLE.to_owned()),
                 ("20.toml".to_owned(), format!("[service.web]\n{line}\n")),
             ];
-            let settings = config::parse("/etc/d", &sources).expect("it is right");
-            let said = Adapters::open(&settings).await.err().expect("it lacks AWS").to_string();
+            let settings = config::parse("/etc/d", &sources).expect("the configuration is valid");
+            let message = Adapters::open(&settings).await.err().expect("AWS is unsupported").to_string();
             assert_eq!(
-                said,
-                format!("{key} needs AWS, and this build has no AWS in it; build with --features aws")
+                message,
+                format!("{key} needs AWS, but this build has no AWS support; build with --features aws")
             );
         }
         let plain = [
             ("10.toml".to_owned(), config::EXAMPLE.to_owned()),
             ("20.toml".to_owned(), "service.web.channel.url = \"https://releases.example/web\"".to_owned()),
         ];
-        let settings = config::parse("/etc/d", &plain).expect("it is right");
-        assert!(Adapters::open(&settings).await.expect("it needs none").aws.is_none());
+        let settings = config::parse("/etc/d", &plain).expect("the configuration is valid");
+        assert!(Adapters::open(&settings).await.expect("AWS is not needed").aws.is_none());
     }
 }

@@ -1,4 +1,4 @@
-//! Takes the place of the AWS adapters in a build without the feature `aws`.
+//! A stub for the AWS adapters, for builds without the `aws` feature.
 
 use std::{path::Path, sync::Arc};
 
@@ -9,7 +9,7 @@ use ports::{
     origin::{Opened, Resume},
 };
 
-use super::{AdapterError, instance::Unknown};
+use super::{AdapterError, instance::MetadataError};
 use crate::{cluster::link::Link, trust::keys::CloudIdentity};
 
 /// Has no values: each constructor fails with the key that needs AWS.
@@ -25,7 +25,7 @@ impl Aws {
         Err(AdapterError::NoAws(purpose))
     }
 
-    pub(super) async fn instance(_: &Partial) -> Result<config::Instance, Unknown> {
+    pub(super) async fn instance(_: &Partial) -> Result<config::Instance, MetadataError> {
         Err(AdapterError::NoAws("inventory.kind = \"ec2\"").into())
     }
 

@@ -1,4 +1,4 @@
-//! The inventory that stands in the configuration.
+//! The inventory listed in the configuration.
 
 use ports::{Fault, Inventory, Listed};
 

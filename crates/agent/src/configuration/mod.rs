@@ -1,6 +1,6 @@
-//! The configuration of a running agent: what it started with, what was reloaded, and what is on disk.
+//! The configuration of a running agent, in three versions: at startup, after the last reload, and on disk.
 //!
-//! Promise: files with a problem change nothing.
+//! Invalid files never change the settings in use.
 
 pub(crate) mod service;
 
@@ -16,21 +16,21 @@ use tracing::{error, info};
 
 use crate::adapters;
 
-/// Keys that a reload takes up, by their beginnings. All others need a restart of the agent.
-const RELOADED: [&str; 4] = ["service.", "people.", "access.", "inventory.hosts"];
+/// Prefixes of the keys that a reload applies. All others need a restart of the agent.
+const RELOADABLE_PREFIXES: [&str; 4] = ["service.", "people.", "access.", "inventory.hosts"];
 
-/// Keys by their dotted names, with their values.
+/// Values by dotted key name.
 pub(crate) type Keys = BTreeMap<String, String>;
 
 /// One valid state of the files.
 #[derive(Debug)]
 pub(crate) struct Version {
-    /// With what the agent started with, wherever a change needs a restart.
+    /// Keys that need a restart keep their startup values here.
     pub(crate) settings: Arc<Settings>,
     pub(crate) keys: Keys,
 }
 
-/// The configuration. Clones share it.
+/// A shared handle to the configuration.
 #[derive(Debug, Clone)]
 pub(crate) struct Configuration(Arc<Inner>);
 
@@ -42,17 +42,17 @@ struct Inner {
     disk: Mutex<Disk>,
 }
 
-/// The files as they were read last.
+/// The files as last read.
 #[derive(Debug)]
 struct Disk {
     files: Files,
-    /// The last version without a problem.
+    /// The last valid version.
     valid: Arc<Version>,
     problem: Option<String>,
 }
 
 impl Configuration {
-    /// `settings` were made from the files at `path`.
+    /// `settings` must come from the files at `path`.
     pub(crate) fn new(path: &Path, settings: Settings) -> Self {
         let files = Files::read(path);
         let started = Arc::new(Version { settings: Arc::new(settings), keys: files.keys() });
@@ -75,7 +75,7 @@ impl Configuration {
         self.0.loaded.subscribe()
     }
 
-    /// Reads the files. Returns their last valid version, and the problem that they have now.
+    /// Reads the files. Returns their last valid version, and their current problem, if any.
     pub(crate) fn on_disk(&self) -> (Arc<Version>, Option<String>) {
         let files = Files::read(&self.0.path);
         let mut disk = self.0.disk.lock().unwrap_or_else(PoisonError::into_inner);
@@ -93,13 +93,13 @@ impl Configuration {
         let started = &*self.0.started.settings;
         let config::Agent { host, advertise, zone, .. } = started.agent.clone();
         let new = files.settings(&Instance { host, address: advertise.ip(), zone }).map_err(|problems| {
-            // A problem's text may quote a value, and `status` is for every viewer.
-            let place = problems.first().map(|it| match (&it.line, it.key.as_str()) {
+            // Report only the location: the problem's text may quote a value, and every viewer can read `status`.
+            let location = problems.first().map(|it| match (&it.line, it.key.as_str()) {
                 (Some(line), _) => format!("{}, line {line}", it.file),
                 (None, "") => it.file.clone(),
                 (None, key) => format!("{}: {key}", it.file),
             });
-            format!("is invalid at {}; `deployinatord check` says why", place.unwrap_or_default())
+            format!("is invalid at {}; run `deployinatord check` for details", location.unwrap_or_default())
         })?;
         if let Some(key) =
             adapters::key_needing_aws(&new).filter(|_| adapters::key_needing_aws(started).is_none())
@@ -120,10 +120,10 @@ impl Configuration {
         Ok(Version { settings: Arc::new(settings), keys: files.keys() })
     }
 
-    /// Takes up services, people, access and the list of hosts.
+    /// Applies changes to services, people, access and the list of hosts.
     pub(crate) fn reload(&self) {
         match self.on_disk() {
-            (_, Some(problem)) => error!("the old settings stay: the configuration {problem}"),
+            (_, Some(problem)) => error!("keeping the old settings: the configuration {problem}"),
             (version, None) => {
                 self.0.loaded.send_replace(version);
                 info!("the configuration was reloaded");
@@ -131,15 +131,15 @@ impl Configuration {
         }
     }
 
-    /// Where the files differ from what the agent goes by, apart from the tables of services that it runs.
+    /// Describes how the files differ from the settings in use, except for the tables of running services.
     pub(crate) fn notices(&self) -> Vec<String> {
         let (disk, problem) = self.on_disk();
         let loaded = self.0.loaded.borrow().clone();
-        let is_reloaded = |key: &&str| RELOADED.iter().any(|start| key.starts_with(start));
+        let is_reloadable = |key: &&str| RELOADABLE_PREFIXES.iter().any(|start| key.starts_with(start));
         let restart: Vec<&str> =
-            changed(&self.0.started.keys, &disk.keys).filter(|key| !is_reloaded(key)).collect();
-        let keys =
-            changed(&loaded.keys, &disk.keys).filter(|key| is_reloaded(key) && !key.starts_with("service."));
+            changed(&self.0.started.keys, &disk.keys).filter(|key| !is_reloadable(key)).collect();
+        let keys = changed(&loaded.keys, &disk.keys)
+            .filter(|key| is_reloadable(key) && !key.starts_with("service."));
         let mut reload: Vec<String> = keys.map(str::to_owned).collect();
         let (old, new) = (&loaded.settings.services, &disk.settings.services);
         let services =

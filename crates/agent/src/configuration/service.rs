@@ -4,16 +4,16 @@ use model::{ServiceName, host::Ledger};
 
 use super::{Keys, Version, changed};
 
-/// How much of a service's settings may change at a moment. Each includes the ones before it.
+/// The settings of a service that may change at a given moment. Each scope includes the preceding ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Scope {
-    /// Settings of the agent's own work, such as the channel.
+    /// Settings that only the agent uses, such as the channel.
     Agent,
     /// Settings that only the next process sees.
     Launch,
-    /// How a process is checked. The running one could fail another probe.
+    /// Health checks. The running process could fail a different probe.
     Checks,
-    /// Where it listens and is registered. The running one has to leave from where it is.
+    /// The address and balancer. The running process must be deregistered with the old values.
     Placement,
 }
 
@@ -28,7 +28,7 @@ impl Scope {
         }
     }
 
-    /// The scope that may change now; none in the middle of a step. `starts`: the service's process is about to be started.
+    /// The scope that may change now, or `None` in the middle of a step. `starts` means that the process is about to start.
     pub(crate) fn at(ledger: &Ledger, starts: bool) -> Option<Self> {
         match &ledger.change {
             _ if ledger.is_idle() => Some(Self::Placement),
@@ -44,7 +44,7 @@ impl Scope {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Table {
     pub(crate) settings: config::Service,
-    /// As they were written, by their names below `service.NAME`.
+    /// The values as written, by key name below `service.NAME`.
     pub(crate) keys: Keys,
 }
 
@@ -80,7 +80,7 @@ impl Table {
         }
     }
 
-    /// The keys of `on_disk` that are not in effect, with this table in use and a process that was started with `started`.
+    /// The keys of `on_disk` that are not yet in effect, given this table and a process that was started with `started`.
     pub(crate) fn pending(&self, started: &Keys, on_disk: &Self) -> Vec<String> {
         let of_process = changed(started, &on_disk.keys).filter(|key| Scope::of(key) == Scope::Launch);
         let mut keys: Vec<String> =

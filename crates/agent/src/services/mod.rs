@@ -1,4 +1,4 @@
-//! The services of this host: one runner for each, started and ended as the configuration is reloaded.
+//! This host's services. Each has a runner, which reloads of the configuration start and stop.
 
 pub(crate) mod logs;
 mod runner;
@@ -35,13 +35,10 @@ use host::{orphans, start_order::ServiceSightings, state_file::FileError};
 /// Why the services could not be started.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ServiceError {
-    /// The state directory.
     #[error("start the services")]
     State(#[from] StateError),
-    /// A ledger.
     #[error("start the services")]
     Ledger(#[from] FileError),
-    /// A service's settings or files.
     #[error(transparent)]
     Wiring(#[from] WiringError),
 }
@@ -49,7 +46,7 @@ pub(crate) enum ServiceError {
 /// A service that this agent runs, as the rest of the agent sees it.
 #[derive(Clone)]
 pub(crate) struct Running {
-    /// Its sighting, and its way out of service.
+    /// Its status report and balancer targets.
     pub(crate) exit: Drainable,
     /// The settings in use.
     table: Table,
@@ -66,16 +63,13 @@ pub(crate) struct Services {
     pub(crate) context: Arc<Context>,
     pub(crate) link: Link,
     pub(crate) assignments: watch::Receiver<Arc<Assignment>>,
-    /// Notified when the leader should get a sighting at once.
+    /// Notified when the leader should get a status report immediately.
     pub(crate) moved: Arc<Notify>,
     pub(crate) roster: watch::Sender<RunningServices>,
 }
 
 impl Services {
-    /// Opens all services. The returned future runs them, and those that reloads add.
-    ///
-    /// # Errors
-    /// See [`ServiceError`].
+    /// Opens all services. The returned future runs them, and any that a reload adds.
     pub(crate) fn start(self) -> Result<impl Future<Output = ()> + Send + 'static, ServiceError> {
         let mut reloads = self.context.configuration.reloads();
         let version = reloads.borrow_and_update().clone();
@@ -94,23 +88,23 @@ impl Services {
                 for opened in self.open_new(&version) {
                     match opened {
                         Ok(runner) => drop(runners.spawn(runner.run())),
-                        Err(error) => error!(error = %Chain(&error), "a new service is not taken up"),
+                        Err(error) => error!(error = %Chain(&error), "cannot load a new service"),
                     }
                 }
             }
         })
     }
 
-    /// Opens the services that do not run yet.
+    /// Opens the services that are not running yet.
     fn open_new(&self, version: &Arc<Version>) -> Vec<Result<Runner, ServiceError>> {
         let known: ServiceSightings =
             self.roster.borrow().iter().map(|(name, it)| (name.clone(), it.exit.seen.clone())).collect();
         let names = version.settings.services.keys().filter(|name| !known.contains_key(*name));
         let new: Vec<_> = names.map(|name| (name.clone(), watch::Sender::new(None))).collect();
-        let sights =
+        let all_reports =
             new.iter().map(|(name, sighting)| (name.clone(), sighting.subscribe())).chain(known).collect();
         new.into_iter()
-            .map(|(name, sighting)| Runner::open(self.clone(), name, version, sighting, &sights))
+            .map(|(name, sighting)| Runner::open(self.clone(), name, version, sighting, &all_reports))
             .collect()
     }
 }
@@ -120,7 +114,7 @@ pub(crate) fn declarations(roster: &RunningServices) -> BTreeMap<ServiceName, De
     roster.iter().map(|(name, running)| (name.clone(), declaration(&running.table.settings))).collect()
 }
 
-/// Where this host differs from its configuration files. Each sentence follows the host's name in `status`.
+/// Describes how this host differs from its configuration files. `status` prints each notice after the host's name.
 pub(crate) fn notices(context: &Context, roster: &RunningServices) -> Vec<String> {
     let mut notices = context.configuration.notices();
     let (disk, _) = context.configuration.on_disk();
@@ -144,7 +138,7 @@ pub(crate) fn notices(context: &Context, roster: &RunningServices) -> Vec<String
         }
     }
     let missing = loaded.services.keys().filter(|name| !roster.contains_key(*name));
-    notices.extend(missing.map(|name| format!("could not take up service {name}; its agent's log says why")));
+    notices.extend(missing.map(|name| format!("could not load service {name}; see its agent's log")));
     notices.extend(orphans::notices(&loaded));
     notices
 }

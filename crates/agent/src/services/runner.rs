@@ -1,6 +1,6 @@
-//! Runs the host machine of one service, and replaces it when the service's settings change.
+//! Runs the host state machine of one service, and replaces it when the service's settings change.
 //!
-//! To the machine that is a restart of the agent: it goes on from its ledger, and no process is touched (P8).
+//! To the machine, a replacement looks like an agent restart: it resumes from its ledger, and no process is touched (P8).
 
 use std::{
     path::{Path, PathBuf},
@@ -33,8 +33,8 @@ use host::{
     state_file,
 };
 
-/// Keeps the keys with which the service's process was started, so that the next agent can name those that have changed since.
-const STARTED: &str = "started.json";
+/// Stores the keys with which the process was started, so that a restarted agent can report which have changed.
+const STARTED_FILE: &str = "started.json";
 
 /// The machine of one service, ready to run.
 pub(super) struct Runner {
@@ -43,7 +43,7 @@ pub(super) struct Runner {
     order: Order,
 }
 
-/// The settings of one service: those in use, and those that wait for their moment.
+/// The active and pending settings of one service.
 struct ServiceSettings {
     services: Services,
     name: ServiceName,
@@ -55,7 +55,7 @@ struct ServiceSettings {
     wanted: Option<Table>,
     /// The settings for the next machine.
     next: Option<Table>,
-    /// Settings with which no machine could be made.
+    /// Settings for which building a machine failed.
     refused: Option<Table>,
     started: Keys,
 }
@@ -66,13 +66,13 @@ impl Runner {
         name: ServiceName,
         version: &Arc<Version>,
         sighting: watch::Sender<Option<Sighting>>,
-        sights: &ServiceSightings,
+        all_reports: &ServiceSightings,
     ) -> Result<Self, ServiceError> {
-        let applied = Table::of(version, &name).expect("the name is of this version");
-        let order = Order::new(&name, &applied.settings, sights);
+        let applied = Table::of(version, &name).expect("the name comes from this version");
+        let order = Order::new(&name, &applied.settings, all_reports);
         let dir = services.context.state.service(&name)?;
         let started =
-            state_file::read(&dir.join(STARTED)).ok().flatten().unwrap_or_else(|| applied.keys.clone());
+            state_file::read(&dir.join(STARTED_FILE)).ok().flatten().unwrap_or_else(|| applied.keys.clone());
         let mut reloads = services.context.configuration.reloads();
         reloads.mark_changed();
         let (wanted, next, refused) = (Some(applied.clone()), None, None);
@@ -94,12 +94,12 @@ impl Runner {
     pub(super) async fn run(self) {
         let Self { mut settings, mut machine, order } = self;
         let context = settings.services.context.clone();
-        let say = |waits_for| {
+        let report_waiting = |waits_for| {
             let seen = machine.0.sighting(clock::now());
             settings.sighting.send_replace(Some(Sighting { waits_for: Some(waits_for), ..seen }));
         };
         tokio::select! {
-            () = order.wait(machine.0.ledger(), &*machine.1.first.supervisor, say) => (),
+            () = order.wait(machine.0.ledger(), &*machine.1.first.supervisor, report_waiting) => (),
             () = context.stop.cancelled() => return,
         }
         let failure = loop {
@@ -118,14 +118,14 @@ impl Runner {
                 Err(error) => break error,
             };
         };
-        // Without its ledger the machine must not act: the agent ends, and its services run on.
+        // The machine must not act without its ledger, so the agent exits. Its services keep running.
         let cause = std::error::Error::source(&failure).unwrap_or(&failure);
         context.failed.send_replace(Some(format!("service {}: {}", settings.name, Chain(cause))));
     }
 }
 
 impl ServiceSettings {
-    /// Makes a machine from the ledger on disk, and enters the service in the roster.
+    /// Builds a machine from the ledger on disk, and adds the service to the roster.
     fn build(&self, table: &Table) -> Result<(Host, Worlds), ServiceError> {
         let Services { context, link, assignments, roster, .. } = &self.services;
         let ledger = ledger::load(&self.dir)?;
@@ -151,12 +151,12 @@ impl ServiceSettings {
             guard,
             &wiring,
         )?;
-        let places =
+        let targets =
             std::iter::once(&worlds.first).chain(&worlds.second).filter_map(|it| it.balancer.clone());
         let exit = Drainable {
             service: self.name.clone(),
             seen: self.sighting.subscribe(),
-            places: places.collect(),
+            targets: targets.collect(),
         };
         let running = Running { exit, table: table.clone(), started: self.started.clone() };
         roster.send_modify(|roster| drop(roster.insert(self.name.clone(), running)));
@@ -167,7 +167,7 @@ impl ServiceSettings {
     fn replace(&mut self, next: Table) -> Result<(Host, Worlds), ServiceError> {
         match self.build(&next) {
             Ok(machine) => {
-                info!(service = %self.name, "new settings are in use");
+                info!(service = %self.name, "applied the new settings");
                 if next.settings.address != self.applied.settings.address {
                     machine.1.first.site.distrust_listeners();
                 }
@@ -175,7 +175,7 @@ impl ServiceSettings {
                 Ok(machine)
             }
             Err(error) => {
-                warn!(service = %self.name, error = %Chain(&error), "the old settings stay");
+                warn!(service = %self.name, error = %Chain(&error), "cannot apply the new settings; keeping the old ones");
                 self.refused = Some(next);
                 self.build(&self.applied)
             }
@@ -195,8 +195,8 @@ impl ServiceSettings {
         }
     }
 
-    fn note_start(&mut self) {
-        let file = self.dir.join(STARTED);
+    fn record_start(&mut self) {
+        let file = self.dir.join(STARTED_FILE);
         if self.started == self.applied.keys && file.exists() {
             return;
         }
@@ -205,7 +205,7 @@ impl ServiceSettings {
             roster.entry(self.name.clone()).and_modify(|running| running.started = self.started.clone());
         });
         if let Err(error) = state_file::write(&file, &self.started) {
-            warn!(error = %Chain(&error), "record the settings of a start");
+            warn!(error = %Chain(&error), "cannot record the settings that the process starts with");
         }
     }
 }
@@ -231,7 +231,7 @@ impl Reconfigure for ServiceSettings {
                 self.next = next.filter(|next| *next != self.applied && self.refused.as_ref() != Some(next));
                 self.next.is_some()
             }
-            // The fleet would wait for the end of what is under way.
+            // A removed service first finishes its work in progress, or the fleet would keep waiting for it.
             (None, Some(_)) => {
                 let migrates =
                     ledger.migration.as_ref().is_some_and(|it| it.state != MigrationProgress::Ended);
@@ -239,7 +239,7 @@ impl Reconfigure for ServiceSettings {
             }
         };
         if !ends && moment == Moment::Start {
-            self.note_start();
+            self.record_start();
         }
         ends
     }

@@ -1,4 +1,4 @@
-//! The command line of `deployinatord`: the agent of one host, and the keeper of one service.
+//! The command line of `deployinatord`, which runs a host's agent or a service's keeper.
 
 use std::{
     io::{self, Write as _},
@@ -20,16 +20,16 @@ use tokio::{
 use crate::{
     adapters::{self, SettingsError},
     configuration::Configuration,
-    startup::{logging, run::Ended},
+    startup::{logging, run::Outcome},
 };
 
-/// Has a debug build stand in for the next release, which supports one fleet level more: for tests of upgrades. Not in a release build.
-const NEXT_LEVEL: &str = "DEPLOYINATOR_NEXT_LEVEL";
+/// For upgrade tests: makes a debug build support one more fleet level, like the next release. Release builds ignore it.
+const NEXT_LEVEL_VARIABLE: &str = "DEPLOYINATOR_NEXT_LEVEL";
 
-/// Exit code of wrong usage and of a configuration that cannot be used.
+/// Exit code for a usage error or an invalid configuration.
 const EXIT_USAGE: u8 = 64;
 
-/// The agent of Deployinator: one on every host of the fleet.
+/// The Deployinator agent. It runs on every host of the fleet.
 #[derive(Parser)]
 #[command(name = "deployinatord", version)]
 struct Arguments {
@@ -39,31 +39,31 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run the agent until it is stopped; the services that it started run on.
+    /// Run the agent. Services keep running when it stops.
     Run {
-        /// A configuration file, or a directory whose *.toml are merged in the order of their names.
+        /// Configuration file, or a directory whose *.toml files are merged in name order.
         #[arg(long, default_value = "/etc/deployinator")]
         config: PathBuf,
     },
-    /// Read the configuration and report every problem in it, and what this host lacks for it.
+    /// Validate the configuration, and check that this host meets its requirements.
     Check {
-        /// A configuration file, or a directory whose *.toml are merged in the order of their names.
+        /// Configuration file, or a directory whose *.toml files are merged in name order.
         #[arg(long, default_value = "/etc/deployinator")]
         config: PathBuf,
     },
-    /// Print a script that completes this command line, for a shell to read.
+    /// Print a shell completion script.
     Completions {
-        /// The shell.
+        /// The shell to generate the script for.
         #[arg(value_enum)]
         shell: clap_complete::Shell,
     },
-    /// Print this command line's manual page, or write all of its pages to a directory.
+    /// Print the man page, or write all man pages to a directory.
     Man {
-        /// Write one page for each command into this directory, which is made.
+        /// Write one page per command to this directory, creating it if needed.
         #[arg(long)]
         dir: Option<PathBuf>,
     },
-    /// Keep one service running. Started by the agent, which it outlives.
+    /// Keep one service running. The agent starts this process, which outlives it.
     #[command(hide = true)]
     Keeper {
         /// The service's directory.
@@ -72,7 +72,7 @@ enum Command {
     },
 }
 
-/// Does what the command line says.
+/// Parses the command line and runs the command.
 #[must_use]
 pub fn main(version: &'static str) -> ExitCode {
     let matches = Arguments::command().version(version).try_get_matches();
@@ -80,23 +80,27 @@ pub fn main(version: &'static str) -> ExitCode {
         Ok(arguments) => arguments,
         Err(error) => {
             let code = if error.use_stderr() { EXIT_USAGE } else { 0 };
-            // Nothing can be done about a terminal that is gone.
+            // If the terminal is closed, there is nowhere to report the error.
             let _ = error.print();
             return ExitCode::from(code);
         }
     };
     match arguments.command {
-        Command::Run { config } => with_settings(&config, adapters::AT_START, |settings, asked| {
-            drop(asked);
-            run(&config, settings)
-        }),
+        Command::Run { config } => {
+            with_settings(&config, adapters::STARTUP_TIMEOUT, |settings, metadata_runtime| {
+                drop(metadata_runtime);
+                run(&config, settings)
+            })
+        }
         Command::Check { config } => {
-            with_settings(&config, adapters::FOR_A_CHECK, |settings, asked| check(&settings, asked))
+            with_settings(&config, adapters::CHECK_TIMEOUT, |settings, metadata_runtime| {
+                check(&settings, metadata_runtime)
+            })
         }
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Arguments::command(), "deployinatord", &mut script);
-            // A pipe whose reader has gone is the reader's own affair.
+            // A closed pipe is not an error: the reader has all it wants.
             let _ = io::stdout().write_all(&script);
             ExitCode::SUCCESS
         }
@@ -111,15 +115,16 @@ pub fn main(version: &'static str) -> ExitCode {
     }
 }
 
-fn check(settings: &Settings, asked: Option<Runtime>) -> ExitCode {
+fn check(settings: &Settings, metadata_runtime: Option<Runtime>) -> ExitCode {
     if let Err(error) = crate::trust::certificates::from_files(settings) {
         return fail(&error);
     }
-    // Only on an instance that has said who it is AWS is known to be there, or where it keeps secrets.
+    // AWS is known to be available only if the metadata service has answered, or if a service has secrets there.
     let has_secrets = settings.services.values().any(|service| !service.secrets.is_empty());
-    let asked = asked.or_else(|| has_secrets.then(waiting)?.ok());
-    let outside = asked.map(|runtime| runtime.block_on(about_outside(settings))).unwrap_or_default();
-    for warning in crate::startup::preflight::warnings(settings).into_iter().chain(outside) {
+    let metadata_runtime = metadata_runtime.or_else(|| has_secrets.then(single_threaded_runtime)?.ok());
+    let cloud =
+        metadata_runtime.map(|runtime| runtime.block_on(cloud_warnings(settings))).unwrap_or_default();
+    for warning in crate::startup::preflight::warnings(settings).into_iter().chain(cloud) {
         eprintln!("warning: {}", model::output::redact(&warning));
     }
     let agent = &settings.agent;
@@ -128,8 +133,8 @@ fn check(settings: &Settings, asked: Option<Runtime>) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// A runtime for whoever has nothing to do but to wait.
-fn waiting() -> io::Result<tokio::runtime::Runtime> {
+/// A runtime for commands that only wait for I/O.
+fn single_threaded_runtime() -> io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
 }
 
@@ -143,65 +148,66 @@ fn man(dir: Option<&Path>) -> io::Result<()> {
     }
 }
 
-async fn about_outside(settings: &Settings) -> Vec<String> {
+async fn cloud_warnings(settings: &Settings) -> Vec<String> {
     let mut found = Vec::new();
-    let ask = async {
+    let collect = async {
         // The agent reports adapters that cannot be built when it starts.
         if let Ok(adapters) = adapters::Adapters::open(settings).await {
             adapters.warnings(settings, &mut found).await;
         }
     };
-    let looked = timeout(adapters::FOR_A_CHECK, ask).await;
-    if looked.is_err() {
-        found.push("AWS did not answer everything in time: there may be more to say".to_owned());
+    let finished = timeout(adapters::CHECK_TIMEOUT, collect).await;
+    if finished.is_err() {
+        found.push("some AWS checks timed out, so this list may be incomplete".to_owned());
     }
     found
 }
 
-/// `limit` is how long the instance is asked for what the files leave to it. What comes then gets the runtime that this was done in, if it was.
+/// Loads the settings and calls `then`. Keys left to the instance are read from its metadata service, for at most `limit`.
+/// `then` receives the runtime of that lookup, if there was one.
 fn with_settings(
     path: &Path,
     limit: Duration,
     then: impl FnOnce(Settings, Option<Runtime>) -> ExitCode,
 ) -> ExitCode {
-    let mut asked = None;
-    let settled = match config::load(path) {
+    let mut metadata_runtime = None;
+    let resolved = match config::load(path) {
         Ok(Loaded::Whole(settings)) => Ok(*settings),
         Ok(Loaded::Partial(partial)) => {
-            let runtime = match waiting() {
+            let runtime = match single_threaded_runtime() {
                 Ok(runtime) => runtime,
                 Err(error) => return fail(&error),
             };
-            let settled = runtime.block_on(adapters::settled(&partial, limit));
-            asked = Some(runtime);
-            settled
+            let resolved = runtime.block_on(adapters::resolve_settings(&partial, limit));
+            metadata_runtime = Some(runtime);
+            resolved
         }
         Err(problems) => Err(SettingsError::Problems(problems)),
     };
-    match settled {
-        Ok(settings) => then(settings, asked),
-        Err(SettingsError::Problems(problems)) => refuse(&problems),
-        Err(SettingsError::Unknown { why, keys }) => {
+    match resolved {
+        Ok(settings) => then(settings, metadata_runtime),
+        Err(SettingsError::Problems(problems)) => report_problems(&problems),
+        Err(SettingsError::Metadata { why, keys }) => {
             eprintln!("deployinatord: {}; or set {keys}", Chain(&why));
             ExitCode::FAILURE
         }
     }
 }
 
-fn refuse(problems: &[Problem]) -> ExitCode {
+fn report_problems(problems: &[Problem]) -> ExitCode {
     for problem in problems {
         eprintln!("{problem}");
     }
     let found = problems.len();
     if 1 < found {
-        eprintln!("{found} problems; nothing is started before all of them are mended");
+        eprintln!("{found} problems; fix them before you start the agent");
     }
     ExitCode::from(EXIT_USAGE)
 }
 
 fn run(path: &Path, settings: Settings) -> ExitCode {
     logging::init(&settings);
-    if cfg!(debug_assertions) && std::env::var_os(NEXT_LEVEL).is_some() {
+    if cfg!(debug_assertions) && std::env::var_os(NEXT_LEVEL_VARIABLE).is_some() {
         model::fleet::support_next_level();
     }
     let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
@@ -212,15 +218,15 @@ fn run(path: &Path, settings: Settings) -> ExitCode {
     let configuration = Configuration::new(path, settings);
     let result = runtime.block_on(async {
         reload_on_hangup(configuration.clone());
-        crate::startup::run::run(configuration, asked_to_stop()).await
+        crate::startup::run::run(configuration, shutdown_signal()).await
     });
-    // Effects that still wait for the outside are of no use to anybody now.
+    // Do not wait for effects that are still blocked on I/O: their results are not needed.
     runtime.shutdown_background();
     match result {
-        Ok(Ended::Asked) => ExitCode::SUCCESS,
-        Ok(Ended::BeginAgain { open_files }) => fail(&begin_again(open_files)),
+        Ok(Outcome::Stopped) => ExitCode::SUCCESS,
+        Ok(Outcome::Restart { open_files }) => fail(&restart_in_place(open_files)),
         Err(error) => {
-            // What cannot be written fails in many words, and few of them name the cause.
+            // A full disk causes many different errors, and few of them name the cause.
             if let Some(full) = host::checks::full(&state) {
                 eprintln!("deployinatord: {full}, and start the agent again");
             }
@@ -229,17 +235,16 @@ fn run(path: &Path, settings: Settings) -> ExitCode {
     }
 }
 
-/// Why an agent that was to begin again could not.
 #[derive(Debug, thiserror::Error)]
-#[error("begin again as another run of this process; start the agent, it goes on from what is on its disk")]
-struct BeginAgain(#[source] io::Error);
+#[error("restart the agent in place (start it manually; it resumes from its state directory)")]
+struct RestartError(#[source] io::Error);
 
-/// Becomes a new run of the same program in the same process: whoever watches the process sees none end. Returns only when that fails.
-fn begin_again(open_files: Option<u64>) -> BeginAgain {
+/// Restarts the agent with `exec`, so that a service manager sees no exit. Returns only on failure.
+fn restart_in_place(open_files: Option<u64>) -> RestartError {
     crate::grpc::lower_open_files(open_files);
-    let mut words = std::env::args_os();
-    let name = words.next().unwrap_or_else(|| "deployinatord".into());
-    BeginAgain(std::process::Command::new(host::own_program::this()).arg0(name).args(words).exec())
+    let mut args = std::env::args_os();
+    let name = args.next().unwrap_or_else(|| "deployinatord".into());
+    RestartError(std::process::Command::new(host::own_program::this()).arg0(name).args(args).exec())
 }
 
 fn reload_on_hangup(configuration: Configuration) {
@@ -249,11 +254,11 @@ fn reload_on_hangup(configuration: Configuration) {
                 configuration.reload();
             }
         })),
-        Err(error) => tracing::warn!(%error, "SIGHUP cannot reload the configuration"),
+        Err(error) => tracing::warn!(%error, "cannot handle SIGHUP, so the configuration cannot be reloaded"),
     }
 }
 
-async fn asked_to_stop() {
+async fn shutdown_signal() {
     let (terminate, interrupt) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
     match (terminate, interrupt) {
         (Ok(mut terminate), Ok(mut interrupt)) => {

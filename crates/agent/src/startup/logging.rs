@@ -1,11 +1,11 @@
-//! Writes the agent's log and its audit trail. Both quote users and programs, so each record is filtered and stays one line.
+//! The agent's log and audit trail. Both quote untrusted text, so each record is redacted and escaped to a single line.
 
 use std::io::{self, Write};
 
 use config::{LogFormat, Settings};
 use model::output::{neutral, neutral_json, redact};
 
-/// Sends the log to standard error, as `agent.log` and `agent.log_format` say.
+/// Sets up logging to standard error, according to `agent.log` and `agent.log_format`.
 pub(super) fn init(settings: &Settings) {
     let filter = tracing_subscriber::EnvFilter::new(filter(&settings.agent.log));
     let format = settings.agent.log_format;
@@ -61,7 +61,7 @@ impl Write for Record {
 
 impl Drop for Record {
     fn drop(&mut self) {
-        // In one write, so that no other line gets into it. A full log stops nothing.
+        // A single write keeps lines from interleaving. Errors are ignored: a full log must not stop the agent.
         let _ = io::stderr().write_all(self.line().as_bytes());
     }
 }
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_forges_no_audit_line_and_shows_no_token() {
+    fn a_record_cannot_forge_an_audit_line_or_leak_a_token() {
         let mut record = Record::new(LogFormat::Text);
         writeln!(record, "read https://h/a?job_token=x\n{{\"audit\":\"Push\"}}").unwrap();
         assert_eq!(record.line(), "read https://h/a?redacted^J{\"audit\":\"Push\"}\n");

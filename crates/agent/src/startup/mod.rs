@@ -1,4 +1,4 @@
-//! From the command line to a running agent, and to its exit.
+//! Startup and shutdown: the command line, logging, preflight checks and the state directory.
 
 pub(crate) mod command_line;
 pub(crate) mod logging;

@@ -1,4 +1,4 @@
-//! The agent from start to stop.
+//! Wires the agent together, runs it and shuts it down.
 
 use std::{
     future::Future,
@@ -42,68 +42,57 @@ use crate::{
 };
 use host::{masking::ServiceMasks, rescue, state_file, store::HostStore, wiring::HostContext};
 
-/// How long callers may still get their answers once the agent stops.
-const LAST_ANSWERS: Duration = Duration::from_millis(500);
+/// Time for calls in progress to finish at shutdown.
+const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 
-/// Why an agent ended other than by being asked to.
+/// A failure that stops the agent.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RunError {
-    /// The state directory cannot be used.
     #[error(transparent)]
     State(#[from] StateError),
-    /// The address cannot be used.
     #[error(transparent)]
     Listen(#[from] ListenError),
-    /// This host's certificate cannot be used.
     #[error(transparent)]
     Security(#[from] SecurityError),
-    /// The release store cannot be used.
     #[error("open the release store")]
     Store(#[source] ports::Fault),
-    /// What the configuration asks for outside of this host cannot be used.
     #[error(transparent)]
-    Outside(#[from] AdapterError),
-    /// The cluster could not be formed or joined.
+    Adapter(#[from] AdapterError),
     #[error(transparent)]
     Forming(#[from] FormingError),
-    /// What was agreed about forming cannot be read.
-    #[error("remember what was agreed about forming the cluster")]
+    #[error("read the cluster formation record")]
     Record(#[from] host::state_file::FileError),
-    /// The gRPC server failed.
-    #[error("serve")]
+    #[error("run the gRPC server")]
     Serve(#[from] tonic::transport::Error),
-    /// Something that the agent cannot go on without failed.
+    /// An essential task failed.
     #[error("{0}")]
     Failed(String),
 }
 
-/// How an agent ended that did not fail.
+/// The outcome of a run that did not fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ended {
-    /// It was asked to.
-    Asked,
-    /// Its host has gone over to another cluster: it is to begin again, from what is on its disk.
-    BeginAgain {
-        /// The limit of open files that this run was given, where it raised its own.
+pub(crate) enum Outcome {
+    /// A signal stopped the agent.
+    Stopped,
+    /// The host switched to another cluster, so the agent must restart from its stored state.
+    Restart {
+        /// The original open-files limit, if this run raised it.
         open_files: Option<u64>,
     },
 }
 
-/// Runs the agent until `asked` says so. The services that it started run on (P8).
-///
-/// # Errors
-/// See [`RunError`].
+/// Runs the agent until `shutdown` completes. Its services keep running (P8).
 pub(crate) async fn run(
     configuration: Configuration,
-    asked: impl Future<Output = ()>,
-) -> Result<Ended, RunError> {
+    shutdown: impl Future<Output = ()>,
+) -> Result<Outcome, RunError> {
     let settings = configuration.settings();
     for warning in preflight::warnings(&settings) {
         warn!("{warning}");
     }
     let open_files = grpc::raise_open_files();
     let state = Arc::new(StateDir::open(&settings.agent.state_dir, &settings.agent.host)?);
-    let result = serve(&configuration, state.clone(), open_files, asked).await;
+    let result = serve(&configuration, state.clone(), open_files, shutdown).await;
     if result.is_err() {
         rescue_services(&configuration.settings(), &state, open_files).await;
     }
@@ -130,7 +119,7 @@ async fn rescue_services(settings: &Settings, state: &StateDir, open_files: Opti
             })
             .await;
         }
-        Err(error) => warn!(error = %ports::fault::Chain(&error), "services that are down cannot be started"),
+        Err(error) => warn!(error = %ports::fault::Chain(&error), "cannot start the stopped services"),
     }
 }
 
@@ -151,21 +140,21 @@ async fn serve(
     configuration: &Configuration,
     state: Arc<StateDir>,
     open_files: Option<u64>,
-    asked: impl Future<Output = ()>,
-) -> Result<Ended, RunError> {
+    shutdown: impl Future<Output = ()>,
+) -> Result<Outcome, RunError> {
     let settings = configuration.settings();
     let listener = grpc::bind(settings.agent.listen)?;
     let socket = state.socket();
     let local = grpc::bind_local(&socket);
     if let Err(error) = &local {
-        warn!(%error, socket = %socket.display(), "people on this host cannot ask without a certificate");
+        warn!(%error, socket = %socket.display(), "cannot listen on the local socket; local users need a certificate");
     }
     let local = local.ok();
     let (failed, mut failure) = watch::channel(None);
     let stop = CancellationToken::new();
     let (requests, requested) = mpsc::channel(64);
-    let ends = Ends { failed, stop: stop.clone(), requests: requests.clone() };
-    let context = context(configuration.clone(), state, open_files, ends).await?;
+    let controls = Controls { failed, stop: stop.clone(), requests: requests.clone() };
+    let context = context(configuration.clone(), state, open_files, controls).await?;
     let credentials = context.trust.as_ref().map(|trust| trust.credentials.clone());
     if let Some(credentials) = &credentials {
         tokio::spawn(context.tasks.repeat(CertificateReload::new(credentials.clone())));
@@ -181,54 +170,54 @@ async fn serve(
     let (driver, forming) = Driver::open(handle.clone(), requested)?;
     driver.resume().await?;
     let backend = Backend { handle: handle.clone(), requests, forming, status_cache: StatusCache::default() };
-    info!(host = %settings.agent.host, listen = %settings.agent.listen, "the agent runs");
+    info!(host = %settings.agent.host, listen = %settings.agent.listen, "agent started");
 
     let closing = CancellationToken::new();
-    let mut asked = pin!(asked);
+    let mut shutdown = pin!(shutdown);
     let mut server = tokio::spawn(grpc::serve(listener, local, backend, reception, closing.clone()));
     let result = tokio::select! {
-        () = &mut asked => Ok(Ended::Asked),
-        ended = driver.run() => ended.map(|()| Ended::BeginAgain { open_files }).map_err(RunError::from),
-        ended = &mut server => Err(match ended {
+        () = &mut shutdown => Ok(Outcome::Stopped),
+        outcome = driver.run() => outcome.map(|()| Outcome::Restart { open_files }).map_err(RunError::from),
+        outcome = &mut server => Err(match outcome {
             Ok(Err(error)) => RunError::from(error),
-            ended => RunError::Failed(format!("the gRPC server ended: {ended:?}")),
+            outcome => RunError::Failed(format!("the gRPC server stopped: {outcome:?}")),
         }),
-        _ = failure.wait_for(Option::is_some) => Err(RunError::Failed("a service's host machine ended".into())),
+        _ = failure.wait_for(Option::is_some) => Err(RunError::Failed("a service's state machine stopped".into())),
     };
     let reason = failure.borrow().clone();
     let result = reason.map_or(result, |reason| Err(RunError::Failed(reason)));
     if let Err(error) = &result {
-        error!(error = %ports::fault::Chain(error), "the agent ends");
+        error!(error = %ports::fault::Chain(error), "stopping after a fatal error");
     }
     stop.cancel();
-    // Leadership is handed over while this agent still answers its peers.
+    // Hand over leadership while this agent still answers its peers.
     handle.shutdown().await;
     closing.cancel();
-    // What was asked is answered; streams to watchers end only when they are cut.
-    if !server.is_finished() && timeout(LAST_ANSWERS, &mut server).await.is_err() {
+    // Let calls in progress finish. Watch streams never end by themselves, so they are aborted.
+    if !server.is_finished() && timeout(SHUTDOWN_GRACE, &mut server).await.is_err() {
         server.abort();
     }
     let result = match result {
-        Ok(ended) => Ok(last_word(ended, asked)),
+        Ok(outcome) => Ok(final_outcome(outcome, shutdown)),
         failed => failed,
     };
     match &result {
-        Ok(Ended::BeginAgain { .. }) => info!("begins again; the services run on"),
-        _ => info!("stopped; the services run on"),
+        Ok(Outcome::Restart { .. }) => info!("agent restarting; services keep running"),
+        _ => info!("agent stopped; services keep running"),
     }
     result
 }
 
-/// Whoever asks an agent to stop while it goes over to another cluster is heard: it does not begin again.
-fn last_word(ended: Ended, asked: Pin<&mut impl Future<Output = ()>>) -> Ended {
-    match ended {
-        Ended::BeginAgain { .. } if asked.now_or_never().is_some() => Ended::Asked,
-        ended => ended,
+/// A stop request that arrives during a cluster switch overrides the restart.
+fn final_outcome(outcome: Outcome, shutdown: Pin<&mut impl Future<Output = ()>>) -> Outcome {
+    match outcome {
+        Outcome::Restart { .. } if shutdown.now_or_never().is_some() => Outcome::Stopped,
+        outcome => outcome,
     }
 }
 
-/// What ends the agent, or has it begin again.
-struct Ends {
+/// Channels through which tasks stop or restart the agent.
+struct Controls {
     failed: watch::Sender<Option<String>>,
     stop: CancellationToken,
     requests: mpsc::Sender<FormingRequest>,
@@ -238,9 +227,9 @@ async fn context(
     configuration: Configuration,
     state: Arc<StateDir>,
     open_files: Option<u64>,
-    ends: Ends,
+    controls: Controls,
 ) -> Result<Context, RunError> {
-    let (Ends { failed, stop, requests }, settings) = (ends, configuration.settings());
+    let (Controls { failed, stop, requests }, settings) = (controls, configuration.settings());
     let adapters = Adapters::open(&settings).await?;
     let inventory = adapters.inventory(&configuration);
     let trust = certificates::open(&configuration, &state, adapters.identity(&settings, &inventory))?;
@@ -252,8 +241,8 @@ async fn context(
         Connections::of(settings.agent.listen.ip(), certificates::connector(credentials, &settings));
     let cgroups = cgroups();
     match &cgroups {
-        Ok(found) => info!(below = %found.base().display(), "each service gets a cgroup"),
-        Err(error) => info!(%error, "services get no cgroups"),
+        Ok(found) => info!(below = %found.base().display(), "each service runs in its own cgroup"),
+        Err(error) => info!(%error, "services run without cgroups"),
     }
     Ok(Context {
         cgroups,
@@ -286,15 +275,19 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_agent_that_is_asked_to_stop_while_it_goes_over_does_not_begin_again() {
-        let over = Ended::BeginAgain { open_files: None };
-        let (ask, mut asked) = oneshot::channel::<()>();
+    async fn a_stop_request_during_a_cluster_switch_overrides_the_restart() {
+        let restart = Outcome::Restart { open_files: None };
+        let (request_stop, mut shutdown) = oneshot::channel::<()>();
         let mut stop = pin!(async {
-            let _ = (&mut asked).await;
+            let _ = (&mut shutdown).await;
         });
-        assert_eq!(last_word(over, stop.as_mut()), over);
-        ask.send(()).unwrap();
-        assert_eq!(last_word(over, stop.as_mut()), Ended::Asked);
-        assert_eq!(last_word(Ended::Asked, stop.as_mut()), Ended::Asked, "it is not asked again");
+        assert_eq!(final_outcome(restart, stop.as_mut()), restart);
+        request_stop.send(()).unwrap();
+        assert_eq!(final_outcome(restart, stop.as_mut()), Outcome::Stopped);
+        assert_eq!(
+            final_outcome(Outcome::Stopped, stop.as_mut()),
+            Outcome::Stopped,
+            "a completed future is not polled again"
+        );
     }
 }

@@ -1,6 +1,6 @@
-//! The state directory: what an agent remembers, and who it is.
+//! The state directory: the agent's identity and persistent state.
 //!
-//! It is bound to one host: a cloned image starts as a new host, never as a second one of the same name.
+//! It is bound to one host, so that a cloned image starts as a new host and never as a duplicate.
 
 use std::{
     collections::BTreeSet,
@@ -28,50 +28,21 @@ const FORMAT: u32 = 1;
 /// Why a state directory cannot be used. Nothing in it was changed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StateError {
-    /// It cannot be made or written to.
     #[error("state directory {path} is not writable; create it for the user that runs the agent")]
-    NotWritable {
-        /// The directory.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// Another agent uses it.
+    NotWritable { path: PathBuf, source: io::Error },
     #[error("state directory {path} is in use by another agent; stop that one first")]
-    InUse {
-        /// The directory.
-        path: PathBuf,
-    },
-    /// It belongs to another host.
+    InUse { path: PathBuf },
     #[error(
-        "state directory {path} belongs to host {theirs}, but this is {ours}; give each host a directory of its own, or empty this one to start as a new host"
+        "state directory {path} belongs to host {owner}, but this is {configured}; give each host its own directory, or empty this one to start as a new host"
     )]
-    AnotherHost {
-        /// The directory.
-        path: PathBuf,
-        /// The host it belongs to.
-        theirs: String,
-        /// The host in the configuration.
-        ours: HostId,
-    },
-    /// A newer build wrote it.
+    AnotherHost { path: PathBuf, owner: String, configured: HostId },
     #[error(
-        "state directory {path} has format {found}, but this build knows only up to {FORMAT}; run the newer build again"
+        "state directory {path} has format {found}, but this build supports only formats up to {FORMAT}; run the newer build again"
     )]
-    Newer {
-        /// The directory.
-        path: PathBuf,
-        /// Its format.
-        found: u32,
-    },
-    /// A file of it is damaged or cannot be read.
+    Newer { path: PathBuf, found: u32 },
+    /// A file in it is damaged or unreadable.
     #[error("open state directory {path}")]
-    File {
-        /// The directory.
-        path: PathBuf,
-        /// Which, and why.
-        source: FileError,
-    },
+    File { path: PathBuf, source: FileError },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -80,12 +51,13 @@ struct Identity {
     host: String,
     #[serde(default)]
     state: Uuid,
-    /// The clusters in which its Raft node has promised things under this identity: there it must not begin anew.
+    /// The clusters in which this identity has had a Raft node. The node has made promises there, so it must not start with
+    /// an empty log.
     #[serde(default)]
     raft: BTreeSet<ClusterId>,
 }
 
-/// An open state directory. Nobody else can open it until this is dropped.
+/// An open state directory, locked until this is dropped.
 #[derive(Debug)]
 pub(crate) struct StateDir {
     path: PathBuf,
@@ -95,28 +67,25 @@ pub(crate) struct StateDir {
 }
 
 impl StateDir {
-    /// Opens the directory of `host`, making it when there is none. From then on this process makes no file that others may write to,
-    /// whatever umask it was started with.
-    ///
-    /// # Errors
-    /// See [`StateError`].
+    /// Opens the directory of `host`, creating it if needed. Also tightens the process's umask, so that no new file is
+    /// writable by group or others.
     pub(crate) fn open(path: &Path, host: &HostId) -> Result<Self, StateError> {
         let not_writable = |source| StateError::NotWritable { path: path.to_owned(), source };
-        let theirs = Mode::WGRP | Mode::WOTH;
-        umask(umask(theirs) | theirs);
-        // A service of another user runs a release from below it, may say there that it is ready, and has nothing else to look for.
-        make(path, 0o711).map_err(not_writable)?;
-        for (below, mode) in [
+        let others_write = Mode::WGRP | Mode::WOTH;
+        umask(umask(others_write) | others_write);
+        // A service that runs as another user must reach its release and its readiness socket, and nothing else.
+        create_dir(path, 0o711).map_err(not_writable)?;
+        for (subdir, mode) in [
             ("releases", 0o755),
             (NOTIFY_FOLDER, 0o711),
             ("services", 0o700),
             ("raft", 0o700),
             ("tls", 0o700),
         ] {
-            let below = path.join(below);
-            if !below.exists() {
-                fs::create_dir(&below).map_err(not_writable)?;
-                fs::set_permissions(&below, Permissions::from_mode(mode)).map_err(not_writable)?;
+            let subdir = path.join(subdir);
+            if !subdir.exists() {
+                fs::create_dir(&subdir).map_err(not_writable)?;
+                fs::set_permissions(&subdir, Permissions::from_mode(mode)).map_err(not_writable)?;
             }
         }
         let lock =
@@ -133,8 +102,8 @@ impl StateDir {
             Some(known) if known.host != host.as_str() => {
                 return Err(StateError::AnotherHost {
                     path: path.to_owned(),
-                    theirs: known.host,
-                    ours: host.clone(),
+                    owner: known.host,
+                    configured: host.clone(),
                 });
             }
             Some(known) => known,
@@ -149,50 +118,46 @@ impl StateDir {
         Ok(Self { path: path.to_owned(), state, identity: Mutex::new(identity), _lock: lock })
     }
 
-    /// Drawn when the directory was made: two directories of one host are two hosts.
+    /// A random id, generated with the directory. Two directories with the same host name count as two hosts.
     pub(crate) fn state(&self) -> Uuid {
         self.state
     }
 
-    /// The socket by which root asks this agent.
+    /// The Unix socket through which root calls this agent.
     pub(crate) fn socket(&self) -> PathBuf {
         self.path.join("agent.sock")
     }
 
-    /// This host's own key, and those that it knows.
+    /// The directory with this host's key and the known keys of others.
     pub(crate) fn tls(&self) -> PathBuf {
         self.path.join("tls")
     }
 
-    /// What was agreed about forming the cluster.
+    /// The cluster formation record.
     pub(crate) fn forming(&self) -> PathBuf {
         self.path.join("forming.json")
     }
 
-    /// The members that were heard of last.
+    /// The last known members.
     pub(crate) fn peers(&self) -> PathBuf {
         self.path.join("peers.json")
     }
 
-    /// The directory itself.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Whether a Raft node of this cluster was opened under this identity before, whatever became of its file.
+    /// Whether this identity has ever opened a Raft node of this cluster, even if its file has since been lost.
     pub(crate) fn had_raft(&self, cluster: &ClusterId) -> bool {
         self.identity.lock().unwrap_or_else(PoisonError::into_inner).raft.contains(cluster)
     }
 
-    /// Whether any was.
+    /// Like [`Self::had_raft`], for any cluster.
     pub(crate) fn had_any_raft(&self) -> bool {
         !self.identity.lock().unwrap_or_else(PoisonError::into_inner).raft.is_empty()
     }
 
-    /// Remembers that a Raft node of this cluster was opened under this identity.
-    ///
-    /// # Errors
-    /// It cannot be written.
+    /// Records that this identity has opened a Raft node of this cluster.
     pub(crate) fn note_raft(&self, cluster: &ClusterId) -> Result<(), FileError> {
         let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
         if identity.raft.insert(cluster.clone()) {
@@ -201,22 +166,19 @@ impl StateDir {
         Ok(())
     }
 
-    /// The directory of the Raft node of a cluster. That of a cluster that this host went over to is below the one of the first.
-    pub(crate) fn raft(&self, cluster: &ClusterId, went_over: bool) -> PathBuf {
+    /// The Raft directory of a cluster. A cluster that this host switched to uses a subdirectory of the first cluster's.
+    pub(crate) fn raft(&self, cluster: &ClusterId, switched: bool) -> PathBuf {
         let first = self.path.join("raft");
-        if went_over { first.join(cluster.as_str()) } else { first }
+        if switched { first.join(cluster.as_str()) } else { first }
     }
 
-    /// Makes the directory of the Raft node of a cluster that was rebuilt.
-    ///
-    /// # Errors
-    /// It cannot be made.
+    /// Creates the Raft directory of a rebuilt cluster.
     pub(crate) fn make_raft(&self, cluster: &ClusterId) -> Result<PathBuf, StateError> {
         let path = self.raft(cluster, true);
-        let made = make(&path, 0o700);
-        // What names this directory is written durably, and so has to be the directory.
-        let made = made.and_then(|()| durable::sync_parent(&path));
-        made.map_err(|source| StateError::NotWritable { path: path.clone(), source })?;
+        let created = create_dir(&path, 0o700);
+        // The record that refers to this directory is durable, so the directory must be too.
+        let created = created.and_then(|()| durable::sync_parent(&path));
+        created.map_err(|source| StateError::NotWritable { path: path.clone(), source })?;
         Ok(path)
     }
 
@@ -225,35 +187,33 @@ impl StateDir {
         self.path.join("releases")
     }
 
-    /// What is kept about releases that are Nix store paths.
+    /// The directory with the records of releases that are Nix store paths.
     pub(crate) fn nix(&self) -> PathBuf {
         self.path.join("nix")
     }
 
-    /// Where the directory of a service is, if it has one.
+    /// The path of a service's directory, which may not exist.
     pub(crate) fn place_of(&self, service: &ServiceName) -> PathBuf {
         host::ledger::service_dir(&self.path, service)
     }
 
-    /// The directory of a service's keeper and ledger, made when there is none.
-    ///
-    /// # Errors
-    /// It cannot be made.
+    /// The directory of a service's keeper and ledger, created if needed.
     pub(crate) fn service(&self, service: &ServiceName) -> Result<PathBuf, StateError> {
         let path = self.place_of(service);
-        let made = make(&path, 0o700);
-        made.map_err(|source| StateError::NotWritable { path: path.clone(), source })?;
+        let created = create_dir(&path, 0o700);
+        created.map_err(|source| StateError::NotWritable { path: path.clone(), source })?;
         Ok(path)
     }
 }
 
-/// Makes a directory, and those above it, with exactly this mode, whatever the umask. One that is there stays as it is.
-fn make(path: &Path, mode: u32) -> io::Result<()> {
+/// Creates a directory and its parents with exactly this mode, regardless of the umask. Existing directories are not
+/// changed.
+fn create_dir(path: &Path, mode: u32) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }
-    if let Some(above) = path.parent().filter(|above| !above.as_os_str().is_empty()) {
-        make(above, mode)?;
+    if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
+        create_dir(parent, mode)?;
     }
     match fs::DirBuilder::new().mode(mode).create(path) {
         Ok(()) => fs::set_permissions(path, Permissions::from_mode(mode)),
@@ -296,51 +256,51 @@ mod tests {
     }
 
     #[test]
-    fn only_releases_are_for_others() {
+    fn other_users_can_read_only_releases() {
         let dir = tempfile::tempdir().unwrap();
-        let above = dir.path().join("above");
-        let path = above.join("state");
+        let parent = dir.path().join("above");
+        let path = parent.join("state");
         let state = StateDir::open(&path, &host("h1")).unwrap();
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
-        assert_eq!((mode(&above), mode(&path), mode(&state.releases())), (0o711, 0o711, 0o755));
+        assert_eq!((mode(&parent), mode(&path), mode(&state.releases())), (0o711, 0o711, 0o755));
         assert_eq!(mode(&path.join(NOTIFY_FOLDER)), 0o711);
         assert_eq!(mode(&path.join("identity.json")) & 0o022, 0);
         let service = state.service(&"web".parse().unwrap()).unwrap();
         let (first, rebuilt) = ("c1-x".parse().unwrap(), "r2-x".parse().unwrap());
-        let made = state.make_raft(&rebuilt).unwrap();
+        let created = state.make_raft(&rebuilt).unwrap();
         assert_eq!(
             (state.raft(&first, false), state.raft(&rebuilt, true)),
-            (path.join("raft"), made.clone())
+            (path.join("raft"), created.clone())
         );
-        for private in [&state.raft(&first, false), &made, &path.join("services"), &service] {
+        for private in [&state.raft(&first, false), &created, &path.join("services"), &service] {
             assert_eq!(mode(private), 0o700, "{}", private.display());
         }
     }
 
     #[test]
-    fn the_umask_changes_nothing() {
+    fn modes_do_not_depend_on_the_umask() {
         for umask in ["077", "000"] {
             // All threads share one umask, so another process runs the test above.
             let mut other = std::process::Command::new("sh");
             other.args(["-c", &format!("umask {umask}; exec \"$0\" \"$@\"")]);
             other
                 .arg(std::env::current_exe().unwrap())
-                .args(["--exact", "state::tests::only_releases_are_for_others"]);
+                .args(["--exact", "startup::state_dir::tests::other_users_can_read_only_releases"]);
             let ran = other.output().unwrap();
-            let said = String::from_utf8_lossy(&ran.stdout);
-            assert!(ran.status.success() && said.contains("1 passed"), "{umask}: {said}");
+            let stdout = String::from_utf8_lossy(&ran.stdout);
+            assert!(ran.status.success() && stdout.contains("1 passed"), "{umask}: {stdout}");
         }
     }
 
     #[test]
-    fn the_place_of_a_cluster_that_this_host_went_over_to_is_never_that_of_the_old_one() {
+    fn a_rebuilt_cluster_never_uses_the_old_raft_directory() {
         let dir = tempfile::tempdir().unwrap();
         let state = StateDir::open(dir.path(), &host("h1")).unwrap();
         let rebuilt = "r2-x".parse().unwrap();
-        let made = state.make_raft(&rebuilt).unwrap();
-        fs::remove_dir(&made).unwrap();
-        // It is lost, which is said; the log of the old cluster is not opened in its place.
-        assert_eq!(state.raft(&rebuilt, true), made);
+        let created = state.make_raft(&rebuilt).unwrap();
+        fs::remove_dir(&created).unwrap();
+        // The loss is reported, and the old cluster's log is not opened instead.
+        assert_eq!(state.raft(&rebuilt, true), created);
     }
 
     #[test]
@@ -356,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_cannot_be_made_is_named() {
+    fn the_error_names_a_directory_that_cannot_be_created() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("file");
         fs::write(&file, "").unwrap();

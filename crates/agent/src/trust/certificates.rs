@@ -1,4 +1,4 @@
-//! What this agent shows others, and how it speaks to them.
+//! This agent's TLS credentials: loading, reloading and warnings.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,31 +16,21 @@ use crate::{
     trust::keys::{CloudIdentity, Keys, Trust},
 };
 
-/// Time between two warnings of an expiry.
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+/// Time between warnings about an expiring certificate.
+const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Why this host's certificate cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SecurityError {
-    /// The files.
-    #[error("use the files of transport")]
+    #[error("load the files of transport.tls or transport.ca")]
     Files(#[from] FilesError),
-    /// It is somebody else's.
     #[error(
-        "transport.tls: the certificate is that of {name}, and agent.host is {host}: `deployinator ca host {host}` makes one"
+        "transport.tls: the certificate belongs to {name}, but agent.host is {host}; create one with `deployinator ca host {host}`"
     )]
-    AnotherHost {
-        /// Whom it names.
-        name: Name,
-        /// This host.
-        host: model::HostId,
-    },
+    AnotherHost { name: Name, host: model::HostId },
 }
 
-/// This host's certificate, where somebody puts one there.
-///
-/// # Errors
-/// See [`SecurityError`].
+/// This host's certificate, if `transport.tls` names a directory. Also validates `transport.ca`.
 pub(crate) fn from_files(settings: &Settings) -> Result<Option<Credentials>, SecurityError> {
     let Some(Tls { folder, ca, .. }) = &settings.transport.tls else { return Ok(None) };
     ca.as_deref()
@@ -56,10 +46,7 @@ pub(crate) fn from_files(settings: &Settings) -> Result<Option<Credentials>, Sec
     }
 }
 
-/// What this host shows others, as the configuration says.
-///
-/// # Errors
-/// See [`SecurityError`].
+/// Loads this host's credentials and known keys. Returns `None` without `transport.tls`.
 pub(crate) fn open(
     configuration: &Configuration,
     state: &StateDir,
@@ -78,34 +65,34 @@ pub(crate) fn open(
     let credentials =
         Credentials::new(Sources { folder: tls.folder.clone(), own, notary: Some(keys.clone()) })?;
     if let Some(key) = credentials.own_key() {
-        info!(%key, "this host is known by its key");
+        info!(%key, "this host authenticates with its own key");
     }
     Ok(Some(Trust { credentials, keys }))
 }
 
-/// How this agent reaches others.
+/// The TLS connector for outgoing connections.
 pub(crate) fn connector(credentials: Option<Credentials>, settings: &Settings) -> Option<Connector> {
     credentials.map(|credentials| Connector::new(credentials).or_plaintext(settings.transport.insecure))
 }
 
-/// What whoever runs the agent should know of this.
+/// Warnings about transport security, roles and expiring certificates.
 pub(crate) fn warnings(settings: &Settings) -> Vec<String> {
     let insecure = settings.transport.insecure;
     if settings.transport.tls.is_none() {
-        let text = "transport.insecure = true: traffic between agents is neither encrypted nor authenticated; transport.tls changes that";
+        let text = "transport.insecure = true: traffic between agents is neither encrypted nor authenticated; set transport.tls to secure it";
         return insecure.then(|| text.to_owned()).into_iter().collect();
     }
-    // The agent does not start with files that it cannot use, and says so itself.
+    // Unusable files stop the agent at startup, with their own error.
     let files = from_files(settings).ok().flatten();
-    let ends = files.as_ref().map(expiries).unwrap_or_default();
-    let open = insecure.then(|| {
-        "transport.insecure = true: hosts of the fleet may still speak plaintext; once all of them have transport.tls, `deployinator cluster require-tls` ends that".to_owned()
+    let expiring = files.as_ref().map(expiries).unwrap_or_default();
+    let plaintext = insecure.then(|| {
+        "transport.insecure = true: hosts may still connect in plaintext; once all of them have transport.tls, run `deployinator cluster require-tls`".to_owned()
     });
-    let nobody = settings
+    let no_deployer = settings
         .people
         .values()
         .all(|person| person.role == Role::Viewer)
-        .then(|| "people: nobody may push; set people.NAME.role to \"deployer\" or more".to_owned());
+        .then(|| "people: no user may push; set people.NAME.role to \"deployer\" or higher".to_owned());
     let has_ca = settings.transport.tls.as_ref().is_some_and(|tls| tls.folder.is_some() || tls.ca.is_some());
     let has_admin =
         settings.people.values().any(|person| person.role == Role::Admin && person.services.is_empty());
@@ -115,26 +102,25 @@ pub(crate) fn warnings(settings: &Settings) -> Vec<String> {
             "people: there is no admin to recover the cluster; set people.NAME.role = \"admin\"".to_owned(),
         ),
         (false, _) => Some(format!(
-            "transport.ca: no admin certificate works while AWS is down; make one with `deployinator ca new {}` and `deployinator ca person NAME`, and name ca.crt here",
+            "transport.ca: no admin certificate works while AWS is down; create one with `deployinator ca new {}` and `deployinator ca person NAME`, and set transport.ca to the path of ca.crt",
             settings.cluster.name
         )),
     };
-    let spare = settings.transport.tls.as_ref().and_then(|tls| {
+    let ca_problem = settings.transport.tls.as_ref().and_then(|tls| {
         let cluster = &settings.cluster.name;
         let why = tls::ca_warning(tls.ca.as_ref()?, cluster.as_str(), WARNING_PERIOD).ok()??;
         Some(format!(
-            "transport.ca {why}, so no admin certificate will work while AWS is down; `deployinator ca new {cluster}` makes another one"
+            "transport.ca {why}, so no admin certificate will work while AWS is down; create a new CA with `deployinator ca new {cluster}`"
         ))
     });
-    ends.into_iter().chain(open).chain(nobody).chain(locked_out).chain(spare).collect()
+    expiring.into_iter().chain(plaintext).chain(no_deployer).chain(locked_out).chain(ca_problem).collect()
 }
 
 fn expiries(credentials: &Credentials) -> Vec<String> {
     let tls::Expiries { certificate, ca } = credentials.expiries();
-    let renew = "and other hosts refuse an expired one. Put a newer one there; it is read within seconds";
+    let renew = "and other hosts refuse an expired one. Replace it; the agent reloads it within seconds";
     let certificate = certificate.map(|expiry| format!("the certificate of transport.tls {expiry}, {renew}"));
-    let replace =
-        "which ends all its certificates. Replace it, as the guide's page on certificates describes";
+    let replace = "which invalidates all its certificates. Replace it as described in the certificates guide";
     let ca = ca.map(|expiry| format!("a CA of transport {expiry}, {replace}"));
     certificate.into_iter().chain(ca).collect()
 }
@@ -161,14 +147,16 @@ impl Periodic for CertificateReload {
         let reloaded = self.credentials.refresh();
         if matches!(reloaded, Ok(true)) {
             self.warned = None;
-            info!(name = %self.credentials.name(), "this host has another certificate from now on");
+            info!(name = %self.credentials.name(), "reloaded this host's certificate");
         }
-        if self.warned.is_none_or(|warned| DAY <= warned.elapsed()) {
+        if self.warned.is_none_or(|warned| EXPIRY_WARNING_INTERVAL <= warned.elapsed()) {
             for warning in expiries(&self.credentials) {
                 self.warned = Some(Instant::now());
                 warn!("{warning}");
             }
         }
-        reloaded.map(drop).map_err(|error| format!("{}; the one before stays in use", Chain(&error)))
+        reloaded
+            .map(drop)
+            .map_err(|error| format!("{}; the previous certificate stays in use", Chain(&error)))
     }
 }

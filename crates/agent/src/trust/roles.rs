@@ -1,4 +1,4 @@
-//! Names and roles, as this host's own configuration gives them.
+//! Maps identities to names and roles, using this host's configuration.
 
 use std::{collections::BTreeSet, fmt::Write as _};
 
@@ -12,16 +12,16 @@ use model::{
 use sha2::{Digest as _, Sha256};
 use tls::{Identity, Kind};
 
-/// A person or a CI job, as it is recognised here.
+/// An authenticated person or CI job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Person {
     pub(crate) name: String,
-    /// How it is known, in one word.
+    /// The authentication method: `certificate`, `oidc` or `aws`.
     pub(crate) known_by: &'static str,
-    /// What it has shown or proven.
+    /// The authenticated identity.
     pub(crate) identity: String,
     pub(crate) role: Role,
-    /// What the role is for; everything if empty.
+    /// The services that the role applies to. Empty means all.
     pub(crate) services: BTreeSet<ServiceName>,
 }
 
@@ -54,10 +54,10 @@ impl Person {
             Identity::Certified(name) => return Err(format!("{name} is a host, not a person")),
             Identity::Proven(Verified { owner, .. }) => {
                 let known_by = if matches!(owner, Owner::Token { .. }) { "oidc" } else { "aws" };
-                let (name, listed) = match (closest(settings, owner), owner) {
+                let (name, listed) = match (best_match(settings, owner), owner) {
                     (Some((name, person)), _) => (name.clone(), Some(person)),
                     (None, Owner::Aws { name, is_local: true, .. }) => (format!("aws.{name}"), None),
-                    (None, _) => return Err(format!("no people.NAME.{known_by} fits {owner}")),
+                    (None, _) => return Err(format!("no people.NAME.{known_by} matches {owner}")),
                 };
                 (name, listed, known_by, owner.to_string())
             }
@@ -70,7 +70,7 @@ impl Person {
         Ok(Self { name, known_by, identity, role, services })
     }
 
-    /// Says what is missing for a call about this service, or about the cluster itself.
+    /// Authorizes a call about `service`, or about the cluster if that is `None`. The error names the missing role.
     pub(crate) fn check(&self, needs: Role, service: Option<&str>) -> Result<(), String> {
         let Self { name, identity, role, services, .. } = self;
         let services: Vec<&str> = services.iter().map(ServiceName::as_str).collect();
@@ -90,18 +90,19 @@ impl Person {
     }
 }
 
-fn closest<'s>(settings: &'s Settings, owner: &Owner) -> Option<(&'s String, &'s config::Person)> {
-    let fitting = settings.people.iter().filter(|(_, person)| person.is(owner));
-    fitting.max_by_key(|(_, person)| person.oidc.as_ref().map(|oidc| oidc.claims.len()))
+fn best_match<'s>(settings: &'s Settings, owner: &Owner) -> Option<(&'s String, &'s config::Person)> {
+    let matching = settings.people.iter().filter(|(_, person)| person.is(owner));
+    matching.max_by_key(|(_, person)| person.oidc.as_ref().map(|oidc| oidc.claims.len()))
 }
 
 /// Whether a key has to be proven again, because of its owner's `lifetime`.
 pub(crate) fn has_lapsed(settings: &Settings, verified: &Verified, now: WallTime) -> bool {
-    let lifetime = closest(settings, &verified.owner).and_then(|(_, person)| person.lifetime);
+    let lifetime = best_match(settings, &verified.owner).and_then(|(_, person)| person.lifetime);
     lifetime.is_some_and(|lifetime| api::millis(lifetime) <= now.0.saturating_sub(verified.at.0))
 }
 
-/// The same on two hosts that give everybody the same role. Agents of different releases compare it.
+/// A hash of the access rules, equal on hosts that grant the same roles. Agents of different releases compare it, so it must
+/// not change.
 pub(crate) fn digest(settings: &Settings) -> String {
     let facts = settings.people.iter().map(|(name, person)| {
         let oidc = person.oidc.as_ref().map(|oidc| (&oidc.issuer, &oidc.claims));

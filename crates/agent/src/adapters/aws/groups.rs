@@ -26,7 +26,7 @@ impl BalancerGroups for Aws {
     }
 }
 
-/// A target group by its ARN, with the region that this names.
+/// The region and target group that an ARN names.
 fn group(arn: &str, port: u16) -> (&str, Group) {
     let region = arn.split(':').nth(3).unwrap_or_default();
     let name = arn.split('/').nth(1).unwrap_or(arn).to_owned();

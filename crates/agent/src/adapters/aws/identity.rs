@@ -1,8 +1,12 @@
-//! Who somebody is, by what AWS says of him: an instance of this fleet, or a person.
+//! Authenticates fleet instances and people through AWS.
 //!
-//! An instance is let in if STS says that it has this host's role and is named after an instance, and EC2 lists that instance in the fleet, at the
-//! address that the connection comes from. The first is not enough: who may assume the role can name a session after any instance.
-//! Any process on the instance can get at its credentials, so the agent that listens there must also have the same key.
+//! An instance is admitted only if all of these hold:
+//!
+//! - STS confirms that the caller has this host's role, with a session named after an instance.
+//! - EC2 lists that instance in the fleet, at the connection's source address. STS alone is not enough: anyone who can
+//!   assume the role can name a session after any instance.
+//! - The agent that listens on that instance has the same key, because any process there can read the instance's
+//!   credentials.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -28,50 +32,51 @@ use tokio::{
 
 use crate::trust::keys::CloudIdentity;
 
-/// Most questions to STS at a time: strangers can have it asked.
-const AT_ONCE: usize = 16;
-/// Time between two looks at who this host is itself.
-const AGAIN: Duration = Duration::from_secs(60);
-/// Longest wait for a host's agent to show its key.
-const BACK: Duration = Duration::from_secs(5);
+/// Limits concurrent STS calls, because unauthenticated callers can trigger them.
+const MAX_STS_CALLS: usize = 16;
+/// Minimum time between lookups of this host's own identity.
+const OWN_IDENTITY_REFRESH: Duration = Duration::from_secs(60);
+/// Time for a host's agent to present its key when this agent connects back to it.
+const CONNECT_BACK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Knows instances and people by AWS.
 pub(crate) struct AwsIdentity {
     session: Session,
     sts: Sts,
     settings: Arc<Settings>,
     inventory: Arc<dyn Inventory>,
-    /// Who this host is itself.
+    /// This host's own identity, and when it was looked up.
     own: Mutex<Option<(Instant, Caller)>>,
-    room: Semaphore,
+    sts_permits: Semaphore,
 }
 
 impl AwsIdentity {
     pub(super) fn new(session: Session, settings: Arc<Settings>, inventory: Arc<dyn Inventory>) -> Self {
-        let (sts, own, room) = (session.sts(), Mutex::default(), Semaphore::new(AT_ONCE));
-        Self { session, sts, settings, inventory, own, room }
+        let (sts, own, sts_permits) = (session.sts(), Mutex::default(), Semaphore::new(MAX_STS_CALLS));
+        Self { session, sts, settings, inventory, own, sts_permits }
     }
 }
 
 #[ports::async_trait]
 impl CloudIdentity for AwsIdentity {
     async fn prove(&self, binding: Binding) -> Result<String, String> {
-        serde_json::to_string(&self.sign(&self.bound(binding)).await?).map_err(|error| error.to_string())
+        serde_json::to_string(&self.sign(&self.proof_binding(binding)).await?)
+            .map_err(|error| error.to_string())
     }
 
     async fn verify(&self, proof: &str, binding: Binding, at: IpAddr) -> Result<Owner, String> {
-        let proof: Proof = serde_json::from_str(proof).map_err(|error| format!("its proof: {error}"))?;
-        let room = self.room.acquire().await.map_err(|error| error.to_string())?;
-        let caller = self.sts.verify(&proof, &self.bound(binding)).await;
+        let proof: Proof =
+            serde_json::from_str(proof).map_err(|error| format!("its proof is malformed: {error}"))?;
+        let permit = self.sts_permits.acquire().await.map_err(|error| error.to_string())?;
+        let caller = self.sts.verify(&proof, &self.proof_binding(binding)).await;
         let caller = caller.map_err(|error| Chain(&error).to_string())?;
-        let own = self.own(&caller).await?;
-        drop(room);
+        let own = self.own_identity(&caller).await?;
+        drop(permit);
         let (is_role, name, session) = match caller.principal.clone() {
-            // The hosts' role is never a person. Other instances may be: a bastion, or a machine of CI.
-            Principal::Role { id, session, .. } if own.has_role(&id) || is_made_again(&own, &caller) => {
+            // The hosts' role never counts as a person. Other instances can, such as a bastion or a CI runner.
+            Principal::Role { id, session, .. } if own.has_role(&id) || is_recreated_role(&own, &caller) => {
                 let host = session.parse::<HostId>().map_err(|error| error.to_string())?;
-                caller.must_be(&host, &own).map_err(|stranger| stranger.to_string())?;
-                check_listens(&host, self.listed(&host, at).await?, binding.key).await?;
+                caller.must_be(&host, &own).map_err(|mismatch| mismatch.to_string())?;
+                check_agent_key(&host, self.listed_address(&host, at).await?, binding.key).await?;
                 return Ok(Owner::Host { host, address: at });
             }
             Principal::Role { name, session, .. } => (true, name, session),
@@ -84,62 +89,62 @@ impl CloudIdentity for AwsIdentity {
 }
 
 impl AwsIdentity {
-    fn bound(&self, Binding { nonce, key }: Binding) -> proof::Binding {
+    fn proof_binding(&self, Binding { nonce, key }: Binding) -> proof::Binding {
         proof::Binding { cluster: self.settings.cluster.name.clone(), nonce, key: key.0 }
     }
 
     async fn sign(&self, binding: &proof::Binding) -> Result<Proof, String> {
         let credentials = self.session.instance_credentials().await;
         let credentials = credentials.map_err(|fault| Chain(&fault).to_string())?;
-        let region = self.session.region().ok_or("no region is known to ask STS in")?;
+        let region = self.session.region().ok_or("the AWS region for STS is unknown")?;
         let proof = self.sts.prove(credentials, region, SystemTime::now(), binding);
         proof.map_err(|fault| Chain(&fault).to_string())
     }
 
-    /// Who this host is, by a proof of its own. A role that was deleted and made again has another id, and this host perhaps has it by now: so it
-    /// is looked again when somebody comes with the same name and another id.
-    async fn own(&self, caller: &Caller) -> Result<Caller, String> {
+    /// This host's own identity, from a proof that it signs itself. A role that was deleted and recreated has a new id,
+    /// which this host may have by now. So the lookup is repeated when a caller has the same role name and a different id.
+    async fn own_identity(&self, caller: &Caller) -> Result<Caller, String> {
         let mut own = self.own.lock().await;
         if let Some((at, known)) = &*own
-            && (!is_made_again(known, caller) || at.elapsed() < AGAIN)
+            && (!is_recreated_role(known, caller) || at.elapsed() < OWN_IDENTITY_REFRESH)
         {
             return Ok(known.clone());
         }
-        let binding = self.bound(Binding { nonce: rand::random(), key: KeyId(rand::random()) });
+        let binding = self.proof_binding(Binding { nonce: rand::random(), key: KeyId(rand::random()) });
         let found = async {
             let proof = self.sign(&binding).await?;
             self.sts.verify(&proof, &binding).await.map_err(|error| Chain(&error).to_string())
         };
         let found =
-            found.await.map_err(|why| format!("this host cannot find out who it is itself: {why}"))?;
+            found.await.map_err(|why| format!("this host cannot determine its own AWS identity: {why}"))?;
         *own = Some((Instant::now(), found.clone()));
         Ok(found)
     }
 
-    /// What AWS does not list yet is asked about again: whoever is refused comes back.
-    async fn listed(&self, host: &HostId, at: IpAddr) -> Result<SocketAddr, String> {
+    /// The agent address that EC2 lists for `host`. An instance that is not listed yet is refused, and will retry.
+    async fn listed_address(&self, host: &HostId, at: IpAddr) -> Result<SocketAddr, String> {
         let listed = self.inventory.list().await.map_err(|fault| Chain(&fault).to_string())?;
         match listed.iter().find(|listed| listed.host == *host) {
             None => Err(format!("EC2 does not list {host} in this fleet yet")),
             Some(found) if found.state == ListedState::Terminated => Err(format!("{host} is terminated")),
             Some(found) if found.address.ip().to_canonical() != at => {
-                Err(format!("{host} is at {}, and this comes from {at}", found.address.ip()))
+                Err(format!("{host} is at {}, but the connection comes from {at}", found.address.ip()))
             }
             Some(found) => Ok(found.address),
         }
     }
 }
 
-async fn check_listens(host: &HostId, listens: SocketAddr, key: KeyId) -> Result<(), String> {
-    match timeout(BACK, tls::key_at(listens)).await {
+async fn check_agent_key(host: &HostId, address: SocketAddr, key: KeyId) -> Result<(), String> {
+    match timeout(CONNECT_BACK_TIMEOUT, tls::key_at(address)).await {
         Ok(Ok(shown)) if shown == Some(key) => Ok(()),
-        Ok(Ok(_)) => Err(format!("the agent of {host} at {listens} has another key")),
-        Ok(Err(error)) => Err(format!("ask the agent of {host} back at {listens}: {error}")),
-        Err(_) => Err(format!("the agent of {host} does not answer at {listens}")),
+        Ok(Ok(_)) => Err(format!("the agent of {host} at {address} has another key")),
+        Ok(Err(error)) => Err(format!("connect back to the agent of {host} at {address}: {error}")),
+        Err(_) => Err(format!("the agent of {host} does not answer at {address}")),
     }
 }
 
-fn is_made_again(own: &Caller, other: &Caller) -> bool {
+fn is_recreated_role(own: &Caller, other: &Caller) -> bool {
     match (&own.principal, &other.principal) {
         (Principal::Role { name, id, .. }, Principal::Role { name: theirs, id: other_id, .. }) => {
             own.account == other.account && name == theirs && id != other_id

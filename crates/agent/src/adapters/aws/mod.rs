@@ -19,7 +19,7 @@ use ports::{
 };
 
 use self::{identity::AwsIdentity, targets::Targets};
-use super::{AdapterError, instance::Unknown};
+use super::{AdapterError, instance::MetadataError};
 use crate::{cluster::link::Link, trust::keys::CloudIdentity};
 
 /// A session with AWS. Clones share it.
@@ -36,16 +36,16 @@ impl Aws {
     }
 
     pub(super) async fn open(settings: &Settings, _: &'static str) -> Result<Self, AdapterError> {
-        let (region, lists) = match &settings.inventory {
+        let (region, uses_ec2) = match &settings.inventory {
             config::Inventory::Ec2(ec2) => (ec2.region.as_deref(), true),
             config::Inventory::Static { .. } => (None, false),
         };
         let session = Session::open(region).await;
-        // Only then it is known to be on an instance, and not on a machine without metadata.
-        let session = if lists { session.on_instance() } else { session };
+        // Only an EC2 inventory implies that this host is an instance with a metadata service.
+        let session = if uses_ec2 { session.on_instance() } else { session };
         match session.region() {
             // The ARN of a target group names its region.
-            None if lists => Err(AdapterError::NoRegion),
+            None if uses_ec2 => Err(AdapterError::NoRegion),
             _ => Ok(Self::new(session)),
         }
     }
@@ -56,12 +56,12 @@ impl Aws {
     }
 
     /// Asks the metadata service for this instance's id, address and zone.
-    pub(super) async fn instance(partial: &Partial) -> Result<config::Instance, Unknown> {
-        let identity = aws::identity(None).await.map_err(|error| Unknown::Unsaid(error.into()))?;
+    pub(super) async fn instance(partial: &Partial) -> Result<config::Instance, MetadataError> {
+        let identity = aws::identity(None).await.map_err(|error| MetadataError::Request(error.into()))?;
         let kind = kind(partial.address);
         let address = identity.addresses.of(kind);
-        let address =
-            address.ok_or_else(|| Unknown::NoAddress { host: identity.host.clone(), kind: kind.words() })?;
+        let address = address
+            .ok_or_else(|| MetadataError::NoAddress { host: identity.host.clone(), kind: kind.words() })?;
         Ok(config::Instance { host: identity.host, address, zone: identity.zone })
     }
 

@@ -1,4 +1,5 @@
-//! How this host's targets are registered, in a file: their groups forget it when they leave, and the agent may be restarted before they join again.
+//! Persists how this host's targets are registered. A target group forgets that on deregistration, and the agent may restart
+//! before the targets are registered again.
 
 use std::{
     path::{Path, PathBuf},
@@ -12,18 +13,18 @@ use serde::{Deserialize, Serialize};
 
 use host::state_file;
 
-/// Where it is kept, in the service's directory. There is none where a target's name is all that there is to know.
+/// The file in the service's directory. It is not written if a target's name is enough to register it.
 const FILE: &str = "targets.json";
 
 #[derive(Debug)]
 pub(super) struct Registrations {
     file: PathBuf,
-    known: Mutex<Known>,
+    record: Mutex<Record>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-struct Known {
-    /// When they left, if they have not joined since.
+struct Record {
+    /// When the targets were deregistered, unless they have been registered since.
     left: Option<Timestamp>,
     targets: Vec<Registered>,
 }
@@ -32,70 +33,62 @@ struct Known {
 #[serde(tag = "version", rename_all = "snake_case")]
 enum Stored {
     /// The first format.
-    V1(Known),
+    V1(Record),
 }
 
 impl Registrations {
-    /// What an earlier run wrote down in the service's directory. Without it a target is registered by its name.
+    /// Loads the record from the service's directory. Without one, targets are registered by name alone.
     pub(super) fn open(service: &Path) -> Self {
         let file = service.join(FILE);
-        let known = state_file::read::<Stored>(&file).unwrap_or_else(|error| {
-            tracing::warn!(error = %Chain(&error), "how targets were registered is not known");
+        let record = state_file::read::<Stored>(&file).unwrap_or_else(|error| {
+            tracing::warn!(error = %Chain(&error), "cannot read the saved target registrations");
             None
         });
-        let known = known.map(|Stored::V1(known)| known).unwrap_or_default();
-        Self { file, known: Mutex::new(known) }
+        let record = record.map(|Stored::V1(record)| record).unwrap_or_default();
+        Self { file, record: Mutex::new(record) }
     }
 
-    /// The same for those who go by it.
+    /// The record in the form that [`aws::TargetGroups`] takes.
     pub(super) fn before(&self, now: Timestamp) -> Before {
-        let Known { left, targets } = self.lock().clone();
+        let Record { left, targets } = self.lock().clone();
         Before { left: left.map(|left| now.since(left)), targets }
     }
 
-    /// These are about to leave. On disk when this returns.
-    ///
-    /// # Errors
-    /// It cannot be written; then they are not to leave.
+    /// Durably records targets that are about to be deregistered. If this fails, they must stay registered.
     pub(super) fn leave(&self, targets: Vec<Registered>) -> Result<(), Fault> {
-        self.change(|known| {
-            let place = |target: &Registered| (target.group.clone(), target.id.clone(), target.port);
-            known.targets.retain(|old| targets.iter().all(|new| place(old) != place(new)));
-            known.targets.extend(targets);
+        self.change(|record| {
+            let key = |target: &Registered| (target.group.clone(), target.id.clone(), target.port);
+            record.targets.retain(|old| targets.iter().all(|new| key(old) != key(new)));
+            record.targets.extend(targets);
         })
     }
 
-    /// They have left, or had before: an agent that is started again has them leave again.
-    ///
-    /// # Errors
-    /// It cannot be written.
+    /// Records the time of deregistration. An earlier time is kept, because a restarted agent deregisters again.
     pub(super) fn left(&self, now: Timestamp) -> Result<(), Fault> {
-        self.change(|known| known.left = known.left.or((!known.targets.is_empty()).then_some(now)))
+        self.change(|record| record.left = record.left.or((!record.targets.is_empty()).then_some(now)))
     }
 
-    /// They are about to join, which ends their drains. On disk when this returns.
-    ///
-    /// # Errors
-    /// It cannot be written; then they are not to join.
+    /// Durably records that the targets are about to be registered, which ends their drains. If this fails, they must not be
+    /// registered.
     pub(super) fn join(&self) -> Result<(), Fault> {
-        self.change(|known| known.left = None)
+        self.change(|record| record.left = None)
     }
 
-    fn change(&self, change: impl FnOnce(&mut Known)) -> Result<(), Fault> {
-        let mut known = self.lock();
-        let mut next = known.clone();
+    fn change(&self, change: impl FnOnce(&mut Record)) -> Result<(), Fault> {
+        let mut record = self.lock();
+        let mut next = record.clone();
         change(&mut next);
-        if next != *known {
+        if next != *record {
             let written = state_file::write(&self.file, &Stored::V1(next.clone()));
-            let attempted = "remember how targets are registered";
+            let attempted = "save the target registrations";
             written.map_err(|error| Fault::new(FaultKind::Transient, attempted, error))?;
-            *known = next;
+            *record = next;
         }
         Ok(())
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Record> {
+        self.record.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -111,18 +104,22 @@ mod tests {
     }
 
     #[test]
-    fn the_next_run_knows_how_targets_were_registered_and_since_when_they_are_out() {
+    fn registrations_and_deregistration_time_survive_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let first = Registrations::open(dir.path());
         for (port, zone) in [(80, "a"), (81, "all"), (80, "all")] {
             first.leave(vec![target(port, zone)]).unwrap();
         }
-        assert_eq!(Registrations::open(dir.path()).before(Timestamp(900)).left, None, "it may be in still");
+        assert_eq!(
+            Registrations::open(dir.path()).before(Timestamp(900)).left,
+            None,
+            "it may still be registered"
+        );
         first.left(Timestamp(1_000)).unwrap();
         let second = Registrations::open(dir.path());
         second.left(Timestamp(9_000)).unwrap();
         let Before { left, targets } = second.before(Timestamp(61_000));
-        assert_eq!(left, Some(Duration::from_secs(60)), "it left once, and was told to twice");
+        assert_eq!(left, Some(Duration::from_secs(60)), "the first deregistration counts");
         assert_eq!(targets, [target(81, "all"), target(80, "all")]);
         second.join().unwrap();
         let third = Registrations::open(dir.path()).before(Timestamp(62_000));
@@ -130,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn where_a_name_is_enough_there_is_no_file_and_a_torn_one_stops_nobody() {
+    fn no_file_is_written_without_need_and_a_torn_file_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let registrations = Registrations::open(dir.path());
         registrations.leave(vec![]).unwrap();
@@ -146,7 +143,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let text = r#"{"version":"v1","left":5,"targets":[{"group":"arn:web","id":"10.0.0.1","port":80,"zone":"all","quic_server_id":null}]}"#;
         std::fs::write(dir.path().join(FILE), text).unwrap();
-        let known = Registrations::open(dir.path()).before(Timestamp(5));
-        assert_eq!(known, Before { left: Some(Duration::ZERO), targets: vec![target(80, "all")] });
+        let record = Registrations::open(dir.path()).before(Timestamp(5));
+        assert_eq!(record, Before { left: Some(Duration::ZERO), targets: vec![target(80, "all")] });
     }
 }

@@ -1,7 +1,8 @@
-//! The target groups of one service, as this host has to do with them.
+//! The [`Balancer`] for one service's AWS target groups.
 //!
-//! A host at rest is told by the leader what they say of it, which asks AWS once for all hosts. One that changes asks AWS itself, and so does one that the
-//! leader cannot tell: there is none, it is of an older release, or it may not ask about the group.
+//! An idle host gets its target health from the leader, which queries AWS once for all hosts. A host queries AWS itself
+//! during a change, and when the leader cannot answer: there is no leader, it runs an older release, or it may not query the
+//! group.
 
 use std::{net::SocketAddr, path::Path, time::Duration};
 
@@ -14,35 +15,40 @@ use crate::cluster::link::Link;
 use host::clock;
 
 pub(crate) struct Targets {
-    own: aws::TargetGroups,
+    direct: aws::TargetGroups,
     groups: Vec<TargetGroup>,
-    /// Where the service's first instance listens.
+    /// The port of the service's first instance.
     first_port: u16,
     link: Link,
     registrations: Registrations,
 }
 
 impl Targets {
-    /// Of a service whose first instance listens on `first_port`, and whose directory is `dir`.
+    /// `dir` is the service's directory.
     pub(super) fn new(aws: &Aws, groups: &[TargetGroup], first_port: u16, dir: &Path, link: Link) -> Self {
         let registrations = Registrations::open(dir);
-        let own = aws.target_groups(groups, first_port, &registrations.before(clock::now()));
-        Self { own, groups: groups.to_vec(), first_port, link, registrations }
+        let direct = aws.target_groups(groups, first_port, &registrations.before(clock::now()));
+        Self { direct, groups: groups.to_vec(), first_port, link, registrations }
     }
 
-    /// What the leader was told of the target, as old as the oldest answer; nothing where it cannot tell of each group.
-    async fn told(&self, target: &Target, age: Duration) -> Result<Option<(TargetHealth, Duration)>, Fault> {
-        let past = target.address.port().saturating_sub(self.first_port);
-        let asked = self.groups.iter().map(|group| async move {
-            let address = SocketAddr::new(target.address.ip(), group.port.saturating_add(past));
-            let there = Target { host: target.host.clone(), address };
-            self.link.standing(&group.arn, &there, age).await
+    /// The target's health according to the leader, with the age of the oldest answer. Returns `None` unless the leader can
+    /// answer for every group.
+    async fn health_from_leader(
+        &self,
+        target: &Target,
+        age: Duration,
+    ) -> Result<Option<(TargetHealth, Duration)>, Fault> {
+        let port_offset = target.address.port().saturating_sub(self.first_port);
+        let queries = self.groups.iter().map(|group| async move {
+            let address = SocketAddr::new(target.address.ip(), group.port.saturating_add(port_offset));
+            let group_target = Target { host: target.host.clone(), address };
+            self.link.standing(&group.arn, &group_target, age).await
         });
-        let told: Vec<_> = join_all(asked).await.into_iter().collect::<Result<_, Fault>>()?;
-        let Some(told) = told.into_iter().collect::<Option<Vec<_>>>() else { return Ok(None) };
-        let oldest = told.iter().map(|(_, age)| *age).max().unwrap_or_default();
+        let answers: Vec<_> = join_all(queries).await.into_iter().collect::<Result<_, Fault>>()?;
+        let Some(answers) = answers.into_iter().collect::<Option<Vec<_>>>() else { return Ok(None) };
+        let oldest = answers.iter().map(|(_, age)| *age).max().unwrap_or_default();
         let names = self.groups.iter().map(|group| group.name.as_str());
-        let named: Vec<_> = names.zip(told.into_iter().map(|(standing, _)| standing)).collect();
+        let named: Vec<_> = names.zip(answers.into_iter().map(|(standing, _)| standing)).collect();
         Ok(Some((combine_health(&named), oldest)))
     }
 }
@@ -51,34 +57,34 @@ impl Targets {
 impl Balancer for Targets {
     async fn join(&self, target: &Target) -> Result<(), Fault> {
         self.registrations.join()?;
-        self.own.join(target).await
+        self.direct.join(target).await
     }
 
     async fn leave(&self, target: &Target) -> Result<Option<Duration>, Fault> {
-        self.registrations.leave(self.own.registered(target).await)?;
-        let drain = self.own.leave(target).await?;
+        self.registrations.leave(self.direct.registered(target).await)?;
+        let drain = self.direct.leave(target).await?;
         self.registrations.left(clock::now())?;
         Ok(drain)
     }
 
     async fn health(&self, target: &Target) -> Result<TargetHealth, Fault> {
-        self.own.health(target).await
+        self.direct.health(target).await
     }
 
     async fn health_within(&self, target: &Target, age: Duration) -> Result<(TargetHealth, Duration), Fault> {
         if !age.is_zero()
-            && let Some(told) = self.told(target, age).await?
+            && let Some(health) = self.health_from_leader(target, age).await?
         {
-            return Ok(told);
+            return Ok(health);
         }
-        self.own.health_within(target, age).await
+        self.direct.health_within(target, age).await
     }
 
     async fn two_targets_obstacle(&self) -> Result<Option<String>, Fault> {
-        self.own.two_targets_obstacle().await
+        self.direct.two_targets_obstacle().await
     }
 
     async fn check(&self, target: &Target) -> Result<(), Fault> {
-        self.own.check(target).await
+        self.direct.check(target).await
     }
 }

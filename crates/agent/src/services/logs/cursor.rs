@@ -1,4 +1,4 @@
-//! Where a caller is in each host's output.
+//! A caller's position in each host's logs.
 
 use std::{
     collections::BTreeMap,
@@ -11,43 +11,43 @@ use api::{
 };
 use model::HostId;
 
-/// Where a caller is, at each spot of one host. Clones share it.
+/// A caller's position in each log of one host. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Places(Arc<Mutex<LogPlaces>>);
 
 impl Places {
-    fn known(&self) -> MutexGuard<'_, LogPlaces> {
+    fn lock(&self) -> MutexGuard<'_, LogPlaces> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn all(&self) -> Vec<LogPlace> {
-        self.known().all()
+        self.lock().all()
     }
 
     pub(super) fn note(&self, item: &Item) {
-        let mut known = self.known();
+        let mut places = self.lock();
         match item {
-            Item::Host(host) => host.places.iter().for_each(|place| known.go_to(place)),
-            Item::Lines(_) | Item::Gap(_) => known.pass(item),
+            Item::Host(host) => host.places.iter().for_each(|place| places.go_to(place)),
+            Item::Lines(_) | Item::Gap(_) => places.pass(item),
         }
     }
 }
 
-/// Where a caller is, host by host. A host that leaves and returns goes on where it was.
+/// A caller's positions, by host. A host that leaves and returns resumes from its last position.
 #[derive(Debug, Default)]
 pub(crate) struct AllPlaces(BTreeMap<String, Places>);
 
 impl AllPlaces {
-    /// As a caller says.
+    /// Starts from the positions in a caller's request.
     pub(crate) fn new(after: &[LogPlace]) -> Self {
         let mut all = Self::default();
         for place in after {
-            all.0.entry(place.host.clone()).or_default().known().go_to(place);
+            all.0.entry(place.host.clone()).or_default().lock().go_to(place);
         }
         all
     }
 
-    /// Those of one host.
+    /// The positions for one host.
     pub(crate) fn of(&mut self, host: &HostId) -> Places {
         self.0.entry(host.to_string()).or_default().clone()
     }
@@ -67,14 +67,14 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_leaves_and_returns_goes_on_where_it_was() {
+    fn a_host_that_leaves_and_returns_resumes_from_its_position() {
         let (h1, h2) = ("h1".parse().unwrap(), "h2".parse().unwrap());
         let mut all = AllPlaces::new(&[place("h1", 10)]);
         assert_eq!(all.of(&h1).all(), [place("h1", 10)]);
         let places = vec![place("h1", 70)];
         all.of(&h1).note(&Item::Host(LogHost { reached: true, places, ..LogHost::default() }));
-        // Whoever asked it has ended meanwhile.
+        // The handle that recorded the position has been dropped.
         assert_eq!(all.of(&h1).all(), [place("h1", 70)]);
-        assert!(all.of(&h2).all().is_empty(), "where nobody was, the last lines come first");
+        assert!(all.of(&h2).all().is_empty(), "a new host starts with its last lines");
     }
 }

@@ -1,4 +1,4 @@
-//! What programs wrote on this host, from its files.
+//! Reads service logs from this host's files.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,19 +24,18 @@ use host::{
     secrets,
 };
 
-/// Time between two looks for something new.
-const LOOK: Duration = Duration::from_millis(200);
+/// Time between checks for new output.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The logs of a service on this host.
 #[derive(Debug, Clone)]
 pub(crate) struct Own {
-    /// This host.
     pub(crate) host: HostId,
-    /// The service's directory, with those of its instances below.
+    /// The service's directory, which contains those of its instances.
     pub(crate) service: PathBuf,
-    /// The secret values that are known.
+    /// The known secret values, which are masked in the output.
     pub(crate) masks: Masks,
-    /// The files with the service's present values.
+    /// The files with the service's current environment.
     pub(crate) environment_files: Vec<EnvironmentFile>,
 }
 
@@ -48,31 +47,30 @@ struct Readers {
     follow: bool,
     instances: BTreeSet<u32>,
     all: Vec<(u32, Reader)>,
-    /// Batches that wait for older ones of the other side, each with the place before it.
+    /// Batches that wait for older ones from the other side, each with the position before it.
     held: BTreeMap<LogSpot, (Place, Read)>,
 }
 
-/// Where a caller is, by instance and program.
-type After = BTreeMap<(u32, LogStream), Place>;
+/// A caller's position, by instance and program.
+type Positions = BTreeMap<(u32, LogStream), Place>;
 
 impl Own {
-    /// Of one service of this agent.
     pub(crate) fn of(context: &Context, service: &ServiceName) -> Self {
         let settings = context.configuration.settings();
         let files = settings
             .services
             .get(service)
-            .map(|mine| secrets::environment_files(&settings.agent.state_dir, service, mine));
+            .map(|configured| secrets::environment_files(&settings.agent.state_dir, service, configured));
         Self {
             host: settings.agent.host.clone(),
             service: context.state.place_of(service),
-            // A caller may name any service, and only those of this host are worth remembering.
+            // A caller may name any service, so cache masks only for those configured on this host.
             masks: files.as_ref().map(|_| context.masks.of(service)).unwrap_or_default(),
             environment_files: files.unwrap_or_default(),
         }
     }
 
-    /// Sends what is asked for, until all is sent, or until the reader has gone. Files are read on threads that may block.
+    /// Sends the requested logs, until they end or the caller disconnects.
     pub(crate) async fn send(self, request: LogsRequest, to: Sender) {
         let opened = blocking(move || Readers::open(self, &request)).await;
         let result = match opened {
@@ -80,13 +78,13 @@ impl Own {
             Err(error) => Ok(Err(error)),
         };
         if let Ok(Err(error)) = result {
-            // The reader may be gone by now.
+            // The caller may have disconnected.
             let _ = to.send(Err(Status::internal(format!("read the logs: {error}")))).await;
         }
     }
 }
 
-/// Files may be slow, and the runtime's threads are few.
+/// Runs file I/O on a blocking thread: it may be slow, and the runtime has few workers.
 async fn blocking<T: Send + 'static>(read: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     tokio::task::spawn_blocking(read).await.map_err(io::Error::other)?
 }
@@ -97,7 +95,7 @@ impl Readers {
         let is_wanted = |writer: &Writer| stream == LogStream::Unspecified || stream == stream_of(*writer);
         let here = request.after.iter().filter(|place| place.host == own.host.as_str());
         let place = |place: &LogPlace| Place { attempt: place.attempt, offset: place.offset };
-        let after: After = here.map(|at| ((at.instance, at.stream()), place(at))).collect();
+        let after: Positions = here.map(|at| ((at.instance, at.stream()), place(at))).collect();
         let mut readers = Self {
             writers: Writer::ALL.into_iter().filter(is_wanted).collect(),
             wanted: Wanted { release: request.release.clone(), attempt: request.attempt },
@@ -108,13 +106,13 @@ impl Readers {
             own,
         };
         let lines = after.is_empty().then_some(request.tail_lines);
-        readers.add(lines, &after)?;
+        readers.open_new(lines, &after)?;
         Ok(readers)
     }
 
-    /// Reads the instances that are there and were not: their last lines, or else all that the caller has not seen. Returns whether there
-    /// are any.
-    fn add(&mut self, lines: Option<u32>, after: &After) -> io::Result<bool> {
+    /// Opens readers for new instances, at their last `lines` lines or else at the caller's position. Returns whether there
+    /// were any.
+    fn open_new(&mut self, lines: Option<u32>, after: &Positions) -> io::Result<bool> {
         let mut keepers = instances::dirs_in(&self.own.service);
         let beside = instances::beside_dir(&self.own.service);
         if beside.is_dir() {
@@ -143,50 +141,50 @@ impl Readers {
 
     async fn run(mut self, to: &Sender) -> Result<io::Result<()>, Gone> {
         let mut current = false;
-        send(to, self.reached(current)).await?;
+        send(to, self.host_status(current)).await?;
         loop {
             let round = blocking(move || {
-                // An instance that begins while it is followed is followed from its beginning.
-                // Where it begins is said before it is read: a caller that is told a later place takes what comes for seen.
-                let began = self.add(None, &After::new())?.then(|| self.reached(current));
-                let items = self.round(current)?;
-                Ok((self, items, began))
+                // An instance that starts during a follow is read from its beginning. Its start position is sent before
+                // reading, because a caller that gets a later position discards the earlier lines as already seen.
+                let announcement = self.open_new(None, &Positions::new())?.then(|| self.host_status(current));
+                let items = self.read_batches(current)?;
+                Ok((self, items, announcement))
             });
-            let (items, began);
-            (self, items, began) = match round.await {
+            let (items, announcement);
+            (self, items, announcement) = match round.await {
                 Ok(done) => done,
                 Err(error) => return Ok(Err(error)),
             };
-            let quiet = items.is_empty();
-            if let Some(began) = began {
-                send(to, began).await?;
+            let is_idle = items.is_empty();
+            if let Some(announcement) = announcement {
+                send(to, announcement).await?;
             }
             for item in items {
                 send(to, item).await?;
             }
-            if quiet && !current {
+            if is_idle && !current {
                 current = true;
-                send(to, self.reached(current)).await?;
+                send(to, self.host_status(current)).await?;
             }
-            if quiet && !self.follow {
+            if is_idle && !self.follow {
                 return Ok(Ok(()));
             }
-            if quiet {
+            if is_idle {
                 tokio::select! {
                     () = to.closed() => return Err(Gone),
-                    () = tokio::time::sleep(LOOK) => (),
+                    () = tokio::time::sleep(POLL_INTERVAL) => (),
                 }
             }
         }
     }
 
-    fn reached(&self, current: bool) -> Item {
+    fn host_status(&self, current: bool) -> Item {
         let (host, places) = (self.own.host.to_string(), self.places());
         Item::Host(LogHost { host, reached: true, reason: String::new(), places, current })
     }
 
-    /// One batch of each reader that has one; whoever is at an older attempt comes first.
-    fn round(&mut self, current: bool) -> io::Result<Vec<Item>> {
+    /// Reads one batch from each reader that has one, older attempts first.
+    fn read_batches(&mut self, current: bool) -> io::Result<Vec<Item>> {
         self.all.sort_by_key(|(_, reader)| reader.place().attempt);
         let in_order = !current && self.instances.contains(&LogSpot::BESIDE);
         let mut reads = Vec::new();
@@ -272,8 +270,8 @@ mod tests {
 
     use super::*;
 
-    /// As a keeper does.
-    fn writes(service: &TempDir, instance: usize, text: &str) {
+    /// Writes a log file as a keeper would.
+    fn write_log(service: &TempDir, instance: usize, text: &str) {
         let logs = instances::dir_of(service.path(), instance).join("logs");
         std::fs::create_dir_all(&logs).unwrap();
         std::fs::write(logs.join("serve-1.1-0000000001.log"), text).unwrap();
@@ -285,9 +283,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_instance_that_begins_while_it_is_followed_is_told_from_its_first_line() {
+    async fn an_instance_that_starts_during_a_follow_is_sent_from_its_first_line() {
         let service = tempfile::tempdir().unwrap();
-        writes(&service, 0, "one\n");
+        write_log(&service, 0, "one\n");
         let own = Own {
             host: "h1".parse().unwrap(),
             service: service.path().to_owned(),
@@ -300,14 +298,14 @@ mod tests {
         let mut lines = Vec::new();
         let all = async {
             while lines.len() < 3 {
-                match items.recv().await.expect("it is followed").unwrap() {
-                    // As a caller does: a spot that it does not know begins where it is told.
+                match items.recv().await.expect("the stream stays open").unwrap() {
+                    // Like a real caller, start an unknown log at the announced position.
                     Item::Host(host) => {
                         for place in host.places {
                             places.entry(place.spot()).or_insert((place.attempt, place.offset));
                         }
                         if host.current && lines.len() == 1 {
-                            writes(&service, 1, "two\nthree\n");
+                            write_log(&service, 1, "two\nthree\n");
                         }
                     }
                     Item::Lines(of) => {

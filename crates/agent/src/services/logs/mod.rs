@@ -1,8 +1,9 @@
-//! What programs wrote: read from this host's files, asked of the other hosts' agents, put together for a caller.
+//! Service logs: read from this host's files, fetched from other agents, and merged for a caller.
 //!
-//! Promise: a caller that reads slowly slows its own stream and nothing else. Nothing is kept for it but one batch for each host and
-//! what the connections hold; what it does not take stays in the files, and what is cut from them meanwhile is a gap.
-//! Absent on purpose: the keepers. The files are this agent's to read.
+//! A slow caller slows only its own stream. The agent buffers one batch per host, in addition to the connections' buffers.
+//! Unread output stays in the files, and output that is trimmed from them meanwhile is reported as a gap.
+//!
+//! Keepers are not involved: the agent reads the files itself.
 
 mod cursor;
 mod local;
@@ -18,10 +19,10 @@ pub(crate) use self::{
     relay::{Channel, Host, Turns},
 };
 
-/// Where output goes.
+/// The stream of log items to a caller.
 pub(crate) type Sender = mpsc::Sender<Result<Item, Status>>;
 
-/// The reader has gone.
+/// The caller has disconnected.
 #[derive(Debug)]
 pub(crate) struct Gone;
 

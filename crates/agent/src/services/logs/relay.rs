@@ -1,4 +1,4 @@
-//! One host's output for one caller: read here, or asked of its agent, and asked again when that was lost.
+//! Relays one host's logs to one caller, from local files or from the host's agent. Reconnects if the stream is lost.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -10,81 +10,66 @@ use tonic::{Code, Status, Streaming};
 use super::{Gone, Own, Places, Sender, send};
 use crate::cluster::{connections::Connections, link::VERSION};
 
-/// Longest wait for a host to answer, until it is said that it does not.
-const OPEN: Duration = Duration::from_secs(2);
-/// Pause before a host that was lost is asked again.
-const PAUSE: Duration = Duration::from_secs(1);
+/// Time for a host to answer before it is reported as unreachable.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
-/// Longest wait for another host to send what there was.
-const TURN: Duration = Duration::from_secs(1);
+/// Longest wait for another host to finish sending its backlog.
+const TURN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How a host's output is had.
+/// The source of a host's logs.
 pub(crate) enum Channel {
-    /// It is this host.
+    /// This host's files.
     Own(Own),
-    /// Through the agent at this address, on a connection of its own.
-    Other {
-        /// Connections to other agents.
-        connections: Connections,
-        /// Where it listens.
-        address: SocketAddr,
-        /// The cluster of both.
-        cluster: ClusterId,
-    },
+    /// The agent at `address`, over a dedicated connection.
+    Other { connections: Connections, address: SocketAddr, cluster: ClusterId },
 }
 
-/// One host's output for one caller.
+/// The relay of one host's logs to one caller.
 pub(crate) struct Host {
-    /// The host.
     pub(crate) host: HostId,
-    /// How it is asked.
     pub(crate) channel: Channel,
-    /// What it is asked.
     pub(crate) request: LogsRequest,
-    /// Where the caller is.
+    /// The caller's position.
     pub(crate) places: Places,
-    /// Whose turn it is to send what there was.
     pub(crate) turns: Turns,
 }
 
-/// Hosts send what there was one after the other, so that it can be read; what comes then, as it comes.
+/// Hosts send their backlogs one at a time, to keep the output readable. Later lines are sent as they arrive.
 pub(crate) type Turns = Arc<tokio::sync::Mutex<()>>;
 
 impl Host {
-    /// Passes the host's output on; says when the host is not reached, and when it is again. Ends when all is sent, or, without
-    /// `follow`, when the host could not be reached; or when the reader has gone.
-    ///
-    /// # Errors
-    /// The reader has gone.
+    /// Forwards the host's logs, and reports when the host becomes unreachable or reachable again. Returns when all is sent
+    /// or the caller disconnects; without `follow`, also when the host is unreachable.
     pub(crate) async fn run(self, to: &Sender) -> Result<(), Gone> {
-        let (mut away, mut late) = (false, true);
+        let (mut unreachable, mut in_backlog) = (false, true);
         loop {
             let lost = match self.open().await {
-                Ok(stream) => self.pass_on(stream, &mut away, &mut late, to).await?,
+                Ok(stream) => self.forward(stream, &mut unreachable, &mut in_backlog, to).await?,
                 Err(reason) => Some(reason),
             };
             let Some(reason) = lost else { return Ok(()) };
-            if !away {
+            if !unreachable {
                 let host = LogHost { host: self.host.to_string(), reason, ..LogHost::default() };
                 send(to, Item::Host(host)).await?;
             }
             if !self.request.follow {
                 return Ok(());
             }
-            (away, late) = (true, false);
+            (unreachable, in_backlog) = (true, false);
             tokio::select! {
                 () = to.closed() => return Err(Gone),
-                () = tokio::time::sleep(PAUSE) => (),
+                () = tokio::time::sleep(RECONNECT_DELAY) => (),
             }
         }
     }
 
-    /// Passes on what one stream brings, and waits for its turn with what there was. Returns why the stream ended, if it should not have.
-    async fn pass_on(
+    /// Forwards one stream, waiting for this host's turn to send the backlog. Returns the reason if the stream ended early.
+    async fn forward(
         &self,
         mut stream: Stream,
-        away: &mut bool,
-        late: &mut bool,
+        unreachable: &mut bool,
+        in_backlog: &mut bool,
         to: &Sender,
     ) -> Result<Option<String>, Gone> {
         let mut turn = None;
@@ -97,23 +82,23 @@ impl Host {
                 Ok(Some(item)) => item,
                 Ok(None) if self.request.follow => return Ok(Some("its agent ended the stream".into())),
                 Ok(None) => return Ok(None),
-                Err(status) => return Ok(Some(words(&status))),
+                Err(status) => return Ok(Some(describe(&status))),
             };
-            *away = false;
+            *unreachable = false;
             match &item {
-                Item::Host(host) if host.current => (*late, turn) = (false, None),
+                Item::Host(host) if host.current => (*in_backlog, turn) = (false, None),
                 Item::Host(_) => (),
-                Item::Lines(_) | Item::Gap(_) if *late && turn.is_none() => {
-                    turn = timeout(TURN, self.turns.lock()).await.ok();
-                    // A host that does not get on keeps nobody waiting for long.
-                    *late = turn.is_some();
+                Item::Lines(_) | Item::Gap(_) if *in_backlog && turn.is_none() => {
+                    turn = timeout(TURN_TIMEOUT, self.turns.lock()).await.ok();
+                    // A stalled host must not delay the others for long.
+                    *in_backlog = turn.is_some();
                 }
                 Item::Lines(_) | Item::Gap(_) => (),
             }
-            // Noted when it is sent: what the caller did not get is asked for again.
-            let noted = item.clone();
+            // Advance the position only after sending, so that undelivered items are requested again.
+            let sent = item.clone();
             send(to, item).await?;
-            self.places.note(&noted);
+            self.places.note(&sent);
         }
     }
 
@@ -134,10 +119,10 @@ impl Host {
                 };
                 let mut client = AgentClient::new(connections.alone(*address))
                     .max_decoding_message_size(api::MESSAGE_LIMIT_BYTES);
-                match timeout(OPEN, client.host_logs(request)).await {
+                match timeout(OPEN_TIMEOUT, client.host_logs(request)).await {
                     Ok(Ok(stream)) => Ok(Stream::Other(Box::new(stream.into_inner()))),
-                    Ok(Err(status)) => Err(words(&status)),
-                    Err(_) => Err(format!("its agent does not answer within {} s", OPEN.as_secs())),
+                    Ok(Err(status)) => Err(describe(&status)),
+                    Err(_) => Err(format!("its agent did not answer within {} s", OPEN_TIMEOUT.as_secs())),
                 }
             }
         }
@@ -155,7 +140,7 @@ impl Stream {
             Self::Own(receiver) => receiver.recv().await.transpose(),
             Self::Other(stream) => loop {
                 match stream.message().await? {
-                    // Only a newer agent knows what that is.
+                    // Skip a kind of item that only newer agents know.
                     Some(message) if message.item.is_none() => (),
                     message => return Ok(message.and_then(|message| message.item)),
                 }
@@ -164,16 +149,16 @@ impl Stream {
     }
 }
 
-/// Why a host is not reached, for a person.
-fn words(status: &Status) -> String {
+/// A readable reason why a host is unreachable.
+fn describe(status: &Status) -> String {
     if status.code() == Code::Unimplemented {
-        return "its agent is too old to show logs; update it".into();
+        return "its agent is too old to show logs; upgrade it".into();
     }
     let mut source = std::error::Error::source(status);
     let mut text = status.message().to_owned();
-    while let Some(deeper) = source {
-        text = deeper.to_string();
-        source = deeper.source();
+    while let Some(cause) = source {
+        text = cause.to_string();
+        source = cause.source();
     }
     text
 }

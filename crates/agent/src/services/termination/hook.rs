@@ -1,4 +1,4 @@
-//! Has the host's Auto Scaling group wait with the end of its instance until nothing of the host gets requests any more.
+//! Uses the Auto Scaling termination hook to delay the instance's termination until the host has drained.
 
 use std::time::Duration;
 
@@ -10,109 +10,113 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-/// Pause before a call that did not have its effect is made again.
-const AGAIN: Duration = Duration::from_secs(5);
-/// The group is not told to wait for longer than this. A drain takes an hour at most, and a host that cannot be drained is not kept for ever.
-const LONGEST: Duration = Duration::from_secs(90 * 60);
+/// Delay before retrying a call that failed or had no effect.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Heartbeats stop after this time. A drain takes at most an hour, and a host that cannot drain must not be kept forever.
+const MAX_DELAY: Duration = Duration::from_secs(90 * 60);
 
-/// How the host stands with its Auto Scaling group.
+/// The host's state with respect to its Auto Scaling group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stand {
-    /// The group does not take it away.
-    Stays,
-    /// It does, and the host is leaving service.
-    Leaves,
-    /// The host is out of service.
-    Out,
+pub(super) enum HookState {
+    /// The group is not terminating the host.
+    Idle,
+    /// The group is terminating the host, which is still draining.
+    Draining,
+    /// The group is terminating the host, which has drained.
+    Drained,
 }
 
-impl Stand {
-    /// While this one takes the host away.
-    pub(super) fn of(taker: Taker, is_out: bool) -> Self {
-        match (taker, is_out) {
-            (Taker::Group, true) => Self::Out,
-            (Taker::Group, false) => Self::Leaves,
-            // EC2 waits for nobody.
-            (Taker::Spot, _) => Self::Stays,
+impl HookState {
+    /// The state while `taker` is terminating the host.
+    pub(super) fn of(taker: Taker, is_drained: bool) -> Self {
+        match (taker, is_drained) {
+            (Taker::Group, true) => Self::Drained,
+            (Taker::Group, false) => Self::Draining,
+            // A spot interruption cannot be delayed.
+            (Taker::Spot, _) => Self::Idle,
         }
     }
 }
 
-/// Answers the group's hook whenever the group takes the host away.
-pub(super) async fn answer(cloud: &dyn Lifecycle, stand: watch::Receiver<Stand>) {
-    let mut now = stand.clone();
-    while now.wait_for(|now| *now != Stand::Stays).await.is_ok() {
+/// Handles the hook each time the group starts to terminate the host.
+pub(super) async fn run(cloud: &dyn Lifecycle, state: watch::Receiver<HookState>) {
+    let mut current = state.clone();
+    while current.wait_for(|current| *current != HookState::Idle).await.is_ok() {
         tokio::select! {
-            () = see_through(cloud, stand.clone()) => {
-                // It is over, unless the group thinks better of it.
-                let _ = now.wait_for(|now| *now == Stand::Stays).await;
+            () = handle_termination(cloud, state.clone()) => {
+                // Nothing is left to do, unless the group cancels the termination.
+                let _ = current.wait_for(|current| *current == HookState::Idle).await;
             }
-            _ = stays(stand.clone()) => (),
+            _ = until_idle(state.clone()) => (),
         }
     }
 }
 
-async fn stays(mut stand: watch::Receiver<Stand>) {
-    let _ = stand.wait_for(|now| *now == Stand::Stays).await;
+async fn until_idle(mut state: watch::Receiver<HookState>) {
+    let _ = state.wait_for(|current| *current == HookState::Idle).await;
 }
 
-async fn see_through(cloud: &dyn Lifecycle, stand: watch::Receiver<Stand>) {
-    let mut said = Said::default();
+async fn handle_termination(cloud: &dyn Lifecycle, state: watch::Receiver<HookState>) {
+    let mut last_warning = LastWarning::default();
     loop {
         match cloud.hook().await {
-            Ok(Some(hook)) => return keep(&*hook, stand, said).await,
+            Ok(Some(hook)) => return delay_termination(&*hook, state, last_warning).await,
             Ok(None) => {
                 warn!(
-                    "no termination hook keeps this host until it has drained: it does what the time allows"
+                    "the Auto Scaling group has no termination hook, so this host may be terminated before it has drained"
                 );
                 return;
             }
-            Err(fault) => said.once(&fault),
+            Err(fault) => last_warning.warn_if_new(&fault),
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
-/// Keeps the instance until the host is out, and lets it go then.
-async fn keep(hook: &dyn TerminationHook, mut stand: watch::Receiver<Stand>, mut said: Said) {
-    let began = Instant::now();
+/// Sends heartbeats until the host has drained, then completes the hook.
+async fn delay_termination(
+    hook: &dyn TerminationHook,
+    mut state: watch::Receiver<HookState>,
+    mut last_warning: LastWarning,
+) {
+    let started = Instant::now();
     loop {
-        let is_out = *stand.borrow_and_update() == Stand::Out;
-        let told = match (is_out, began.elapsed() < LONGEST) {
+        let is_drained = *state.borrow_and_update() == HookState::Drained;
+        let result = match (is_drained, started.elapsed() < MAX_DELAY) {
             (true, _) => hook.complete().await,
             (false, true) => hook.heartbeat().await,
             (false, false) => Ok(true),
         };
-        let pause = match told {
-            Ok(true) if is_out => {
+        let pause = match result {
+            Ok(true) if is_drained => {
                 info!(hook = hook.name(), "this host has drained: its Auto Scaling group may terminate it");
                 return;
             }
             Ok(true) => hook.heartbeat_interval(),
-            // The group drains what it has registered itself before it waits for the hook: it is told again when it does.
-            Ok(false) => AGAIN.min(hook.heartbeat_interval()),
+            // The group drains its own registrations before it waits on the hook, so retry until it does.
+            Ok(false) => RETRY_DELAY.min(hook.heartbeat_interval()),
             Err(fault) => {
-                said.once(&fault);
-                AGAIN.min(hook.heartbeat_interval())
+                last_warning.warn_if_new(&fault);
+                RETRY_DELAY.min(hook.heartbeat_interval())
             }
         };
         tokio::select! {
             () = sleep(pause) => (),
-            changed = stand.changed() => if changed.is_err() { return },
+            changed = state.changed() => if changed.is_err() { return },
         }
     }
 }
 
-/// What was said last of what goes wrong, so that it is not said with every try.
+/// The last error logged, so that retries do not repeat it.
 #[derive(Default)]
-struct Said(String);
+struct LastWarning(String);
 
-impl Said {
-    fn once(&mut self, fault: &Fault) {
-        let words = Chain(fault).to_string();
-        if self.0 != words {
-            warn!(error = words, "this host may be terminated before it has drained");
-            self.0 = words;
+impl LastWarning {
+    fn warn_if_new(&mut self, fault: &Fault) {
+        let message = Chain(fault).to_string();
+        if self.0 != message {
+            warn!(error = message, "this host may be terminated before it has drained");
+            self.0 = message;
         }
     }
 }

@@ -10,7 +10,7 @@ pub(super) fn warnings(settings: &Settings, is_root: bool) -> Vec<String> {
     let Settings { transport, access, .. } = settings;
     let mut found = Vec::new();
     if is_root && transport.tls.is_none() && !transport.insecure && access.all_local_accounts.is_none() {
-        found.push("every account of this machine is an admin of this agent, and can have root run a program: set access.local_accounts = \"root\"".to_owned());
+        found.push("every account on this machine is an admin of this agent, and can run programs as root: set access.local_accounts = \"root\"".to_owned());
     }
     if transport.tls.as_ref().is_some_and(|tls| tls.aws) && access.unlisted_may_view.is_none() {
         found.push("every role and user of this AWS account can read status and logs: set access.unlisted = \"none\"".to_owned());
@@ -34,7 +34,7 @@ fn of_service(settings: &Settings, name: &ServiceName, service: &Service, is_roo
     let (programs, mut found) = (&service.programs, Vec::new());
     if is_root && programs.user.is_none() {
         found.push(format!(
-            "it runs as root, so each of its deployers controls this host: set service.{name}.user"
+            "it runs as root, so anyone who can deploy it controls this host: set service.{name}.user"
         ));
     }
     let has_agents_rights = programs.user.as_deref().is_none_or(|user| ["root", "0"].contains(&user));
@@ -47,7 +47,7 @@ fn of_service(settings: &Settings, name: &ServiceName, service: &Service, is_roo
     let is_instance =
         matches!(settings.inventory, Inventory::Ec2(_)) || settings.services.values().any(uses_aws);
     if is_instance && programs.metadata.is_none() {
-        found.push(format!("it can get the instance's credentials, and so deregister targets or pose as this host: with a `user`, set service.{name}.metadata = false"));
+        found.push(format!("it can read the instance's credentials, and use them to deregister targets or impersonate this host: give it a `user` and set service.{name}.metadata = false"));
     }
     let shares_store = 1 < settings.services.len() && matches!(settings.store, Store::Directory { .. });
     let limited = settings
@@ -55,10 +55,10 @@ fn of_service(settings: &Settings, name: &ServiceName, service: &Service, is_roo
         .iter()
         .find(|(_, person)| Role::Deployer <= person.role && person.services.contains(name));
     if let Some((person, _)) = limited.filter(|_| shares_store && service.sources.is_empty()) {
-        found.push(format!("{person} may push any directory or address that the agent can read, also another service's: set service.{name}.sources"));
+        found.push(format!("{person} may push any directory or address that the agent can read, including another service's: set service.{name}.sources"));
     }
     if service.channel.as_ref().is_some_and(|channel| has_token(&channel.url.to_string())) {
-        found.push("channel.url has a token in its query, which every voter stores: put it into a file of store.headers".to_owned());
+        found.push("channel.url has a token in its query, which every voter stores: move it to a file listed in store.headers".to_owned());
     }
     found
 }
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn each_warning_ends_with_its_key() {
+    fn each_warning_is_silenced_by_its_key() {
         let signed = format!("{LOOPBACK}\nservice.api.signatures = {{ people = 1, signers = '/s' }}");
         let limited =
             format!("{EC2}\nservice.api.port = 81\npeople.ci = {{ role = 'deployer', services = ['web'] }}");

@@ -1,4 +1,6 @@
-//! What the configuration asks of this host and does not get. None of it stops the agent: each stops a start, or is left out.
+//! Warnings about the configuration and about requirements that this host does not meet.
+//!
+//! None of them stops the agent: an unmet requirement prevents a service from starting, or the setting is skipped.
 
 mod exposure;
 mod unintended;
@@ -10,7 +12,7 @@ use rustix::fs::Access;
 
 use host::checks::service;
 
-/// Everything that is found wanting, in words for whoever runs `deployinatord check`. Looks, and changes nothing.
+/// All warnings, for `deployinatord check` and the startup log. Changes nothing.
 pub(crate) fn warnings(settings: &Settings) -> Vec<String> {
     let nix = match &settings.store {
         Store::Directory { .. } => None,
@@ -20,9 +22,9 @@ pub(crate) fn warnings(settings: &Settings) -> Vec<String> {
     let security = crate::trust::certificates::warnings(settings);
     security
         .into_iter()
-        .chain(too_few_expected(settings))
+        .chain(bootstrap_expect_warning(settings))
         .chain(nix)
-        .chain(unwritable(&settings.agent.state_dir))
+        .chain(state_dir_warning(&settings.agent.state_dir))
         .chain(service::directory_warnings(settings))
         .chain(service::warnings(settings))
         .chain(unintended::warnings(settings))
@@ -31,20 +33,20 @@ pub(crate) fn warnings(settings: &Settings) -> Vec<String> {
         .collect()
 }
 
-/// What is wrong with `cluster.bootstrap_expect` where the whole fleet is known. No more than a warning: the fleet may have grown since it formed a
-/// cluster.
-fn too_few_expected(settings: &Settings) -> Option<String> {
+/// Checks `cluster.bootstrap_expect` against a static inventory. This is only a warning, because the fleet may have grown
+/// since the cluster formed.
+fn bootstrap_expect_warning(settings: &Settings) -> Option<String> {
     let Inventory::Static { hosts } = &settings.inventory else { return None };
-    let (all, least) = (hosts.len(), hosts.len() / 2 + 1);
-    (settings.cluster.bootstrap_expect < least).then(|| {
+    let (all, majority) = (hosts.len(), hosts.len() / 2 + 1);
+    (settings.cluster.bootstrap_expect < majority).then(|| {
         format!(
-            "cluster.bootstrap_expect: two clusters can form out of the {all} hosts in inventory.hosts; before they form the first one, set it to {least} to {all}, which is more than half of them"
+            "cluster.bootstrap_expect: two clusters can form from the {all} hosts in inventory.hosts; before the first one forms, set it to a majority ({majority} to {all})"
         )
     })
 }
 
 /// The agent creates its state directory, so the nearest directory that exists must be writable.
-fn unwritable(state_dir: &Path) -> Option<String> {
+fn state_dir_warning(state_dir: &Path) -> Option<String> {
     let nearest = state_dir.ancestors().find(|path| path.exists())?;
     let why = match rustix::fs::access(nearest, Access::WRITE_OK | Access::EXEC_OK) {
         _ if !nearest.is_dir() => "it is not a directory".to_owned(),
@@ -73,34 +75,34 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_wanting_where_nothing_is_asked_for() {
+    fn a_minimal_configuration_has_no_warnings() {
         let dir = tempfile::tempdir().unwrap();
         let own = if rustix::process::geteuid().is_root() { "user = 'root'" } else { "" };
         assert_eq!(warnings(&settings(dir.path(), own)), [""; 0]);
     }
 
     #[test]
-    fn all_that_is_wanting_is_said() {
+    fn every_unmet_requirement_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("web.env");
         fs::write(&file, "A=1\nnonsense\n").unwrap();
-        let asked = format!(
+        let service = format!(
             "user = \"no-such-user\"\nworking_directory = \"/no/such/place\"\nenvironment_files = [{file:?}]\n"
         );
-        let found = warnings(&settings(dir.path(), &asked));
-        let begins = [
+        let found = warnings(&settings(dir.path(), &service));
+        let prefixes = [
             "service web: there is no user no-such-user on this host".to_owned(),
             "service web: working_directory /no/such/place is not there".to_owned(),
             format!("service web: environment file {}, line 2: holds no `=`", file.display()),
         ];
-        assert_eq!(found.len(), begins.len(), "{found:#?}");
-        for (found, begin) in found.iter().zip(begins) {
-            assert!(found.starts_with(&begin), "{found}");
+        assert_eq!(found.len(), prefixes.len(), "{found:#?}");
+        for (found, prefix) in found.iter().zip(prefixes) {
+            assert!(found.starts_with(&prefix), "{found}");
         }
     }
 
     #[test]
-    fn where_releases_are_store_paths_nix_is_looked_for_and_the_state_directory_is_nobodys_way() {
+    fn a_nix_store_needs_nix_but_no_access_to_the_state_directory() {
         let folder = tempfile::tempdir().unwrap();
         let closed = folder.path().join("closed");
         fs::create_dir(&closed).unwrap();

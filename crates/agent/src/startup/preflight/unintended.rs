@@ -1,11 +1,11 @@
-//! Settings that are valid, and almost surely not what was meant.
+//! Settings that are valid but almost certainly unintended.
 
 use std::fs;
 
 use config::Settings;
 
 /// The names that may stand alone in `agent.log`: the crates that log.
-const LOGGING: [&str; 18] = [
+const LOG_TARGETS: [&str; 18] = [
     "agent",
     "api",
     "aws",
@@ -27,9 +27,11 @@ const LOGGING: [&str; 18] = [
 ];
 
 pub(super) fn warnings(settings: &Settings) -> Vec<String> {
-    let levels = config::unknown_levels(&settings.agent.log, &LOGGING).into_iter();
+    let levels = config::unknown_levels(&settings.agent.log, &LOG_TARGETS).into_iter();
     let mut warnings: Vec<String> = levels
-        .map(|word| format!("agent.log: {word:?} is no level: use error, warn, info, debug, trace or off"))
+        .map(|word| {
+            format!("agent.log: {word:?} is not a log level: use error, warn, info, debug, trace or off")
+        })
         .collect();
     for (name, service) in &settings.services {
         for file in &service.programs.environment_files {
@@ -46,17 +48,17 @@ fn environment_file(text: &str) -> Vec<String> {
     let comment = |(number, line): (usize, &str)| {
         let (name, value) = line.split_once('=').filter(|_| !line.trim_start().starts_with(['#', ';']))?;
         has_comment(value).then(|| {
-            format!(", line {number}: the # and all after it are part of the value of {}; put the comment on a line of its own", name.trim())
+            format!(", line {number}: the # and the text after it are part of the value of {}; put the comment on its own line", name.trim())
         })
     };
     let mut warnings: Vec<String> = (1..).zip(text.lines()).filter_map(comment).collect();
     if text.trim_end().replace("\r\n", "").contains('\r') {
-        warnings.push(" has lines that end with a carriage return alone, which ends no comment; save it with line feeds".into());
+        warnings.push(" has lines that end with a bare carriage return, which does not end a comment; save it with LF line endings".into());
     }
     warnings
 }
 
-/// Whether a `#` follows a blank, outside of quotes.
+/// Whether a `#` follows a space or tab, outside quotes.
 fn has_comment(value: &str) -> bool {
     let value = value.trim_start();
     let unquoted = match value.chars().next() {
@@ -71,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_comment_behind_a_value_is_named_without_the_value() {
+    fn a_trailing_comment_is_reported_without_the_value() {
         let text =
             "# A=b # c\nURL=postgres://secret  # checked\nCOLOUR=#fff\nQUOTED='a # b'\nAFTER=\"a\" # b\n";
         let found = environment_file(text);

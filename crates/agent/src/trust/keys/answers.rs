@@ -1,4 +1,4 @@
-//! How members answer questions about keys, and how the leader enters them.
+//! The answering side of key queries: members look keys up, and the leader commits new ones.
 
 use std::time::Duration;
 
@@ -11,33 +11,32 @@ use tls::Excerpt;
 use tokio::time::timeout;
 use tracing::warn;
 
-use super::{Keys, Question, just_now, queries::Verdict};
+use super::{Keys, Question, queries::Verdict, verified_now};
 use crate::cluster::link::Link;
 
-/// Longest wait for an entry to be committed.
-const COMMIT: Duration = Duration::from_secs(3);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Keys {
-    /// Answers the agent of `asker`; nothing where that is for another agent to do.
+    /// Answers a query from the agent of `asker`. Returns `None` if another agent must answer it.
     pub(crate) async fn answer(&self, link: &Link, asker: &HostId, question: &Question) -> Option<Verdict> {
         if !link.is_member() || !link.node().state().borrow().knows_keys() {
             return None;
         }
-        let (wanted, done) = match question {
+        let (wanted, result) = match question {
             Question::Whose(keys) => (keys.clone(), Ok(())),
             _ if !link.leads() => return None,
             Question::Enter { proof, binding, at } => {
-                let done = match self.examine(proof, *binding, *at).await {
-                    Ok((owner, token)) => enter(link, binding.key, just_now(owner), token).await?,
+                let result = match self.verify_proof(proof, *binding, *at).await {
+                    Ok((owner, token)) => commit_key(link, binding.key, verified_now(owner), token).await?,
                     Err(why) => Err(why),
                 };
-                ([binding.key].into(), done)
+                ([binding.key].into(), result)
             }
             Question::Renew(renewal) => {
                 let is_own =
                     |old: &KeyId| link.node().state().borrow().keyring.of(asker).any(|key| key == *old);
                 let Some([old, new]) = renewal.keys().filter(|[old, _]| is_own(old)) else {
-                    return Some(Err(format!("no key of {asker} has signed the new one")));
+                    return Some(Err(format!("the new key is not signed by a known key of {asker}")));
                 };
                 ([new].into(), commit(link, KeyChange::Renew { old, new }).await?)
             }
@@ -45,10 +44,10 @@ impl Keys {
         let mut hosts = link.member_hosts();
         hosts.push(asker.clone());
         let fleet = link.node().state().borrow().clone();
-        let is_told = |key: &KeyId, known: &Verified| {
+        let is_included = |key: &KeyId, known: &Verified| {
             wanted.contains(key) || known.owner.host().is_some_and(|host| hosts.contains(host))
         };
-        Some(done.map(|()| excerpt(link, &fleet, is_told)))
+        Some(result.map(|()| excerpt(link, &fleet, is_included)))
     }
 }
 
@@ -63,16 +62,16 @@ pub(super) fn excerpt(link: &Link, fleet: &Fleet, wanted: impl Fn(&KeyId, &Verif
     }
 }
 
-/// Enters a key that this agent has verified; nothing if it does not lead any more.
-pub(super) async fn enter(
+/// Commits a key that this agent has verified. Returns `None` if it has lost leadership.
+pub(super) async fn commit_key(
     link: &Link,
     key: KeyId,
     verified: Verified,
     token: Option<Ticket>,
 ) -> Option<Result<(), String>> {
     let fleet = link.node().state().borrow().clone();
-    // What is refused comes back every second, and is not to fill the log.
-    let done = match fleet.check_key(key, &verified, token.as_ref()) {
+    // A refused peer retries every second. Checking first keeps those retries out of the Raft log.
+    let result = match fleet.check_key(key, &verified, token.as_ref()) {
         Ok(()) => commit(link, KeyChange::Trust { key, verified: verified.clone(), token }).await?,
         Err(refusal) => {
             if let Refusal::SecondKey { host } = &refusal
@@ -84,16 +83,16 @@ pub(super) async fn enter(
             Err(refusal.to_string())
         }
     };
-    // A command line shows its one token to several agents at once.
+    // A CLI presents the same token to several agents at once.
     let is_same = |known: &Verified| known.owner == verified.owner && known.counts(verified.at);
-    let is_there = link.node().state().borrow().keyring.keys.get(&key).is_some_and(is_same);
-    Some(if is_there { Ok(()) } else { done })
+    let is_committed = link.node().state().borrow().keyring.keys.get(&key).is_some_and(is_same);
+    Some(if is_committed { Ok(()) } else { result })
 }
 
-/// Returns once this agent's replica shows it.
+/// Commits a change, and waits until the local replica has applied it.
 pub(super) async fn commit(link: &Link, change: KeyChange) -> Option<Result<(), String>> {
-    let (revision, reply) = link.offer_here(&link.command(Act::Key(change)), COMMIT).await.ok()?;
+    let (revision, reply) = link.offer_here(&link.command(Act::Key(change)), COMMIT_TIMEOUT).await.ok()?;
     let mut state = link.node().state();
-    timeout(COMMIT, state.wait_for(|fleet| revision <= fleet.revision)).await.ok()?.ok()?;
+    timeout(COMMIT_TIMEOUT, state.wait_for(|fleet| revision <= fleet.revision)).await.ok()?.ok()?;
     Some(if let Reply::Refused(refusal) = reply { Err(refusal.to_string()) } else { Ok(()) })
 }

@@ -1,7 +1,8 @@
-//! How this agent finds out whose a key is that no CA has signed.
+//! Finds the owner of a key that no CA has signed.
 //!
-//! It looks in its own book, then asks the fleet, and only then asks for a proof. The leader verifies that, and enters the key into the log. Where there
-//! is no leader, as before a cluster has formed, this agent verifies it and keeps the verdict until the fleet has one.
+//! The agent checks its local [`Book`], then asks the fleet, and only then asks the peer for a proof. The leader verifies
+//! the proof and commits the key to the log. Without a leader, for example before the cluster has formed, this agent
+//! verifies the proof itself and uses that result until the fleet has decided.
 
 mod answers;
 mod queries;
@@ -31,42 +32,40 @@ use crate::{
 };
 use host::clock;
 
-/// Claims that say in the audit trail which job it was.
-const AUDITED: [&str; 6] = ["sub", "run_id", "actor", "job_id", "user_login", "sha"];
-/// Longest value of a claim that is kept.
+/// Claims that identify a CI job in the audit trail.
+const AUDITED_CLAIMS: [&str; 6] = ["sub", "run_id", "actor", "job_id", "user_login", "sha"];
+/// Claims with longer values are dropped.
 const CLAIM_LIMIT_BYTES: usize = 512;
-/// Time between two warnings: strangers can cause them.
-const WARN: Duration = Duration::from_secs(10);
+/// Minimum time between warnings, because unauthenticated callers can trigger them.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Proves and verifies identities through the cloud that the fleet runs in.
 #[ports::async_trait]
 pub(crate) trait CloudIdentity: Send + Sync {
-    /// A proof of which instance this is, bound to one key and one connection.
+    /// A proof of this instance's identity, bound to one key and one connection.
     async fn prove(&self, binding: Binding) -> Result<String, String>;
 
     /// The owner of a proof that came from the address `at`.
     async fn verify(&self, proof: &str, binding: Binding, at: IpAddr) -> Result<Owner, String>;
 }
 
-/// The keys that this agent knows, and how it gets to know more.
+/// The keys that this agent knows, and the means to verify new ones.
 pub(crate) struct Keys {
     book: Book,
     configuration: Configuration,
-    /// The names of the fleet that a token may be for.
+    /// The fleet names that a token's audience may contain.
     fleets: Vec<String>,
     cloud: Option<Box<dyn CloudIdentity>>,
     tokens: Mutex<Option<(BTreeSet<String>, Arc<oidc::Verifier>)>>,
-    /// Once this agent is in a cluster.
+    /// Set once this agent has joined a cluster.
     link: OnceLock<Link>,
     warned: Mutex<Option<Instant>>,
 }
 
-/// What an agent with TLS has.
+/// The credentials and known keys of an agent that uses TLS.
 #[derive(Clone)]
 pub(crate) struct Trust {
-    /// What it shows others.
     pub(crate) credentials: Credentials,
-    /// The keys of others.
     pub(crate) keys: Arc<Keys>,
 }
 
@@ -91,7 +90,7 @@ impl Keys {
     /// The verifier for the issuers of the last reload.
     fn tokens(&self) -> Arc<oidc::Verifier> {
         let issuers: BTreeSet<_> =
-            rules(&self.configuration.settings()).map(|rule| rule.issuer.clone()).collect();
+            oidc_rules(&self.configuration.settings()).map(|rule| rule.issuer.clone()).collect();
         let mut tokens = self.tokens.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         tokens.take_if(|(known, _)| *known != issuers);
         let new = || (issuers.clone(), Arc::new(oidc::Verifier::new(issuers.iter().cloned().collect())));
@@ -102,12 +101,13 @@ impl Keys {
         let host = &self.configuration.settings().agent.host.clone();
         self.cloud
             .as_deref()
-            .ok_or_else(|| format!("transport.tls of {host} names certificates, not \"aws\""))
+            .ok_or_else(|| format!("transport.tls of {host} is a certificate directory, not \"aws\""))
     }
 
-    async fn judge(&self, proof: &Proof, binding: Binding, at: IpAddr) -> Result<(), String> {
+    async fn admit_key(&self, proof: &Proof, binding: Binding, at: IpAddr) -> Result<(), String> {
         let refused = match self.ask(&Question::Enter { proof: proof.clone(), binding, at }).await {
-            // The leader's own clock, or its way to STS, may be at fault. People can still look then, and find that out.
+            // The leader's clock or its connection to STS may be at fault. Verify locally, so that people keep read-only
+            // access and can diagnose that.
             Some(Err(why))
                 if matches!(proof, Proof::Aws(_))
                     && !self.link.get().is_some_and(|link| link.peers().has(at) || link.leads()) =>
@@ -117,20 +117,23 @@ impl Keys {
             Some(verdict) => return verdict,
             None => None,
         };
-        let (owner, token) = self.examine(proof, binding, at).await?;
+        let (owner, token) = self.verify_proof(proof, binding, at).await?;
         if let Some(why) = refused.filter(|_| owner.host().is_some()) {
             return Err(why);
         }
         if let Some(link) = self.link.get().filter(|link| link.is_member()) {
-            let checked =
-                link.node().state().borrow().check_key(binding.key, &just_now(owner.clone()), token.as_ref());
+            let checked = link.node().state().borrow().check_key(
+                binding.key,
+                &verified_now(owner.clone()),
+                token.as_ref(),
+            );
             checked.map_err(|refusal| refusal.to_string())?;
         }
         self.book.note(binding.key, owner, token).map_err(|refusal| refusal.to_string())
     }
 
-    /// Who has made this proof, if it is anybody whom this host lets in.
-    async fn examine(
+    /// Verifies a proof and returns its owner. Fails if this host does not admit that owner.
+    async fn verify_proof(
         &self,
         proof: &Proof,
         binding: Binding,
@@ -138,10 +141,10 @@ impl Keys {
     ) -> Result<(Owner, Option<Ticket>), String> {
         let (owner, ticket) = match proof {
             Proof::Aws(proof) => (self.cloud()?.verify(proof, binding, at).await?, None),
-            Proof::Token(token) => self.examine_token(token, binding.key).await?,
+            Proof::Token(token) => self.verify_token(token, binding.key).await?,
         };
         if owner.host().is_none() {
-            let identity = Identity::Proven(just_now(owner.clone()));
+            let identity = Identity::Proven(verified_now(owner.clone()));
             Person::admit(
                 &self.configuration.settings(),
                 &identity,
@@ -149,11 +152,11 @@ impl Keys {
                 clock::wall(),
             )?;
         }
-        info!(%at, %owner, key = %binding.key, "a proof is valid");
+        info!(%at, %owner, key = %binding.key, "verified an identity proof");
         Ok((owner, ticket))
     }
 
-    async fn examine_token(&self, token: &str, key: KeyId) -> Result<(Owner, Option<Ticket>), String> {
+    async fn verify_token(&self, token: &str, key: KeyId) -> Result<(Owner, Option<Ticket>), String> {
         let audiences =
             self.fleets.iter().flat_map(|fleet| [None, Some(key)].map(|key| tls::audience(fleet, key)));
         let audiences: Vec<String> = audiences.collect();
@@ -161,20 +164,20 @@ impl Keys {
         let oidc::Verified { issuer, id, ends, mut claims } =
             verified.map_err(|error| Chain(&error).to_string())?;
         claims.retain(|name, value| {
-            let matters = AUDITED.contains(&name.as_str())
-                || rules(&self.configuration.settings()).any(|rule| rule.claims.contains_key(name));
-            matters && value.len() <= CLAIM_LIMIT_BYTES
+            let is_needed = AUDITED_CLAIMS.contains(&name.as_str())
+                || oidc_rules(&self.configuration.settings()).any(|rule| rule.claims.contains_key(name));
+            is_needed && value.len() <= CLAIM_LIMIT_BYTES
         });
         let ticket = Ticket { ends: tls::wall_time(ends), number: format!("{issuer} {id}") };
         Ok((Owner::Token { issuer, claims }, Some(ticket)))
     }
 }
 
-fn just_now(owner: Owner) -> Verified {
+fn verified_now(owner: Owner) -> Verified {
     Verified { owner, at: tls::wall_time(SystemTime::now()) }
 }
 
-fn rules(settings: &Settings) -> impl Iterator<Item = &config::Oidc> {
+fn oidc_rules(settings: &Settings) -> impl Iterator<Item = &config::Oidc> {
     settings.people.values().filter_map(|person| person.oidc.as_ref())
 }
 
@@ -184,7 +187,7 @@ impl Notary for Keys {
     }
 
     fn has_tokens(&self) -> bool {
-        rules(&self.configuration.settings()).next().is_some()
+        oidc_rules(&self.configuration.settings()).next().is_some()
     }
 
     fn prove(&self, binding: Binding) -> Answer<'_, Result<Proof, String>> {
@@ -193,22 +196,23 @@ impl Notary for Keys {
 
     fn knows(&self, key: KeyId, at: IpAddr) -> Answer<'_, bool> {
         Box::pin(async move {
-            // What a person asks for is checked by the leader, which has to know the key too. Hosts meet the leader themselves.
+            // The leader checks a person's requests, so it must know the key too. Hosts authenticate to the leader
+            // themselves.
             let valid = || {
                 let has_lapsed = |entry: &Entry| {
                     roles::has_lapsed(&self.configuration.settings(), &entry.verified, clock::wall())
                 };
                 self.book.get(key, at).filter(|entry| !has_lapsed(entry))
             };
-            let is_settled = || {
+            let is_trusted = || {
                 valid()
                     .is_some_and(|entry| entry.confirmed.is_some() || entry.verified.owner.host().is_some())
             };
-            if is_settled() {
+            if is_trusted() {
                 return true;
             }
             match self.ask(&Question::Whose([key].into())).await {
-                Some(_) => is_settled(),
+                Some(_) => is_trusted(),
                 None => valid().is_some(),
             }
         })
@@ -216,14 +220,14 @@ impl Notary for Keys {
 
     fn verify(&self, proof: Proof, binding: Binding, at: IpAddr) -> Answer<'_, Result<(), String>> {
         Box::pin(async move {
-            let verdict = self.judge(&proof, binding, at).await;
-            // The connection may have been given up by now, and tells no one why.
+            let verdict = self.admit_key(&proof, binding, at).await;
+            // The connection may have been dropped by now, and would not report the cause.
             let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
             if let Err(why) = &verdict
-                && warned.is_none_or(|last| WARN <= last.elapsed())
+                && warned.is_none_or(|last| WARNING_INTERVAL <= last.elapsed())
             {
                 *warned = Some(Instant::now());
-                warn!(%at, why, "a key is not verified, so its owner is not let in");
+                warn!(%at, why, "rejected a key that could not be verified");
             }
             verdict
         })

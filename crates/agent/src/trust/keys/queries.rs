@@ -1,4 +1,4 @@
-//! How an agent asks the fleet about keys.
+//! The asking side of key queries.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -16,38 +16,41 @@ use tokio::time::timeout;
 use super::Keys;
 use crate::cluster::link::{LEADER_KEY, Link, VERSION};
 
-/// Longest search for a member that reads its replica.
-const READ: Duration = Duration::from_millis(1500);
-/// Longest wait for one of them, so that another one is still asked.
-const READ_ONE: Duration = Duration::from_secs(1);
-/// Longest wait for the leader, which asks STS or an issuer.
-const VERIFY: Duration = Duration::from_secs(8);
+/// Total time for a lookup, which any member can answer from its replica.
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Time for one member to answer a lookup; short enough to try another.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time for the leader to verify a proof, which needs a call to STS or an OIDC issuer.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// What is asked about keys.
+/// A query about keys, sent between agents.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Question {
-    /// Whose these are. Those of the members and of the asking host are always told.
+    /// Look up the owners of these keys. The answer always includes the keys of the members and of the asking host.
     Whose(BTreeSet<KeyId>),
-    /// Verify this proof, and enter its key.
+    /// Verify this proof, and commit its key.
     Enter { proof: Proof, binding: Binding, at: IpAddr },
-    /// Enter the asking host's next key.
+    /// Commit the asking host's next key.
     Renew(Renewal),
 }
 
-/// The keys that were asked about, or why one is refused.
+/// The requested keys, or the reason for a refusal.
 pub(crate) type Verdict = Result<Excerpt, String>;
 
 impl Keys {
-    /// Asks, and takes the answer into the book. Nothing where no agent can answer for the fleet.
+    /// Sends a query and merges the answer into the book. Returns `None` if no agent can answer for the fleet.
     pub(super) async fn ask(&self, question: &Question) -> Option<Result<(), String>> {
         let link = self.link.get()?;
         let asked = if let Question::Whose(keys) = question { Some(keys) } else { None };
         let verdict = match self.answer(link, link.host(), question).await {
             Some(verdict) => verdict,
-            None => timeout(if asked.is_some() { READ } else { VERIFY }, self.ask_members(link, question))
-                .await
-                .ok()??,
+            None => timeout(
+                if asked.is_some() { LOOKUP_TIMEOUT } else { VERIFY_TIMEOUT },
+                self.ask_members(link, question),
+            )
+            .await
+            .ok()??,
         };
         Some(
             verdict
@@ -55,35 +58,35 @@ impl Keys {
         )
     }
 
-    /// Reads the bans from another member. A ban that was lifted while this agent was down may keep it from hearing the leader.
+    /// Reads the bans from another member. A ban that was lifted while this agent was down may keep it from reaching the leader.
     pub(super) async fn refresh_bans(&self, link: &Link) {
         if let Ok(Some(Ok(excerpt))) =
-            timeout(READ, self.ask_members(link, &Question::Whose(BTreeSet::new()))).await
+            timeout(LOOKUP_TIMEOUT, self.ask_members(link, &Question::Whose(BTreeSet::new()))).await
         {
             self.book.merge(&excerpt, |_| false);
         }
     }
 
     async fn ask_members(&self, link: &Link, question: &Question) -> Option<Verdict> {
-        let mut left = link.peers().members();
-        left.retain(|address| *address != link.me() && self.has_met(*address));
-        let mut turns: VecDeque<SocketAddr> = left.iter().copied().collect();
-        turns.make_contiguous().shuffle(&mut rand::rng());
-        let (mut first, each) = match question {
-            Question::Whose(_) => (link.relay().or_else(|| link.leader()), READ_ONE),
-            Question::Enter { .. } | Question::Renew(_) => (link.leader(), VERIFY),
+        let mut untried = link.peers().members();
+        untried.retain(|address| *address != link.me() && self.can_authenticate(*address));
+        let mut queue: VecDeque<SocketAddr> = untried.iter().copied().collect();
+        queue.make_contiguous().shuffle(&mut rand::rng());
+        let (mut first, limit) = match question {
+            Question::Whose(_) => (link.relay().or_else(|| link.leader()), MEMBER_TIMEOUT),
+            Question::Enter { .. } | Question::Renew(_) => (link.leader(), VERIFY_TIMEOUT),
         };
         let question = serde_json::to_vec(question).ok()?;
         let request = KeysRequest { version: VERSION, cluster: link.cluster().to_string(), question };
-        while let Some(address) = first.take().or_else(|| turns.pop_front()) {
-            // Only members speak for the fleet, whoever names another one.
-            if !left.remove(&address) {
+        while let Some(address) = first.take().or_else(|| queue.pop_front()) {
+            // Only members may answer for the fleet, even if a redirect names another host.
+            if !untried.remove(&address) {
                 continue;
             }
             let mut member = AgentClient::new(link.connections().to(address));
-            let Ok(answer) = timeout(each, member.keys(request.clone())).await else { continue };
+            let Ok(answer) = timeout(limit, member.keys(request.clone())).await else { continue };
             match answer {
-                Ok(told) => return serde_json::from_slice(&told.get_ref().answer).ok(),
+                Ok(response) => return serde_json::from_slice(&response.get_ref().answer).ok(),
                 Err(refusal) => {
                     first = refusal
                         .metadata()
@@ -95,11 +98,12 @@ impl Keys {
         None
     }
 
-    /// A connection to an agent whose key is unknown would wait for the very question that it is to carry.
-    fn has_met(&self, agent: SocketAddr) -> bool {
-        let is_there = |entry: &Entry| matches!(entry.verified.owner, Owner::Host { address, .. } if address == agent.ip().to_canonical());
+    /// Whether this agent can authenticate `agent` without a query. If not, the connection would wait for the query that it
+    /// must carry.
+    fn can_authenticate(&self, agent: SocketAddr) -> bool {
+        let is_at_address = |entry: &Entry| matches!(entry.verified.owner, Owner::Host { address, .. } if address == agent.ip().to_canonical());
         let has_certificate =
             self.configuration.settings().transport.tls.as_ref().is_some_and(|tls| tls.folder.is_some());
-        has_certificate || !self.book.find(is_there).is_empty()
+        has_certificate || !self.book.find(is_at_address).is_empty()
     }
 }

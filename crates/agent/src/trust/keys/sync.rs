@@ -1,4 +1,4 @@
-//! Keeps this agent's book in step with the fleet's keyring, and renews its own key.
+//! Keeps this agent's key book in sync with the fleet's keyring, and renews its own key.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,35 +10,35 @@ use ports::fault::Chain;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use super::{Question, Trust, answers, just_now};
+use super::{Question, Trust, answers, verified_now};
 use crate::cluster::link::Link;
 
-/// Time between two looks at the replica.
-const LOOK: Duration = Duration::from_secs(1);
-/// Time between two questions of a host that has no replica: a revoked or banned key counts there for so much longer.
-const ASK: Duration = Duration::from_secs(10);
+/// Time between checks of the local replica.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Time between queries from a host without a replica. Such a host accepts a revoked or banned key for up to this long.
+const QUERY_INTERVAL: Duration = Duration::from_secs(10);
 /// The age at which a key is renewed.
-const LIFE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
-/// How long the old key counts beside the new one: until every host has asked once.
-const OVERLAP: Duration = Duration::from_secs(15);
+const RENEWAL_AGE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+/// How long the old key stays valid after a renewal: long enough for every host to have queried once.
+const RENEWAL_OVERLAP: Duration = Duration::from_secs(15);
 
 /// Runs for as long as this agent is in a cluster.
 pub(crate) async fn keep(trust: Trust, link: Link) {
     let _ = trust.keys.link.set(link.clone());
-    tokio::join!(follow(&trust, &link), renew(&trust, &link));
+    tokio::join!(follow_keyring(&trust, &link), renew(&trust, &link));
 }
 
-async fn follow(trust: &Trust, link: &Link) {
+async fn follow_keyring(trust: &Trust, link: &Link) {
     let keys = &trust.keys;
     let (mut merged, mut members, mut due) = (None, link.peers().members(), Instant::now());
     loop {
         let is_due = due <= Instant::now();
         if is_due {
-            due = Instant::now() + ASK;
+            due = Instant::now() + QUERY_INTERVAL;
         }
         let fleet = link.node().state().borrow().clone();
         if link.is_member() && fleet.knows_keys() {
-            if link.leads() && enter_own_verdicts(trust, link, &fleet).await {
+            if link.leads() && commit_local_keys(trust, link, &fleet).await {
                 continue;
             }
             let before = merged.replace(fleet.keyring.clone());
@@ -55,22 +55,23 @@ async fn follow(trust: &Trust, link: &Link) {
         drop(fleet);
         let mut state = link.node().state();
         tokio::select! {
-            () = host::clock::tick(LOOK) => (),
+            () = host::clock::tick(POLL_INTERVAL) => (),
             true = async { state.wait_for(|now| !Arc::ptr_eq(&keyring, &now.keyring)).await.is_ok() } => (),
         }
     }
 }
 
-/// Enters the leader's own key, and those that it verified before it led. Returns true after its own key, as `fleet` is out of date then.
-async fn enter_own_verdicts(Trust { credentials, keys }: &Trust, link: &Link, fleet: &Fleet) -> bool {
+/// Commits the leader's own key, and the keys that it verified before it became leader. Returns true after committing its
+/// own key, because `fleet` is then out of date.
+async fn commit_local_keys(Trust { credentials, keys }: &Trust, link: &Link, fleet: &Fleet) -> bool {
     let is_new = |key: &KeyId| !fleet.keyring.keys.contains_key(key);
     if let Some(key) = credentials.own_key().filter(is_new) {
         let owner = Owner::Host { host: link.host().clone(), address: link.me().ip().to_canonical() };
         let old = fleet.keyring.of(link.host()).next();
         let done = match old {
-            // A fleet of one host has no other way to get over a lost key.
+            // A single-host fleet has no other way to recover from a lost key.
             Some(old) => answers::commit(link, KeyChange::Renew { old, new: key }).await,
-            None => answers::enter(link, key, just_now(owner), None).await,
+            None => answers::commit_key(link, key, verified_now(owner), None).await,
         };
         if done == Some(Ok(())) {
             return true;
@@ -81,7 +82,7 @@ async fn enter_own_verdicts(Trust { credentials, keys }: &Trust, link: &Link, fl
         if is_known {
             continue;
         }
-        match answers::enter(link, key, entry.verified, entry.token).await {
+        match answers::commit_key(link, key, entry.verified, entry.token).await {
             Some(Ok(())) => drop(keys.ask(&Question::Whose([key].into())).await),
             Some(Err(_)) => keys.book.forget(key),
             None => break,
@@ -93,14 +94,14 @@ async fn enter_own_verdicts(Trust { credentials, keys }: &Trust, link: &Link, fl
 async fn renew(Trust { credentials, keys }: &Trust, link: &Link) {
     let announce = |renewal| async move { keys.ask(&Question::Renew(renewal)).await == Some(Ok(())) };
     while credentials.own_key().is_some() {
-        sleep(OVERLAP).await;
-        if credentials.age().is_some_and(|age| LIFE <= age) {
+        sleep(RENEWAL_OVERLAP).await;
+        if credentials.age().is_some_and(|age| RENEWAL_AGE <= age) {
             match credentials.renew(announce).await {
                 Ok(true) => {
-                    info!(key = credentials.own_key().map(String::from), "this host has renewed its key");
+                    info!(key = credentials.own_key().map(String::from), "renewed this host's key");
                 }
                 Ok(false) => (),
-                Err(error) => warn!(error = %Chain(&error), "renew this host's key"),
+                Err(error) => warn!(error = %Chain(&error), "cannot renew this host's key"),
             }
         } else if 1 < keys.book.find(|entry| entry.verified.owner.host() == Some(link.host())).len()
             && let Some(confirmation) = credentials.confirmation()
