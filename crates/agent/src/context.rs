@@ -1,4 +1,4 @@
-//! What an agent is made of, and what it has once it is in a cluster: its Raft node and its way to the fleet.
+//! The agent's shared state: [`Context`] exists from startup, [`Membership`] once the agent is in a cluster.
 
 use std::{
     net::SocketAddr,
@@ -32,65 +32,59 @@ use crate::{
 };
 use host::{masking::ServiceMasks, store::HostStore};
 
-/// What an agent is made of before it is in a cluster.
+/// The parts of the agent that do not depend on a cluster.
 pub(crate) struct Context {
-    /// The settings that it started with. Services, people and the list of hosts are to be taken from `configuration`.
+    /// The settings at startup. Read services, people and the host list from `configuration`, as they can be reloaded.
     pub(crate) settings: Arc<Settings>,
-    /// Its configuration, with reloads.
+    /// The current configuration, including reloads.
     pub(crate) configuration: Configuration,
-    /// Its state directory.
     pub(crate) state: Arc<StateDir>,
-    /// Who should be there.
+    /// Lists the hosts that belong to the fleet.
     pub(crate) inventory: Arc<dyn Inventory>,
     /// Builds the other adapters.
     pub(crate) adapters: Adapters,
-    /// Runs its background tasks.
+    /// Runs the background tasks.
     pub(crate) tasks: Tasks,
-    /// Its TLS, where it has that.
+    /// Credentials and keys; `None` without TLS.
     pub(crate) trust: Option<Trust>,
-    /// Other agents.
     pub(crate) peers: Peers,
-    /// Connections to them.
     pub(crate) connections: Connections,
-    /// What is known while this agent leads.
     pub(crate) leadership: Leadership,
-    /// Where releases are kept.
+    /// This host's release store.
     pub(crate) store: Arc<HostStore>,
-    /// Where cgroups of services are made, or why there are none.
+    /// The parent cgroup for services, or the reason cgroups are unavailable.
     pub(crate) cgroups: Result<Delegation, NoCgroups>,
-    /// Room for streams.
     pub(crate) stream_limits: StreamLimits,
-    /// The secret values that no output may contain.
+    /// Secret values to mask in all output.
     pub(crate) masks: ServiceMasks,
-    /// This run of the agent.
+    /// Identifies this run of the agent in its proposals.
     pub(crate) proposer: String,
-    /// The limit of open files that this run was given: what it starts has that one.
+    /// The open-files limit that the agent was started with. Child processes get this limit.
     pub(crate) open_files: Option<u64>,
-    /// The clusters that the one this agent was last in was rebuilt from, as it wrote down.
+    /// The predecessors of this agent's cluster, as recorded on disk at startup.
     pub(crate) predecessors: Vec<ClusterId>,
-    /// What is asked of the forming machine.
+    /// Sends requests to the forming driver.
     pub(crate) requests: mpsc::Sender<FormingRequest>,
-    /// Ends everything.
+    /// Cancelled to shut the agent down.
     pub(crate) stop: CancellationToken,
-    /// Called when something failed that the agent cannot go on without.
+    /// Set to the error message on a fatal failure.
     pub(crate) failed: watch::Sender<Option<String>>,
 }
 
-/// What an agent has once it is in a cluster.
+/// The parts of the agent that exist once it is in a cluster.
 pub(crate) struct Membership {
-    /// Its way to the fleet.
     pub(crate) link: Link,
-    /// The Raft node's answering side.
+    /// Serves incoming Raft messages.
     pub(crate) peer: PeerService<Fleet>,
-    /// Whether the fleet knows this host.
+    /// Whether the fleet has accepted this host's enrolment.
     pub(crate) enrolled: watch::Receiver<bool>,
-    /// The clusters that this one was rebuilt from, as this host learned when it went over.
+    /// The clusters that this one was rebuilt from, as recorded when this host switched to it.
     pub(crate) predecessors: Vec<ClusterId>,
-    /// Everything that it runs.
+    /// The background tasks that belong to this membership.
     pub(crate) tasks: Mutex<JoinSet<()>>,
 }
 
-/// The core, once there is one.
+/// A shared handle to the [`Context`] and, once the agent is in a cluster, the [`Membership`].
 #[derive(Clone)]
 pub(crate) struct AgentHandle {
     context: Arc<Context>,
@@ -98,30 +92,25 @@ pub(crate) struct AgentHandle {
 }
 
 impl AgentHandle {
-    /// Without a core yet.
     pub(crate) fn new(context: Context) -> Self {
         Self { context: Arc::new(context), membership: Arc::new(OnceCell::new()) }
     }
 
-    /// What it is made of.
     pub(crate) fn context(&self) -> &Context {
         &self.context
     }
 
-    /// The same, for a task of its own.
+    /// The context as an `Arc`, for spawned tasks.
     pub(crate) fn shared(&self) -> &Arc<Context> {
         &self.context
     }
 
-    /// The core, if the agent is in a cluster.
+    /// The membership, if the agent is in a cluster.
     pub(crate) fn get(&self) -> Option<Arc<Membership>> {
         self.membership.get().cloned()
     }
 
-    /// The core. Where there is none yet it is started, once at a time.
-    ///
-    /// # Errors
-    /// As that says.
+    /// Returns the membership, calling `start` if there is none yet. Only one `start` runs at a time.
     pub(crate) async fn get_or_start<E>(
         &self,
         start: impl AsyncFnOnce() -> Result<Membership, E>,
@@ -130,7 +119,7 @@ impl AgentHandle {
         Ok(started.await?.clone())
     }
 
-    /// Hands leadership over and ends what was started. Services run on.
+    /// Transfers leadership and aborts the membership's tasks. Services keep running.
     pub(crate) async fn shutdown(&self) {
         let Some(membership) = self.get() else { return };
         membership.link.node().shutdown().await;
@@ -139,7 +128,7 @@ impl AgentHandle {
 }
 
 impl Membership {
-    /// The cluster, and those that it was rebuilt from: as the replica has it, or as this host learned when it went over.
+    /// The cluster and its predecessors, from both the replica and this host's own record.
     pub(crate) fn succession(&self) -> Succession {
         let mut predecessors = self.predecessors.clone();
         let fleet = self.link.node().state().borrow().clone();
@@ -151,18 +140,18 @@ impl Membership {
         Succession { cluster: self.link.cluster().clone(), predecessors }
     }
 
-    /// The addresses of the group's members, this agent's among them if it is one.
+    /// The addresses of the cluster's members, including this agent if it is one.
     pub(crate) fn members(&self) -> Vec<SocketAddr> {
         let group = self.link.group();
         if group.is_empty() { self.link.peers().members().into_iter().collect() } else { group }
     }
 
-    /// The answer to an agent of another cluster.
+    /// The error for a call from another cluster. If this cluster replaced the caller's, the error names the successor.
     pub(crate) fn refuse_other_cluster(&self, theirs: &str) -> Status {
         let ours = self.link.cluster();
         let succession = self.succession();
         if !succession.predecessors.iter().any(|cluster| cluster.as_str() == theirs) {
-            return Status::permission_denied(format!("this agent is of cluster {ours}, not of {theirs}"));
+            return Status::permission_denied(format!("this agent belongs to cluster {ours}, not {theirs}"));
         }
         let mut refusal = Status::permission_denied(format!("cluster {theirs} was rebuilt as {ours}"));
         Successor { succession, members: self.members() }.mark(&mut refusal);

@@ -1,25 +1,25 @@
-//! The agent, `deployinatord`: one on every host.
+//! The agent, `deployinatord`, which runs on every host.
 //!
-//! It connects the machines of `model` with the adapters, and carries out what they decide. The host machines change
-//! this host, the planner runs while this agent leads, `raft` replicates the fleet machine, and gRPC lets any client
-//! ask any agent.
+//! It connects the state machines of `model` to the adapters and executes their decisions. The crate `host` applies
+//! changes to this host, the planner runs while this agent is the leader, `raft` replicates the fleet state, and any
+//! agent serves any client over gRPC.
 //!
-//! Absent on purpose: decisions. An `if` that chooses what happens to a service belongs into `model`.
+//! This crate makes no decisions: logic that chooses what happens to a service belongs in `model`.
 //!
 //! # After a lost majority
 //!
-//! `recovery` makes a new cluster from one voter's log, or from a backup. It does not edit the members of the old
-//! group, as etcd's `--force-new-cluster` does: if the old majority came back, it would count as a peer, with a log
-//! that contradicts.
+//! `cluster::recovery` builds a new cluster from one voter's log or from a backup. It does not edit the old cluster's
+//! membership, as etcd's `--force-new-cluster` does: if the old majority came back, it would be accepted as a peer with
+//! a conflicting log.
 //!
-//! - The new cluster's fences are newer than all that its hosts have obeyed. An incarnation contains a count of
-//!   recoveries and a random part, so two recoveries that do not know of each other never give the same fence. Clocks
-//!   are not used: one that was set back would give old fences.
-//! - Hosts of the old cluster move to the new one when they hear of it, also a majority that was only cut off. There is
-//!   no other rule that cannot split the fleet. With TLS such a majority first wants the word of a member or of two
-//!   hosts (`cluster::recovery::doubt`), and until then there are two clusters.
-//! - An agent that moves restarts itself with `exec`. It keeps its pid, so a service manager does not notice, and no
-//!   task goes on for the old cluster.
+//! - The new cluster's fences are newer than any that its hosts have accepted. An incarnation consists of a recovery
+//!   count and a random part, so two independent recoveries never issue the same fence. Clocks are not used, because a
+//!   clock that was set back would produce old fences.
+//! - Hosts of the old cluster switch to the new one when they learn of it, even a majority that was only partitioned.
+//!   Any other rule could split the fleet. With TLS, such a majority first requires confirmation from a member or from
+//!   two hosts (`cluster::recovery::verify_news`); until then there are two clusters.
+//! - An agent that switches restarts itself with `exec`. It keeps its pid, so the service manager does not notice, and
+//!   no task of the old cluster keeps running.
 
 mod adapters;
 mod cluster;
@@ -37,20 +37,18 @@ use raft::{InvalidNodeId, NodeId};
 
 pub use self::startup::command_line::main;
 
-/// The name of a host's node: of the host *and* of its state directory, so that a host that comes back empty is another node.
+/// The Raft node id of a host. It includes the state directory's UUID, so a host that lost its state is a new node.
 ///
-/// # Errors
-/// The state is no UUID in its simple form.
+/// Fails if `state` is not a UUID in simple form.
 pub(crate) fn node_id(host: &HostId, state: &str) -> Result<NodeId, InvalidNodeId> {
     format!("{host}.{state}").parse()
 }
 
-/// The host of a node.
 pub(crate) fn host_of(node: &str) -> Option<HostId> {
     node.rsplit_once('.')?.0.parse().ok()
 }
 
-/// A service's declaration to the fleet.
+/// The part of a service's configuration that this host declares to the fleet.
 fn declaration(service: &config::Service) -> Declaration {
     Declaration {
         port: service.address.port(),

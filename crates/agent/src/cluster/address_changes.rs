@@ -1,7 +1,8 @@
 //! Lets voters find each other after their addresses have changed.
 //!
-//! Addresses are part of the Raft group's membership, which only a majority can change. So a host that has moved calls the others
-//! where the inventory lists them. One that has not moved trusts the group: its inventory may be the one that is out of date.
+//! Addresses are part of the Raft membership, which only a majority can change. A host whose address changed therefore
+//! calls the others at their inventory addresses. A host whose address did not change trusts the membership, because
+//! its inventory may be out of date.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,9 +19,9 @@ use tracing::{info, warn};
 use crate::context::Context;
 use host::state_file;
 
-const LIST_LIMIT: Duration = Duration::from_secs(10);
+const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Where the other hosts are now.
+/// The current addresses of the other hosts.
 #[derive(Debug, Default)]
 pub(crate) struct AddressChanges {
     /// The members' addresses from before the move.
@@ -29,42 +30,42 @@ pub(crate) struct AddressChanges {
 }
 
 impl AddressChanges {
-    /// Asks the inventory, if this host has another address than the fleet knows.
+    /// Queries the inventory if this host's address differs from the one it last enrolled with.
     pub(crate) async fn find(context: &Context) -> Self {
         let now = context.settings.agent.advertise;
         let Some(before) = enrolled_at(context).filter(|before| *before != now) else {
             return Self::default();
         };
-        info!(%before, %now, "this host has moved; the other voters are looked up in the inventory");
-        match timeout(LIST_LIMIT, context.inventory.list()).await {
+        info!(%before, %now, "this host's address has changed; looking up the other voters in the inventory");
+        match timeout(LIST_TIMEOUT, context.inventory.list()).await {
             Ok(Ok(listed)) => {
-                let present = listed.iter().filter(|one| one.state == ListedState::Present);
-                let listed = present.map(|one| (one.host.clone(), one.address)).collect();
+                let present = listed.iter().filter(|entry| entry.state == ListedState::Present);
+                let listed = present.map(|entry| (entry.host.clone(), entry.address)).collect();
                 Self { old: context.peers.members(), listed }
             }
             _ => {
                 warn!(
-                    "the inventory does not answer; if the other voters have moved too, restart this agent"
+                    "cannot list the inventory; if the other voters' addresses have changed too, restart this agent"
                 );
                 Self::default()
             }
         }
     }
 
-    /// Where to call a host that the group knows at `address`.
+    /// The address to dial for a host that the Raft membership lists at `address`.
     pub(crate) fn address(&self, host: Option<&HostId>, address: SocketAddr) -> SocketAddr {
         let listed = host.and_then(|host| self.listed.get(host)).filter(|_| self.old.contains(&address));
         listed.copied().unwrap_or(address)
     }
 }
 
-/// The fleet has taken this host at its present address.
+/// Records that this host is enrolled at its current address.
 pub(crate) fn note_enrolled(context: &Context) {
     let now = context.settings.agent.advertise;
     if enrolled_at(context) != Some(now)
         && let Err(error) = state_file::write(&file(context), &now)
     {
-        warn!(error = %Chain(&error), "record this host's address");
+        warn!(error = %Chain(&error), "cannot save this host's address");
     }
 }
 

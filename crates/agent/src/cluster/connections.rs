@@ -1,7 +1,7 @@
-//! Connections to other agents: one for each address, made when needed, given up when silent or when nobody uses it.
+//! A pool of connections to other agents: one per address, opened on demand and closed when dead or idle.
 //!
-//! They leave from the address that the agent listens on, where that is a specific one: on a host with several addresses the others
-//! and their firewalls then see the one that is known of this host. With credentials they speak TLS.
+//! If the agent listens on a specific address, connections use it as their source. On a host with several addresses,
+//! peers and firewalls then see the address that they know. With credentials, connections use TLS.
 
 use std::{
     collections::HashMap,
@@ -14,31 +14,30 @@ use model::HostId;
 use tls::Connector;
 use tonic::transport::{Channel, Endpoint};
 
-/// How long a connection may take to be made.
-const CONNECT: Duration = Duration::from_secs(1);
-/// How many times there and back a connection with TLS may need: TCP and TLS for certificates, both again for keys, and an introduction.
-/// Each gets the time that TCP alone has in plaintext.
-const ROUND_TRIPS: u32 = 5;
-/// How long a connection may be silent before it is probed, and then before it is given up. A little more than the beat of
-/// an assignment's stream, which so needs no probe.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The round trips that a TLS connection may need: TCP and TLS for certificates, both again for keys, and an
+/// introduction. Each is allowed the plaintext connect timeout.
+const TLS_ROUND_TRIPS: u32 = 5;
+/// Both the keepalive interval and its timeout. Slightly longer than the heartbeat of an assignment stream, so those
+/// need no pings.
 const KEEPALIVE: Duration = Duration::from_millis(2200);
-/// A connection that nobody asked for in this time is given up. In a large fleet each agent talks to each other one while it forms, and to
-/// very few of them afterwards.
-const UNUSED: Duration = Duration::from_secs(10);
+/// Connections unused for this long are closed. In a large fleet, each agent talks to all others while the cluster
+/// forms, and to very few afterwards.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How much of a stream that has a connection of its own may be on its way to a reader that does not read, in bytes.
+/// Flow-control window of a dedicated connection. It bounds the data in flight to a stalled reader.
 const WINDOW_BYTES: u32 = 64 << 10;
 
-/// How many bytes of headers the other end may remember for their compression. Each answer has a new date, which would fill the usual
-/// 4 kB, and a leader keeps about twice that for each host.
+/// Size of the HPACK table that the peer may use. Each response has a new date header, which would fill the default 4
+/// kB, and the leader keeps about twice that per host.
 const HEADER_TABLE_BYTES: u32 = 256;
 
-/// Connections to other agents. Clones share them.
+/// The connection pool. Clones share it.
 #[derive(Debug, Clone)]
 pub(crate) struct Connections {
     listen: IpAddr,
     tls: Option<Connector>,
-    /// Each with the time of its last use.
+    /// Each connection with the time of its last use.
     open: Arc<Mutex<HashMap<SocketAddr, (Channel, Instant)>>>,
 }
 
@@ -49,72 +48,72 @@ impl Default for Connections {
 }
 
 impl Connections {
-    /// Those of an agent that listens on `listen`; in plaintext without `tls`.
+    /// The pool of an agent that listens on `listen`. Uses plaintext if `tls` is `None`.
     pub(crate) fn of(listen: IpAddr, tls: Option<Connector>) -> Self {
         Self { listen, tls, open: Arc::default() }
     }
 
-    /// The connection to an agent; it is made with the first call on it, and again after it broke.
+    /// The pooled connection to an agent. It connects on first use and reconnects after a failure.
     pub(crate) fn to(&self, address: SocketAddr) -> Channel {
         let now = Instant::now();
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        // Whoever still has a clone of one that is given up here goes on with it.
-        open.retain(|other, (_, used)| *other == address || now.duration_since(*used) < UNUSED);
+        // Existing clones of an evicted channel keep working.
+        open.retain(|other, (_, used)| *other == address || now.duration_since(*used) < IDLE_TIMEOUT);
         let (channel, used) =
-            open.entry(address).or_insert_with(|| (self.connect(address, None, waits), now));
+            open.entry(address).or_insert_with(|| (self.connect(address, None, with_defaults), now));
         *used = now;
         channel.clone()
     }
 
-    /// Gives up the connections that were not used for long. Each call does that too; this is for an agent that makes none.
+    /// Closes idle connections. [`Self::to`] does that too; this is for an agent that makes no calls.
     pub(crate) fn give_up_unused(&self) {
         self.open
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .retain(|_, (_, used)| used.elapsed() < UNUSED);
+            .retain(|_, (_, used)| used.elapsed() < IDLE_TIMEOUT);
     }
 
-    /// Gives up the connections to all others, as if they had not been used for long.
+    /// Closes all pooled connections except the one to `address`.
     pub(crate) fn keep_only(&self, address: SocketAddr) {
         self.open.lock().unwrap_or_else(PoisonError::into_inner).retain(|other, _| *other == address);
     }
 
-    /// A connection to an agent for one stream alone. One whose reader is slow would keep the others on its connection waiting.
+    /// A dedicated connection for one stream. On a shared connection, a slow reader would block the other streams.
     pub(crate) fn alone(&self, address: SocketAddr) -> Channel {
         self.connect(address, None, |endpoint| {
-            waits(endpoint)
+            with_defaults(endpoint)
                 .initial_stream_window_size(WINDOW_BYTES)
                 .initial_connection_window_size(WINDOW_BYTES)
         })
     }
 
-    /// A connection of one's own to an agent: with TLS to that of `host`, where it is known whose it should be. It is made with the first call.
+    /// An unpooled connection, which connects on first use. With TLS, the peer must be `host`, if that is given.
     pub(crate) fn connect(
         &self,
         address: SocketAddr,
         host: Option<HostId>,
-        waits: impl Fn(Endpoint) -> Endpoint,
+        configure: impl Fn(Endpoint) -> Endpoint,
     ) -> Channel {
         let endpoint =
             Endpoint::from_shared(format!("http://{address}")).expect("a socket address makes a valid URI");
         let from = source(self.listen, address.ip());
-        let endpoint = waits(endpoint);
+        let endpoint = configure(endpoint);
         let Some(tls) = &self.tls else { return endpoint.local_address(from).connect_lazy() };
-        let each = endpoint.get_connect_timeout().unwrap_or(CONNECT);
-        let connector = tls.clone().from(from).to_host(host).within(each);
-        endpoint.connect_timeout(each * ROUND_TRIPS).connect_with_connector_lazy(connector)
+        let timeout = endpoint.get_connect_timeout().unwrap_or(CONNECT_TIMEOUT);
+        let connector = tls.clone().from(from).to_host(host).within(timeout);
+        endpoint.connect_timeout(timeout * TLS_ROUND_TRIPS).connect_with_connector_lazy(connector)
     }
 }
 
-/// The address to call from: the one that is listened on, unless it is any, or one from which `to` cannot be reached.
+/// The source address for calls to `to`: the listen address, unless it is a wildcard or cannot reach `to`.
 pub(crate) fn source(listen: IpAddr, to: IpAddr) -> Option<IpAddr> {
     let reaches = listen.is_ipv4() == to.is_ipv4() && listen.is_loopback() == to.is_loopback();
     (reaches && !listen.is_unspecified()).then_some(listen)
 }
 
-fn waits(endpoint: Endpoint) -> Endpoint {
+fn with_defaults(endpoint: Endpoint) -> Endpoint {
     endpoint
-        .connect_timeout(CONNECT)
+        .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
         .http2_header_table_size(HEADER_TABLE_BYTES)
         .http2_keep_alive_interval(KEEPALIVE)
@@ -130,12 +129,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_other_end_is_told_to_remember_few_headers() {
+    async fn a_small_header_table_is_advertised() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = AgentClient::new(Connections::default().to(listener.local_addr().unwrap()));
         tokio::spawn(async move { client.sight(SightRequest::default()).await });
         let (mut stream, _) = listener.accept().await.unwrap();
-        // RFC 9113: a preface of 24 bytes, a frame's head of 9, and settings of 6 each. The table's size is setting 1.
+        // RFC 9113: a 24-byte preface, a 9-byte frame header, and 6 bytes per setting. The table size is setting 1.
         let mut head = [0; 24 + 9];
         stream.read_exact(&mut head).await.unwrap();
         let mut settings = vec![0; head[26].into()];
@@ -144,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_leave_from_the_address_that_is_listened_on_where_it_can_reach_the_other() {
+    fn the_listen_address_is_the_source_if_it_can_reach_the_peer() {
         for (listen, to, expected) in [
             ("10.0.0.1", "10.0.0.2", Some("10.0.0.1")),
             ("127.0.0.5", "127.0.0.6", Some("127.0.0.5")),

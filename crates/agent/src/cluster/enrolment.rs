@@ -19,8 +19,8 @@ use crate::{
 };
 use host::{ledger, state_file::FileError};
 
-/// Pause between two tries to enrol.
-const ENROL_PAUSE: Duration = Duration::from_millis(500);
+/// Pause between enrolment attempts.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 fn enrolment(
     context: &Context,
@@ -47,15 +47,15 @@ fn enrolment(
     })
 }
 
-/// Tells the fleet who this host is: at each start, when its services change, and whenever the fleet does not know it, or goes by what an
-/// earlier run of the agent said, which has come late.
+/// Enrols this host at startup and whenever its services change. Enrols again if the fleet does not know the host, or
+/// if a delayed enrolment from an earlier run of the agent has replaced this one.
 pub(crate) async fn enrol(
     task: Task,
     context: Arc<Context>,
     link: Link,
     mut running: watch::Receiver<RunningServices>,
     mut assigned: watch::Receiver<Arc<Assignment>>,
-    knows: watch::Sender<bool>,
+    enrolled: watch::Sender<bool>,
 ) {
     let failed = &context.failed;
     loop {
@@ -72,24 +72,24 @@ pub(crate) async fn enrol(
                 return;
             }
             Ok((_, Reply::Refused(refusal))) => {
-                error!(%refusal, "the fleet does not take this host; remove the old one with `deployinator hosts remove HOST --reason WHY`, or give this one another name");
+                error!(%refusal, "the fleet rejected this host; remove the old host with `deployinator hosts remove HOST --reason WHY`, or rename this one");
                 tokio::time::sleep(Duration::from_secs(5)).await;
                 continue;
             }
             Ok((revision, _)) => {
-                knows.send_replace(true);
-                let again = |now: &Arc<Assignment>| now.asks_who(link.proposer(), revision);
+                enrolled.send_replace(true);
+                let must_enrol_again = |now: &Arc<Assignment>| now.asks_who(link.proposer(), revision);
                 address_changes::note_enrolled(&context);
-                let goes_on = tokio::select! {
-                    asked = async { assigned.wait_for(again).await.is_ok() } => asked,
+                let is_running = tokio::select! {
+                    asked = async { assigned.wait_for(must_enrol_again).await.is_ok() } => asked,
                     changed = async { running.wait_for(|now| services::declarations(now) != declares).await.is_ok() } => changed,
                 };
-                if !goes_on {
+                if !is_running {
                     return;
                 }
             }
-            Err(error) => tracing::debug!(error = %Chain(&error), "enrol"),
+            Err(error) => tracing::debug!(error = %Chain(&error), "cannot enrol this host"),
         }
-        tokio::time::sleep(ENROL_PAUSE).await;
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }

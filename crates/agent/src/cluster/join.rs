@@ -1,4 +1,4 @@
-//! Starts this host as a member of a cluster: its Raft node, its host machines, and whatever it does beside them.
+//! Starts this host in a cluster: its Raft node, its services and its background tasks.
 
 use std::{
     path::PathBuf,
@@ -29,52 +29,34 @@ use crate::{
     trust::keys,
 };
 
-/// Why this host could not be started as a member of a cluster.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JoinError {
-    /// The Raft node's file.
-    #[error("start the node of {cluster}")]
-    Node {
-        /// The cluster.
-        cluster: ClusterId,
-        /// Why.
-        source: OpenError,
-    },
-    /// What the Raft node promised is lost. It must not begin anew under the same identity.
+    /// The Raft file could not be opened.
+    #[error("start the Raft node of cluster {cluster}")]
+    Node { cluster: ClusterId, source: OpenError },
+    /// The Raft file is damaged or missing. The node's votes are lost, so it must not restart under the same identity.
     #[error(
-        "what this host remembers of {cluster} is lost, and what it serves runs on. Have it join as a new node: `deployinator hosts remove {host} --reason WHY`, delete identity.json, forming.json, peers.json and raft in {}, and start its agent. Where no majority of the voters is left without it, that is refused until the cluster is rebuilt: with `deployinator cluster recover --lost {host} --reason WHY` as long as a voter is left; when none is, as this was the only one, delete the same files, start the agent, and rebuild it with `deployinator cluster recover --from BACKUP --lost {host} --reason WHY`",
+        "this host's Raft state for cluster {cluster} is lost; its services keep running. To have it join as a new node, run `deployinator hosts remove {host} --reason WHY`, delete identity.json, forming.json, peers.json and raft in {}, and start its agent. If the other voters are not a majority, the removal is refused until you recover the cluster. If a voter is left, run `deployinator cluster recover --lost {host} --reason WHY`. If this host was the only voter, delete the same files, start the agent, and run `deployinator cluster recover --from BACKUP --lost {host} --reason WHY`",
         dir.display()
     )]
     Lost {
-        /// The cluster.
         cluster: ClusterId,
-        /// This host.
         host: HostId,
         /// The state directory.
         dir: PathBuf,
-        /// What is wrong with the file.
         source: Box<OpenError>,
     },
-    /// What it remembers.
+    /// The host's saved state could not be read or written.
     #[error(transparent)]
     Service(#[from] ServiceError),
-    /// This agent is in another cluster.
     #[error("this agent is in cluster {ours}, not in {theirs}")]
-    AnotherCluster {
-        /// Its cluster.
-        ours: ClusterId,
-        /// The one asked for.
-        theirs: ClusterId,
-    },
+    AnotherCluster { ours: ClusterId, theirs: ClusterId },
 }
 
-/// Starts this host in `cluster`; the second call finds what the first one started.
-///
-/// # Errors
-/// See [`JoinError`].
+/// Starts this host in `cluster`. Later calls return the existing membership.
 pub(crate) async fn start(handle: &AgentHandle, cluster: &ClusterId) -> Result<Arc<Membership>, JoinError> {
     let context = handle.shared().clone();
-    let membership = handle.get_or_start(async || begin(context, cluster.clone()).await).await?;
+    let membership = handle.get_or_start(async || start_membership(context, cluster.clone()).await).await?;
     if membership.link.cluster() != cluster {
         return Err(JoinError::AnotherCluster {
             ours: membership.link.cluster().clone(),
@@ -84,11 +66,11 @@ pub(crate) async fn start(handle: &AgentHandle, cluster: &ClusterId) -> Result<A
     Ok(membership)
 }
 
-async fn begin(context: Arc<Context>, cluster: ClusterId) -> Result<Membership, JoinError> {
+async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<Membership, JoinError> {
     let Context { settings, peers, connections, leadership, tasks: runner, .. } = &*context;
     let host = &settings.agent.host;
     let node = open_node(&context, &cluster).await?;
-    info!(%cluster, node = %node.status().borrow().node, "in the cluster");
+    info!(%cluster, node = %node.status().borrow().node, "started in the cluster");
     let deps = LinkDeps {
         me: settings.agent.advertise,
         peers: peers.clone(),
@@ -98,7 +80,7 @@ async fn begin(context: Arc<Context>, cluster: ClusterId) -> Result<Membership, 
     };
     let link = Link::new(host.clone(), context.proposer.clone(), cluster, node.clone(), deps);
     let (assign, assigned) = watch::channel(Arc::new(Assignment::default()));
-    let (knows, enrolled) = watch::channel(false);
+    let (set_enrolled, enrolled) = watch::channel(false);
     let mut tasks = JoinSet::new();
     let moved = Arc::new(Notify::new());
     let (roster, running) = watch::channel(RunningServices::new());
@@ -112,20 +94,23 @@ async fn begin(context: Arc<Context>, cluster: ClusterId) -> Result<Membership, 
     let services = services.start()?;
     tasks.spawn(runner.run("services".into(), |_| services));
     tasks.spawn(runner.run("enrolment".into(), |task| {
-        enrolment::enrol(task, context.clone(), link.clone(), running.clone(), assigned.clone(), knows)
+        enrolment::enrol(task, context.clone(), link.clone(), running.clone(), assigned.clone(), set_enrolled)
     }));
-    // A second host of the same name is refused. Until the fleet has accepted this one, it must not act or report under that name.
+    // The fleet rejects a second host with the same name, so this host must not act or report until it is enrolled.
     tasks.spawn(runner.run("termination".into(), |task| {
-        once(
+        after_enrolment(
             enrolled.clone(),
             termination::run(task, context.clone(), link.clone(), assigned, running.clone()),
         )
     }));
     tasks.spawn(runner.run("assignments".into(), |_| {
-        once(enrolled.clone(), assignments::assignments(link.clone(), assign))
+        after_enrolment(enrolled.clone(), assignments::assignments(link.clone(), assign))
     }));
     tasks.spawn(runner.run("status reports".into(), |task| {
-        once(enrolled.clone(), status_reports::send(task, context.clone(), link.clone(), running, moved))
+        after_enrolment(
+            enrolled.clone(),
+            status_reports::send(task, context.clone(), link.clone(), running, moved),
+        )
     }));
     tasks.spawn(runner.run("raft watchdog".into(), |_| watch_node(node.clone(), context.failed.clone())));
     tasks.spawn(runner.run("leadership".into(), |_| leader::run(context.clone(), link.clone())));
@@ -148,10 +133,10 @@ async fn open_node(context: &Context, cluster: &ClusterId) -> Result<Node<Fleet>
         ..Timers::default()
     };
     let connections = connections.clone();
-    let moves = AddressChanges::find(context).await;
-    let dial: Dial = Arc::new(move |node, address, waits| {
+    let address_changes = AddressChanges::find(context).await;
+    let dial: Dial = Arc::new(move |node, address, configure| {
         let host = host_of(node.as_str());
-        Ok(connections.connect(moves.address(host.as_ref(), address), host, waits))
+        Ok(connections.connect(address_changes.address(host.as_ref(), address), host, configure))
     });
     let had_file = state.had_raft(cluster);
     let options = Options {
@@ -170,15 +155,16 @@ async fn open_node(context: &Context, cluster: &ClusterId) -> Result<Node<Fleet>
             source => JoinError::Node { cluster, source },
         }
     })?;
-    // Before it promises anything.
+    // Record that the file exists before the node votes or accepts entries.
     state.note_raft(cluster).map_err(ServiceError::from)?;
     Ok(opened)
 }
 
-/// A node whose store failed never comes back; an agent without one would only look well.
+/// Stops the agent when the Raft node stops. A node whose store failed never recovers, and the agent would only appear
+/// healthy.
 async fn watch_node(node: Node<Fleet>, failed: watch::Sender<Option<String>>) {
-    let mut group = node.status();
-    let stopped = group.wait_for(|now| now.role == Role::Stopped).await;
+    let mut status = node.status();
+    let stopped = status.wait_for(|now| now.role == Role::Stopped).await;
     let why = stopped.ok().and_then(|now| now.failure.clone());
     let why = why.map(|why| format!("the Raft node stopped: {why}"));
     if let Some(why) = node.outgrown().map(str::to_owned).or(why) {
@@ -186,9 +172,9 @@ async fn watch_node(node: Node<Fleet>, failed: watch::Sender<Option<String>>) {
     }
 }
 
-/// Does something once the fleet has taken this host.
-async fn once(mut taken: watch::Receiver<bool>, then: impl Future<Output = ()>) {
-    if taken.wait_for(|taken| *taken).await.is_ok() {
+/// Runs `then` once the fleet has accepted this host.
+async fn after_enrolment(mut enrolled: watch::Receiver<bool>, then: impl Future<Output = ()>) {
+    if enrolled.wait_for(|enrolled| *enrolled).await.is_ok() {
         then.await;
     }
 }

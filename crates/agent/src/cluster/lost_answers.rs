@@ -1,20 +1,20 @@
-//! Whether a proposal may have been taken although no answer came back.
+//! Decides whether a failed proposal may still have been accepted.
 
 use std::{error::Error, io};
 
 use tls::ConnectError;
 use tonic::{Code, Status};
 
-/// Metadata key of an answer that says that a proposal was taken, and not seen committed.
+/// Metadata key of an error for a proposal that was accepted but is not known to be committed.
 pub(crate) const TAKEN_KEY: &str = "deployinator-taken";
 
-/// Whether what was asked may have been done although this came back: not when the agent says itself that it did not, and not when
-/// there was no connection to ask on.
+/// Whether the request may have taken effect despite `status`. It has not if the agent rejected it or no connection was
+/// made.
 pub(crate) fn may_be_taken(status: &Status) -> bool {
     if status.metadata().contains_key(TAKEN_KEY) {
         return true;
     }
-    let no = matches!(
+    let rejected = matches!(
         status.code(),
         Code::FailedPrecondition
             | Code::InvalidArgument
@@ -22,15 +22,15 @@ pub(crate) fn may_be_taken(status: &Status) -> bool {
             | Code::Unauthenticated
             | Code::Unimplemented
     );
-    // What an agent says itself has no source; what the transport says does.
+    // A status sent by an agent has no source; a transport error has one.
     let unavailable = status.code() == Code::Unavailable && status.source().is_none();
-    !no && !unavailable && !was_never_connected(status)
+    !rejected && !unavailable && !was_never_connected(status)
 }
 
 fn was_never_connected(status: &Status) -> bool {
     let mut cause = status.source();
     while let Some(error) = cause {
-        // Whom TLS does not let through has been told nothing.
+        // No request is sent if the TLS handshake fails.
         if error.is::<ConnectError>() {
             return true;
         }
@@ -53,16 +53,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_an_agent_refuses_is_not_taken_and_what_it_leaves_open_may_be() {
+    fn a_rejected_proposal_has_no_effect_but_an_undecided_one_may() {
         assert!(!may_be_taken(&Status::failed_precondition("this agent does not lead")));
         assert!(!may_be_taken(&Status::unavailable("this agent is in no cluster yet")));
-        let mut open = Status::failed_precondition("not seen committed");
-        open.metadata_mut().insert(TAKEN_KEY, "1".parse().unwrap());
-        assert!(may_be_taken(&open));
+        let mut undecided = Status::failed_precondition("not seen committed");
+        undecided.metadata_mut().insert(TAKEN_KEY, "1".parse().unwrap());
+        assert!(may_be_taken(&undecided));
     }
 
     #[test]
-    fn a_connection_that_was_refused_has_carried_nothing_and_a_broken_one_may_have() {
+    fn a_refused_connection_has_no_effect_but_a_broken_one_may() {
         let of = |kind: io::ErrorKind| Status::from_error(Box::new(io::Error::from(kind)));
         assert!(!may_be_taken(&of(io::ErrorKind::ConnectionRefused)));
         assert!(!may_be_taken(&Status::from_error(Box::new(ConnectError::Plaintext))));

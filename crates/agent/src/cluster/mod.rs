@@ -1,4 +1,4 @@
-//! This agent's part in the cluster: forms or joins it, and exchanges assignments, reports and proposals with it.
+//! Cluster participation: forms or joins the cluster, and exchanges assignments, status reports and proposals with it.
 
 pub(crate) mod address_changes;
 pub(crate) mod assignments;

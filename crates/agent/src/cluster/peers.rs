@@ -1,4 +1,4 @@
-//! Who may be asked: the addresses of other agents, from the inventory and from what the group said last.
+//! The addresses of other agents, from the inventory and from the last known cluster membership.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,28 +14,28 @@ use host::state_file;
 /// The addresses of other agents. Clones share them.
 #[derive(Debug, Clone)]
 pub(crate) struct Peers {
-    inner: Arc<Mutex<Known>>,
+    inner: Arc<Mutex<Addresses>>,
     file: PathBuf,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct Addresses {
     listed: BTreeSet<SocketAddr>,
     members: BTreeSet<SocketAddr>,
-    /// Those that were named first: a newcomer has joined through them.
+    /// The first addresses that another agent supplied. A new host joins through them.
     named: BTreeSet<SocketAddr>,
-    /// All that the inventory has ever listed, and whether it still does.
+    /// Every address that the inventory has listed, and whether it still does.
     present: BTreeMap<SocketAddr, bool>,
 }
 
 impl Peers {
-    /// With what an earlier run wrote down in `file`; one that cannot be read only means that nobody is known yet.
+    /// Loads the members that an earlier run saved in `file`. An unreadable file counts as empty.
     pub(crate) fn open(file: PathBuf) -> Self {
         let members = state_file::read(&file).ok().flatten().unwrap_or_default();
-        Self { inner: Arc::new(Mutex::new(Known { members, ..Known::default() })), file }
+        Self { inner: Arc::new(Mutex::new(Addresses { members, ..Addresses::default() })), file }
     }
 
-    /// The inventory lists these now. The others are still asked, as a list may be partial.
+    /// Records the inventory's current list. Addresses missing from it are still tried, as a list may be partial.
     pub(crate) fn listed(&self, addresses: impl IntoIterator<Item = SocketAddr>) {
         let mut known = self.lock();
         known.present.values_mut().for_each(|is_present| *is_present = false);
@@ -45,7 +45,7 @@ impl Peers {
         }
     }
 
-    /// Another agent has named these.
+    /// Adds addresses supplied by another agent.
     pub(crate) fn named(&self, addresses: impl IntoIterator<Item = SocketAddr>) {
         let (mut known, named) = (self.lock(), BTreeSet::from_iter(addresses));
         known.listed.extend(&named);
@@ -54,65 +54,66 @@ impl Peers {
         }
     }
 
-    /// The group has these members now.
+    /// Records and saves the cluster's current members.
     pub(crate) fn are(&self, members: BTreeSet<SocketAddr>) {
         let mut known = self.lock();
         if !members.is_empty() && known.members != members {
             known.members = members;
             let written = state_file::write(&self.file, &known.members);
             if let Err(error) = written {
-                tracing::warn!(error = %ports::fault::Chain(&error), "remember the members");
+                tracing::warn!(error = %ports::fault::Chain(&error), "cannot save the list of members");
             }
         }
     }
 
-    /// Those that the group has, as it said last.
+    /// The last known members.
     pub(crate) fn members(&self) -> BTreeSet<SocketAddr> {
         self.lock().members.clone()
     }
 
-    /// All that are known, members of the group first.
+    /// All known addresses, members first.
     pub(crate) fn all(&self) -> Vec<SocketAddr> {
         let known = self.lock();
         known.members.iter().chain(known.listed.difference(&known.members)).copied().collect()
     }
 
-    /// The same, beginning with a member that depends on `host`, so that the members share the hosts that follow.
-    pub(crate) fn to_follow(&self, host: &HostId) -> Vec<SocketAddr> {
+    /// All known addresses, starting at a member chosen by `host`, so that followers are spread over the members.
+    pub(crate) fn follow_order(&self, host: &HostId) -> Vec<SocketAddr> {
         let known = self.lock();
         let first = if known.members.is_empty() { &known.named } else { &known.members };
         let mut all: Vec<_> = first.iter().chain(known.listed.difference(first)).copied().collect();
-        all[..first.len()].rotate_left(lot(host) % first.len().max(1));
+        all[..first.len()].rotate_left(host_hash(host) % first.len().max(1));
         all
     }
 
-    /// The member that relays for `host` in a large fleet. The leader has the most to do, so its share goes to the others. When the lead moves,
-    /// only the shares of the old and the new leader do.
-    pub(crate) fn to_relay(&self, host: &HostId, leader: SocketAddr) -> Option<SocketAddr> {
+    /// The member that relays for `host` in a large fleet. The leader is the busiest, so its share goes to the other
+    /// members. A leader change moves only the shares of the old and the new leader.
+    pub(crate) fn relay_for(&self, host: &HostId, leader: SocketAddr) -> Option<SocketAddr> {
         let mut members = Vec::from_iter(self.members());
-        let (lot, all) = (lot(host), members.len());
-        let place = lot.checked_rem(all)?;
-        if members[place] != leader || all == 1 {
-            return Some(members[place]);
+        let (hash, count) = (host_hash(host), members.len());
+        let index = hash.checked_rem(count)?;
+        if members[index] != leader || count == 1 {
+            return Some(members[index]);
         }
-        members.remove(place);
-        Some(members[lot / all % members.len()])
+        members.remove(index);
+        Some(members[hash / count % members.len()])
     }
 
-    /// Whether an agent that is known is at this address. That of a former host may be anybody's by now.
+    /// Whether a known agent has this IP address. Former hosts do not count, as their addresses may have been
+    /// reassigned.
     pub(crate) fn has(&self, address: IpAddr) -> bool {
         let known = self.lock();
         let listed = known.listed.iter().filter(|address| known.present.get(address) != Some(&false));
         known.members.iter().chain(listed).any(|known| known.ip().to_canonical() == address)
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Known> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, Addresses> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// A number by which hosts are shared out.
-fn lot(host: &HostId) -> usize {
+/// The hash that distributes hosts over the members.
+fn host_hash(host: &HostId) -> usize {
     host.as_str().bytes().map(usize::from).sum()
 }
 
@@ -123,51 +124,51 @@ mod tests {
     #[test]
     fn members_share_the_followers_and_come_before_other_hosts() {
         let dir = tempfile::tempdir().unwrap();
-        let members = Peers::open(dir.path().join("peers.json"));
+        let peers = Peers::open(dir.path().join("peers.json"));
         let [other, voters @ ..] = [1, 2, 3, 4].map(|number| SocketAddr::from(([127, 0, 0, number], 7100)));
-        members.listed([other]);
-        members.named(voters);
-        members.named([other]);
-        let orders = ["h5", "h6", "h7"].map(|host| members.to_follow(&host.parse().unwrap()));
+        peers.listed([other]);
+        peers.named(voters);
+        peers.named([other]);
+        let orders = ["h5", "h6", "h7"].map(|host| peers.follow_order(&host.parse().unwrap()));
         assert_eq!(orders.iter().map(|order| order[0]).collect::<BTreeSet<_>>(), voters.into());
         assert!(orders.iter().all(|order| order[3] == other));
-        members.are(voters.into());
-        assert_eq!(members.to_follow(&"h5".parse().unwrap()), orders[0]);
+        peers.are(voters.into());
+        assert_eq!(peers.follow_order(&"h5".parse().unwrap()), orders[0]);
     }
 
     #[test]
     fn the_leaders_share_of_a_large_fleet_goes_to_the_other_members_evenly() {
         let dir = tempfile::tempdir().unwrap();
-        let members = Peers::open(dir.path().join("peers.json"));
+        let peers = Peers::open(dir.path().join("peers.json"));
         let voters = [1, 2, 3, 4, 5].map(|number| SocketAddr::from(([127, 0, 0, number], 7100)));
         let hosts: Vec<HostId> = (0..1000_u64)
             .map(|n| format!("i-{:017x}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15)).parse().unwrap())
             .collect();
-        assert_eq!(members.to_relay(&hosts[0], voters[0]), None);
-        members.are([voters[0]].into());
-        assert_eq!(members.to_relay(&hosts[0], voters[0]), Some(voters[0]), "there is no other");
+        assert_eq!(peers.relay_for(&hosts[0], voters[0]), None);
+        peers.are([voters[0]].into());
+        assert_eq!(peers.relay_for(&hosts[0], voters[0]), Some(voters[0]), "the leader is the only member");
 
-        members.are(voters.into());
+        peers.are(voters.into());
         for leader in voters {
-            let own = |host| members.to_relay(host, leader).unwrap();
+            let own = |host| peers.relay_for(host, leader).unwrap();
             for voter in voters {
                 let share = hosts.iter().filter(|host| own(host) == voter).count();
                 let even = if voter == leader { 0..1 } else { 200..300 };
                 assert!(even.contains(&share), "{voter} has {share} hosts while {leader} leads");
             }
-            let usual = |host| members.to_follow(host)[0];
+            let usual = |host| peers.follow_order(host)[0];
             assert!(hosts.iter().all(|host| usual(host) == leader || usual(host) == own(host)));
         }
     }
 
     #[test]
-    fn a_former_hosts_address_is_still_asked_and_no_longer_trusted() {
-        let members = Peers::open(PathBuf::new());
+    fn a_former_hosts_address_is_tried_but_not_trusted() {
+        let peers = Peers::open(PathBuf::new());
         let all = [1, 2, 3].map(|number| SocketAddr::from(([127, 0, 0, number], 7100)));
-        members.listed([all[0], all[1]]);
-        members.named([all[2]]);
-        members.listed([all[0]]);
-        assert_eq!(all.map(|address| members.has(address.ip())), [true, false, true]);
-        assert_eq!(members.all(), all);
+        peers.listed([all[0], all[1]]);
+        peers.named([all[2]]);
+        peers.listed([all[0]]);
+        assert_eq!(all.map(|address| peers.has(address.ip())), [true, false, true]);
+        assert_eq!(peers.all(), all);
     }
 }

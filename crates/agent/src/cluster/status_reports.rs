@@ -18,7 +18,7 @@ use host::clock;
 
 /// Time between two comparisons of this host with its configuration files.
 const NOTICES_INTERVAL: Duration = Duration::from_secs(2);
-/// A task is named in `status` after it has failed for this long. Shorter failures are usual during elections and restarts.
+/// A task appears in `status` after failing for this long. Shorter failures are normal during elections and restarts.
 const FAILING_NOTICE_AFTER: Duration = Duration::from_secs(300);
 
 /// Notices about background tasks that keep failing. `status` shows the errors of channels elsewhere.
@@ -35,7 +35,7 @@ fn task_notices(tasks: &Tasks) -> impl Iterator<Item = String> + use<> {
     })
 }
 
-fn own_setup(context: &Context, roster: &RunningServices) -> HostProfile {
+fn own_profile(context: &Context, roster: &RunningServices) -> HostProfile {
     let (settings, credentials) =
         (context.configuration.settings(), context.trust.as_ref().map(|trust| &trust.credentials));
     let signed = settings.services.iter().filter(|(_, service)| service.signatures.is_some());
@@ -57,30 +57,32 @@ pub(crate) async fn send(
     moved: Arc<Notify>,
 ) {
     let (interval, mut reloads) = (context.settings.timers.sighting, context.configuration.reloads());
-    let (mut setup, mut looked) = (HostProfile::default(), None);
+    let (mut profile, mut checked_at) = (HostProfile::default(), None);
     loop {
         let is_reloaded = reloads.borrow_and_update().has_changed();
-        if is_reloaded || looked.is_none_or(|at| NOTICES_INTERVAL <= clock::now().since(at)) {
-            looked = Some(clock::now());
-            setup = own_setup(&context, &running.borrow().clone());
+        if is_reloaded || checked_at.is_none_or(|at| NOTICES_INTERVAL <= clock::now().since(at)) {
+            checked_at = Some(clock::now());
+            profile = own_profile(&context, &running.borrow().clone());
         }
-        let seen = |(service, it): (&ServiceName, &Running)| {
+        let report = |(service, it): (&ServiceName, &Running)| {
             let mut seen = it.exit.seen.borrow().clone()?;
             seen.health.status =
                 seen.health.status.map(|status| context.masks.of(service).known().excerpt(&status));
             Some((service.clone(), seen.into()))
         };
-        let now: ServiceReports = running.borrow().iter().filter_map(seen).collect();
+        let reports: ServiceReports = running.borrow().iter().filter_map(report).collect();
         // A leader needs no connection to itself.
-        if context.leadership.hear(link.host(), now.clone(), setup.clone()) {
+        if context.leadership.hear(link.host(), reports.clone(), profile.clone()) {
             task.record(None::<&str>);
             link.connections().give_up_unused();
         } else {
-            match serde_json::to_vec(&now) {
-                Ok(sightings) => {
-                    task.record(link.sight(&sightings, &setup).await.err().map(|redirect| redirect.why));
+            match serde_json::to_vec(&reports) {
+                Ok(encoded) => {
+                    task.record(
+                        link.send_status(&encoded, &profile).await.err().map(|redirect| redirect.why),
+                    );
                 }
-                Err(error) => error!(%error, "write down a sighting"),
+                Err(error) => error!(%error, "cannot serialize the status report"),
             }
         }
         tokio::select! {

@@ -1,23 +1,24 @@
-//! How often a task may go through the whole fleet.
+//! Limits how often a task scans the whole fleet.
 //!
-//! In a large fleet entries come faster than that is done, and doing it after each would leave no time to commit them.
+//! In a large fleet, log entries arrive faster than a scan completes. Scanning after each one would leave no time to
+//! commit them.
 
 use std::time::Duration;
 
 use model::fleet::Fleet;
 use tokio::time::{Instant, sleep_until};
 
-/// Least time between two passes, for each full hundred of hosts.
-const EACH_HUNDRED: Duration = Duration::from_millis(3);
+/// Minimum time between two scans, per full hundred hosts.
+const PAUSE_PER_100_HOSTS: Duration = Duration::from_millis(3);
 
-/// When the next pass may begin; at once in a small fleet.
+/// The earliest start of the next scan; `None` in a small fleet.
 pub(crate) struct Throttle(Option<Instant>);
 
 impl Throttle {
-    /// After a pass through `fleet` that has ended now.
+    /// Call this when a scan of `fleet` has just finished.
     pub(crate) fn of(fleet: &Fleet) -> Self {
         let hundreds = u32::try_from(fleet.present().count() / 100).unwrap_or(u32::MAX);
-        Self((0 < hundreds).then(|| Instant::now() + EACH_HUNDRED * hundreds))
+        Self((0 < hundreds).then(|| Instant::now() + PAUSE_PER_100_HOSTS * hundreds))
     }
 
     pub(crate) async fn wait(self) {

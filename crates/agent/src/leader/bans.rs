@@ -1,4 +1,4 @@
-//! Refuses a ban that would leave the group without a majority: no majority could lift it.
+//! Rejects a ban that would cost the cluster its majority, since lifting the ban would need one.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -17,26 +17,29 @@ impl Leadership {
         fleet: &Fleet,
         voters: &BTreeSet<HostId>,
     ) -> Result<(), Refusal> {
-        let (setups, heard) = (self.setups(fleet), self.heard_within(Duration::MAX));
-        let hits = |ban: &Ban, host: &HostId| match ban {
+        let (profiles, reachable) = (self.setups(fleet), self.reported_within(Duration::MAX));
+        let matches_host = |ban: &Ban, host: &HostId| match ban {
             Ban::Person(_) => false,
             Ban::Host(banned) => banned == host,
             Ban::Key(key) => {
-                setups.0.get(host).is_some_and(|setup| setup.keys.contains(key))
+                profiles.0.get(host).is_some_and(|profile| profile.keys.contains(key))
                     || fleet.keyring.of(host).any(|own| own == *key)
             }
         };
         let is_usable = |host: &&HostId| {
-            heard.contains(*host)
+            reachable.contains(*host)
                 && !self.is_silent(host)
-                && !fleet.keyring.bans.keys().any(|ban| hits(ban, host))
+                && !fleet.keyring.bans.keys().any(|ban| matches_host(ban, host))
         };
-        let left = voters.iter().filter(is_usable).filter(|host| !hits(ban, host)).count();
-        if matches!(ban, Ban::Person(_)) || fleet.keyring.bans.contains_key(ban) || voters.len() < 2 * left {
+        let remaining = voters.iter().filter(is_usable).filter(|host| !matches_host(ban, host)).count();
+        if matches!(ban, Ban::Person(_))
+            || fleet.keyring.bans.contains_key(ban)
+            || voters.len() < 2 * remaining
+        {
             return Ok(());
         }
         Err(Refusal::NotNow(format!(
-            "with {ban} banned, only {left} of {} voters would answer, which is no majority: start the silent voters, or first replace a voter with `deployinator hosts remove HOST --reason WHY`",
+            "with {ban} banned, only {remaining} of {} voters would be reachable, which is not a majority: start the silent voters, or first replace a voter with `deployinator hosts remove HOST --reason WHY`",
             voters.len()
         )))
     }

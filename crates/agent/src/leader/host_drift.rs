@@ -1,4 +1,5 @@
-//! Where hosts differ in what should be the same on all: TLS, roles, signatures and the time of day; and whose certificates expire.
+//! Detects differences between hosts in TLS, roles, signature requirements and clocks, and certificates that expire
+//! soon.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,20 +11,20 @@ use model::{
 };
 use tls::{Expiries, Expiry};
 
-/// A clock is wrong from here on. New proofs fail at five minutes.
-const WRONG_MS: u64 = 120_000;
+/// A clock that is off by more than this is reported. New proofs fail at five minutes.
+const MAX_CLOCK_SKEW_MS: u64 = 120_000;
 
-const NOTICES_KEPT: usize = 16;
-const NOTICE_CHARS: usize = 400;
+const MAX_NOTICES: usize = 16;
+const MAX_NOTICE_CHARS: usize = 400;
 
-/// What a host says of itself with each sighting.
+/// Facts about a host that accompany each status report.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct HostProfile {
-    /// Where it differs from its configuration files, in words.
+    /// Messages on how it differs from its configuration files.
     pub(crate) notices: Vec<String>,
     /// A digest of its roles; empty without TLS.
     pub(crate) roles: String,
-    /// By how much its clock is ahead of the leader's, unless its agent is too old to say.
+    /// How far its clock is ahead of the leader's; `None` if its agent is too old to report that.
     pub(crate) ahead_ms: Option<i64>,
     /// The keys that it is known to use.
     pub(crate) keys: Vec<KeyId>,
@@ -34,24 +35,25 @@ pub(crate) struct HostProfile {
 }
 
 impl HostProfile {
-    /// Of another host, whose texts are cut to what the leader is willing to keep.
+    /// The profile of a remote host. Its notices are truncated to bound the leader's memory use.
     pub(crate) fn new(roles: String, notices: &[String], ahead_ms: Option<i64>) -> Self {
-        let cut = |text: &String| text.chars().filter(|c| !c.is_control()).take(NOTICE_CHARS).collect();
+        let truncate =
+            |text: &String| text.chars().filter(|c| !c.is_control()).take(MAX_NOTICE_CHARS).collect();
         Self {
             roles,
-            notices: notices.iter().take(NOTICES_KEPT).map(cut).collect(),
+            notices: notices.iter().take(MAX_NOTICES).map(truncate).collect(),
             ahead_ms,
             ..Self::default()
         }
     }
 }
 
-/// Those of all hosts that the leader has heard.
+/// The profiles of all hosts that have reported to the leader.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct HostProfiles(pub BTreeMap<HostId, HostProfile>);
 
 impl HostProfiles {
-    /// Without those that have departed.
+    /// The profiles without departed hosts.
     pub(crate) fn present(&self, fleet: &Fleet) -> Self {
         Self(
             fleet.present().filter_map(|(host, _)| Some((host.clone(), self.0.get(host)?.clone()))).collect(),
@@ -60,23 +62,24 @@ impl HostProfiles {
 
     /// The hosts without TLS, if any other one has it.
     pub(crate) fn plaintext(&self) -> Vec<String> {
-        let has_begun = self.0.values().any(|setup| !setup.roles.is_empty());
-        self.hosts(|setup| has_begun && setup.roles.is_empty())
+        let any_has_tls = self.0.values().any(|profile| !profile.roles.is_empty());
+        self.hosts(|profile| any_has_tls && profile.roles.is_empty())
     }
 
-    /// The hosts whose roles are not those of this one.
+    /// The hosts whose roles differ from those of `than`.
     pub(crate) fn other_roles(&self, than: &HostId) -> Vec<String> {
-        let own = self.0.get(than).map(|setup| &setup.roles).filter(|roles| !roles.is_empty());
-        self.hosts(|setup| own.is_some_and(|own| !setup.roles.is_empty() && setup.roles != *own))
+        let own = self.0.get(than).map(|profile| &profile.roles).filter(|roles| !roles.is_empty());
+        self.hosts(|profile| own.is_some_and(|own| !profile.roles.is_empty() && profile.roles != *own))
     }
 
     /// Each notice, with the hosts that have it. `expired`: hosts that were refused for their certificates.
     pub(crate) fn notices(&self, fleet: &Fleet, expired: &BTreeMap<HostId, Expiry>) -> Vec<api::v1::Notice> {
         let mut all: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        let signed: BTreeSet<&String> = self.0.values().flat_map(|setup| &setup.signed_services).collect();
+        let signed: BTreeSet<&String> =
+            self.0.values().flat_map(|profile| &profile.signed_services).collect();
         for (host, record) in fleet.present() {
-            let setup = self.0.get(host);
-            let expiries = setup.map(|setup| setup.expiries).unwrap_or_default();
+            let profile = self.0.get(host);
+            let expiries = profile.map(|profile| profile.expiries).unwrap_or_default();
             let certificate = expired.get(host).copied().or(expiries.certificate);
             let certificate = certificate
                 .map(|it| expiring("certificate", it, "renew it with `deployinator ca host HOST`"));
@@ -86,10 +89,10 @@ impl HostProfiles {
             let unsigned = record.services.keys().map(ToString::to_string).filter(|service| {
                 signed.contains(service)
                     && LEVEL_3 <= record.level
-                    && setup.is_some_and(|setup| !setup.signed_services.contains(service))
+                    && profile.is_some_and(|profile| !profile.signed_services.contains(service))
             });
             let unsigned = unsigned.map(|service| format!("runs unsigned releases of {service}, while other hosts require signatures: set service.{service}.signatures"));
-            let own = setup.into_iter().flat_map(|setup| setup.notices.iter().cloned());
+            let own = profile.into_iter().flat_map(|profile| profile.notices.iter().cloned());
             for text in own.chain(certificate).chain(ca).chain(unsigned) {
                 all.entry(text).or_default().push(host.to_string());
             }
@@ -100,23 +103,23 @@ impl HostProfiles {
     /// The hosts whose clocks are far from most others.
     pub(crate) fn wrong_clocks(&self) -> Vec<String> {
         let median = self.median_ms();
-        self.hosts(|setup| setup.ahead_ms.is_some_and(|ahead| WRONG_MS < ahead.abs_diff(median)))
+        self.hosts(|profile| profile.ahead_ms.is_some_and(|ahead| MAX_CLOCK_SKEW_MS < ahead.abs_diff(median)))
     }
 
-    /// The time of day of most hosts, when the leader's clock says `own`.
+    /// The median time of the hosts, given the leader's time `own`.
     pub(crate) fn time(&self, own: WallTime) -> WallTime {
         WallTime(own.0.saturating_add_signed(self.median_ms()))
     }
 
-    /// It takes two hosts to move the leader's time: one may lie.
+    /// The median clock offset. Shifting it takes two hosts, because a single one may lie.
     fn median_ms(&self) -> i64 {
-        let mut all: Vec<i64> = self.0.values().filter_map(|setup| setup.ahead_ms).collect();
+        let mut all: Vec<i64> = self.0.values().filter_map(|profile| profile.ahead_ms).collect();
         all.sort_unstable();
         if all.len() < 3 { 0 } else { all[all.len() / 2] }
     }
 
     fn hosts(&self, wanted: impl Fn(&HostProfile) -> bool) -> Vec<String> {
-        self.0.iter().filter(|(_, setup)| wanted(setup)).map(|(host, _)| host.to_string()).collect()
+        self.0.iter().filter(|(_, profile)| wanted(profile)).map(|(host, _)| host.to_string()).collect()
     }
 }
 

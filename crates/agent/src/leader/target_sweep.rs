@@ -1,7 +1,8 @@
-//! Takes out of the balancer what hosts have left there that are gone for good.
+//! Deregisters the load balancer targets that terminated hosts left behind.
 //!
-//! Only hosts that are proven terminated, only at addresses that no host of the fleet has now, only in groups that the fleet declares, and only what the
-//! balancer finds unhealthy. Nothing depends on it: a target that stays gets no requests while another is healthy.
+//! A target is removed only if its host is proven terminated, no current host has its address, the fleet declares its
+//! target group, and the balancer reports it unhealthy. This is only cleanup: a leftover target gets no requests while
+//! another is healthy.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,8 +17,8 @@ use tracing::{info, warn};
 
 use crate::{adapters::target_groups_in, cluster::link::Link, tasks::Periodic};
 
-/// So often a target is looked at that is not found unhealthy; then it is somebody else's.
-const LOOKS: u32 = 60;
+/// A target that is still not unhealthy after this many checks is assumed to belong to something else.
+const MAX_CHECKS: u32 = 60;
 
 /// The leader's task that deregisters the targets of terminated hosts.
 pub(super) struct Sweep {
@@ -39,8 +40,8 @@ impl Periodic for Sweep {
 
     async fn run_once(&mut self) -> Result<(), String> {
         let fleet = self.link.node().state().borrow().clone();
-        let (mut gone, groups) = (gone(&fleet), groups(&fleet));
-        gone.retain(|ip| self.checks.get(ip).is_none_or(|count| *count < LOOKS));
+        let (mut gone, groups) = (terminated_addresses(&fleet), groups(&fleet));
+        gone.retain(|ip| self.checks.get(ip).is_none_or(|count| *count < MAX_CHECKS));
         if gone.is_empty() || groups.is_empty() {
             return Ok(());
         }
@@ -50,9 +51,9 @@ impl Periodic for Sweep {
             let (prefix, count) = (format!("{ip}:"), self.checks.entry(ip).or_default());
             let targets: Vec<&String> =
                 remaining.iter().filter(|target| target.starts_with(&prefix)).collect();
-            *count = if targets.is_empty() { LOOKS } else { *count + 1 };
-            for target in targets.into_iter().filter(|_| *count == LOOKS) {
-                warn!(%target, "a target at the address of a terminated host is not unhealthy: it is left alone");
+            *count = if targets.is_empty() { MAX_CHECKS } else { *count + 1 };
+            for target in targets.into_iter().filter(|_| *count == MAX_CHECKS) {
+                warn!(%target, "a target at the address of a terminated host is not unhealthy; leaving it registered");
             }
         }
         Ok(())
@@ -65,19 +66,19 @@ async fn sweep(
     groups: &BTreeSet<(String, u16)>,
     gone: &BTreeSet<IpAddr>,
 ) -> Result<Vec<String>, ports::Fault> {
-    let mut all_left = Vec::new();
+    let mut all_remaining = Vec::new();
     for (group, port) in groups {
         let ports::balancer::Swept { deregistered, remaining } = balancer.sweep(group, *port, gone).await?;
         if !deregistered.is_empty() {
             info!(group, targets = deregistered.join(", "), "deregistered targets of terminated hosts");
         }
-        all_left.extend(remaining);
+        all_remaining.extend(remaining);
     }
-    Ok(all_left)
+    Ok(all_remaining)
 }
 
 /// Addresses of hosts that are proven terminated, and of no other host.
-fn gone(fleet: &Fleet) -> BTreeSet<IpAddr> {
+fn terminated_addresses(fleet: &Fleet) -> BTreeSet<IpAddr> {
     let present: BTreeSet<IpAddr> = fleet.present().map(|(_, host)| host.address.ip()).collect();
     let terminated = fleet.hosts.values().filter(|host| host.departed == Some(Evidence::Terminated));
     terminated.map(|host| host.address.ip()).filter(|ip| !present.contains(ip)).collect()
@@ -88,7 +89,7 @@ fn groups(fleet: &Fleet) -> BTreeSet<(String, u16)> {
     let services = fleet.present().flat_map(|(_, host)| host.services.values());
     let mut groups = BTreeSet::new();
     for here in services {
-        for (arn, port) in here.declaration.balancer.iter().flat_map(|words| target_groups_in(words)) {
+        for (arn, port) in here.declaration.balancer.iter().flat_map(|balancer| target_groups_in(balancer)) {
             groups.extend(here.overlap.port.into_iter().chain([port]).map(|port| (arn.clone(), port)));
         }
     }

@@ -1,4 +1,4 @@
-//! The leader's loop, on real nodes.
+//! Tests of the planner loop on real Raft nodes.
 
 use std::sync::atomic::Ordering;
 
@@ -8,7 +8,7 @@ use model::fleet::{Availability, Declaration, Enrolment, SUPPORTED_LEVEL};
 use tokio::time::timeout;
 
 use super::*;
-use crate::cluster::test_cluster::{PATIENCE, two};
+use crate::cluster::test_cluster::{TEST_TIMEOUT, two_nodes};
 
 async fn enrol(link: &Link, host: &HostId) {
     let declared = Declaration { port: 8100, probe: None, balancer: None, channel: None };
@@ -23,33 +23,34 @@ async fn enrol(link: &Link, host: &HostId) {
         migrated: Default::default(),
         migrated_before: Default::default(),
     };
-    link.propose(Act::Enrol(enrolment), PATIENCE).await.unwrap();
+    link.propose(Act::Enrol(enrolment), TEST_TIMEOUT).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_host_that_is_heard_before_its_silence_is_proposed_is_not_called_silent() {
+async fn a_host_that_reports_before_the_proposal_is_not_marked_silent() {
     let dir = tempfile::TempDir::new().unwrap();
-    let (link, _away) = two(dir.path()).await;
+    let (link, _offline) = two_nodes(dir.path()).await;
     let [gone, back]: [HostId; 2] = ["h1", "h2"].map(|host| host.parse().unwrap());
     enrol(&link, &gone).await;
     enrol(&link, &back).await;
     let mut state = link.node().state();
-    // Both are silent by now, and one that is heard now is not for as long as this machine has run.
+    // The timeout is nearly the machine's uptime: both hosts are silent now, and one that reports stays live for the
+    // whole test.
     let mut sightings = Sightings::new(clock::now().since(Timestamp(1000)), Timestamp(0));
     sightings.observe(&state.borrow(), Timestamp(0));
     let leadership = Leadership::default();
-    *leadership.lock() = Some(Now::with(sightings));
+    *leadership.lock() = Some(LeaderState::new(sightings));
 
     let planning =
         Tasks::new(watch::Sender::default()).run("planner".into(), |task| plan(task, &link, &leadership));
     tokio::pin!(planning);
-    assert!((&mut planning).now_or_never().is_none(), "the plan is made, and its first act is on its way");
+    assert!((&mut planning).now_or_never().is_none(), "the plan's first act should be in flight");
     leadership.hear(&back, ServiceReports::new(), HostProfile::new(String::new(), &[], None));
-    // Planned after all silences.
-    let raised = timeout(PATIENCE, state.wait_for(|fleet| fleet.level == SUPPORTED_LEVEL));
+    // The level is raised after all `Silent` acts.
+    let raised = timeout(TEST_TIMEOUT, state.wait_for(|fleet| fleet.level == SUPPORTED_LEVEL));
     let fleet = tokio::select! {
         raised = raised => raised.unwrap().unwrap().clone(),
-        () = &mut planning => panic!("it does not lead any more"),
+        () = &mut planning => panic!("the node lost leadership"),
     };
     let is_silent =
         |host| fleet.hosts[host].services.values().all(|here| here.availability == Availability::Unknown);
@@ -58,41 +59,42 @@ async fn a_host_that_is_heard_before_its_silence_is_proposed_is_not_called_silen
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_plan_that_was_not_committed_is_made_again_although_nothing_has_changed() {
+async fn an_uncommitted_plan_is_retried_without_a_state_change() {
     let dir = tempfile::TempDir::new().unwrap();
-    let (link, away) = two(dir.path()).await;
+    let (link, offline) = two_nodes(dir.path()).await;
     let web: ServiceName = "web".parse().unwrap();
     enrol(&link, link.host()).await;
 
-    // The host says nothing, so that its silence is to be proposed; by then nobody is there to commit it.
-    away.store(true, Ordering::Release);
-    // Its lease has to end first: what it took before would be committed later, and that is a change.
-    let group = link.node().status();
+    // The host sends no reports, so the planner proposes `Silent`. By then there is no quorum to commit it.
+    offline.store(true, Ordering::Release);
+    // Wait for the leader's lease to expire. A proposal accepted earlier would be committed later, which counts as a
+    // change.
+    let status = link.node().status();
     let lease = Duration::from_secs(1);
-    let missed = async {
-        while group.borrow().quorum_contact.is_none_or(|at| at.elapsed() < lease) {
+    let lease_expired = async {
+        while status.borrow().quorum_contact.is_none_or(|at| at.elapsed() < lease) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, missed).await.expect("the other one is not missed");
+    timeout(TEST_TIMEOUT, lease_expired).await.expect("the lease did not expire");
     let leadership = Leadership::default();
     let sightings = Sightings::new(Duration::from_millis(1), clock::now());
-    *leadership.lock() = Some(Now::with(sightings));
+    *leadership.lock() = Some(LeaderState::new(sightings));
     let planning =
         Tasks::new(watch::Sender::default()).run("planner".into(), |task| plan(task, &link, &leadership));
     tokio::pin!(planning);
-    let in_vain = timeout(LOST_PAUSE, &mut planning).await;
-    assert!(in_vain.is_err(), "it leads, as far as it knows");
-    away.store(false, Ordering::Release);
+    let without_quorum = timeout(UNCOMMITTED_PAUSE, &mut planning).await;
+    assert!(without_quorum.is_err(), "the node should still consider itself the leader");
+    offline.store(false, Ordering::Release);
 
     let mut state = link.node().state();
-    let told = state.wait_for(|fleet| {
+    let marked_silent = state.wait_for(|fleet| {
         let here = fleet.hosts.get(link.host()).and_then(|host| host.services.get(&web));
         here.is_some_and(|here| here.availability == Availability::Unknown)
     });
     tokio::select! {
-        told = timeout(PATIENCE, told) => drop(told.expect("what was not committed was never proposed again").unwrap()),
-        () = &mut planning => panic!("it does not lead any more"),
+        marked_silent = timeout(TEST_TIMEOUT, marked_silent) => drop(marked_silent.expect("the uncommitted plan was not retried").unwrap()),
+        () = &mut planning => panic!("the node lost leadership"),
     }
     link.node().halt().await;
 }

@@ -1,4 +1,4 @@
-//! Keeps the group's voters right: enough of them, spread over zones, and never fewer than a majority needs.
+//! Manages the cluster's voters: keeps enough of them, spreads them over zones, and never gives up the majority.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,12 +19,12 @@ use tracing::info;
 use super::Leadership;
 use crate::{cluster::link::Link, node_id, tasks::Periodic};
 
-/// Only who was heard of within this time becomes a voter.
-const RESPONSIVE: Duration = Duration::from_secs(3);
-/// How long a host that did not catch up is passed over, so that another one takes the place.
-const PASSED_OVER: Duration = Duration::from_secs(120);
-/// Longest wait for one change of the group.
-const CHANGE: Duration = Duration::from_secs(20);
+/// A host becomes a voter only if it has reported within this time.
+const MAX_REPORT_AGE: Duration = Duration::from_secs(3);
+/// How long a host that failed to catch up is skipped, so that another one is chosen.
+const SKIP_LAGGING_FOR: Duration = Duration::from_secs(120);
+/// Timeout of one membership change.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The leader's task that adjusts the voters.
 pub(super) struct Voters {
@@ -49,10 +49,10 @@ impl Periodic for Voters {
         let Self { link, inventory, leadership, behind } = self;
         record_terminated_hosts(link, &**inventory).await;
         let fleet = link.node().state().borrow().clone();
-        let group = link.node().status().borrow().clone();
-        link.peers().are(group.members().into_values().collect());
-        behind.retain(|_, since| since.elapsed() < PASSED_OVER);
-        adjust(link, &fleet, &group, leadership, behind).await.map_err(|error| {
+        let status = link.node().status().borrow().clone();
+        link.peers().are(status.members().into_values().collect());
+        behind.retain(|_, since| since.elapsed() < SKIP_LAGGING_FOR);
+        adjust(link, &fleet, &status, leadership, behind).await.map_err(|error| {
             if let ChangeError::NotCaughtUp { node, .. } = &error {
                 behind.insert(node.clone(), Instant::now());
             }
@@ -61,45 +61,46 @@ impl Periodic for Voters {
     }
 }
 
-/// Takes note of hosts that the inventory says are terminated. Whatever else it says, or does not say, removes nobody.
+/// Records the departure of hosts that the inventory reports as terminated. No other state removes a host, nor does
+/// absence from the list.
 async fn record_terminated_hosts(link: &Link, inventory: &dyn Inventory) {
     let listed = match inventory.list().await {
         Ok(listed) => listed,
         Err(error) => {
-            tracing::debug!(error = %Chain(&error), "list the inventory");
+            tracing::debug!(error = %Chain(&error), "cannot list the inventory");
             return;
         }
     };
-    // While a fleet goes over to TLS, a new host without it is let in by its address.
+    // While a fleet switches to TLS, a new host without TLS is admitted by its address.
     link.peers().listed(ports::inventory::present(&listed));
     let fleet = link.node().state().borrow().clone();
     let known: BTreeSet<&HostId> = listed.iter().map(|listed| &listed.host).collect();
     let with_keys = fleet.keyring.keys.values().filter_map(|key| key.owner.host());
     let ours: BTreeSet<&HostId> = fleet.present().map(|(host, _)| host).chain(with_keys).collect();
     let unlisted = ours.iter().copied().filter(|host| !known.contains(host));
-    // The inventory may forget whose host is gone before it forgets that it is.
+    // A terminated host may drop out of the fleet's list while the inventory still knows that it is terminated.
     let unlisted = inventory.terminated(&unlisted.cloned().collect()).await.unwrap_or_else(|error| {
-        tracing::debug!(error = %Chain(&error), "ask the inventory about hosts that it does not list");
+        tracing::debug!(error = %Chain(&error), "cannot query the inventory for unlisted hosts");
         BTreeSet::new()
     });
     let gone = listed.into_iter().filter(|listed| listed.state == ListedState::Terminated);
     for host in gone.map(|listed| listed.host).chain(unlisted) {
         if ours.contains(&host) {
             let command = link.command(Act::Depart { host, evidence: Evidence::Terminated });
-            if let Err(redirect) = link.offer_here(&command, CHANGE).await {
-                tracing::debug!(why = redirect.why, "depart");
+            if let Err(redirect) = link.offer_here(&command, CHANGE_TIMEOUT).await {
+                tracing::debug!(why = redirect.why, "cannot record the departure of a host");
             }
         }
     }
 }
 
-/// Hosts that did not catch up when they were to vote, and since when.
+/// Nodes that failed to catch up when they were to become voters, and since when.
 type Behind = BTreeMap<NodeId, Instant>;
 
 async fn adjust(
     link: &Link,
     fleet: &Fleet,
-    group: &RaftStatus,
+    status: &RaftStatus,
     leadership: &Leadership,
     behind: &Behind,
 ) -> Result<(), ChangeError> {
@@ -109,9 +110,9 @@ async fn adjust(
         .collect();
     let by_host: BTreeMap<&HostId, &NodeId> = nodes.iter().map(|(node, (host, _))| (*host, node)).collect();
     let current: BTreeSet<HostId> =
-        group.voters.keys().filter_map(|voter| Some(nodes.get(voter)?.0.clone())).collect();
-    // A voter that the fleet does not know has not enrolled yet, which is no evidence that it is gone: it stays.
-    let strangers: BTreeSet<NodeId> = group
+        status.voters.keys().filter_map(|voter| Some(nodes.get(voter)?.0.clone())).collect();
+    // A voter that the fleet does not know has not enrolled yet. That is no evidence that it is gone, so it stays.
+    let unenrolled: BTreeSet<NodeId> = status
         .voters
         .keys()
         .filter(|voter| !nodes.contains_key(*voter) && !departed(fleet, voter))
@@ -120,14 +121,14 @@ async fn adjust(
     if nodes.is_empty() {
         return Ok(());
     }
-    readdress(link, &nodes, group).await?;
-    let responsive = leadership.heard_within(RESPONSIVE);
+    update_addresses(link, &nodes, status).await?;
+    let responsive = leadership.reported_within(MAX_REPORT_AGE);
     let candidates: Vec<Candidate> = fleet
         .present()
         .filter(|(host, _)| {
-            let answers = responsive.contains(*host);
+            let is_reachable = responsive.contains(*host);
             let is_behind = by_host.get(host).is_some_and(|node| behind.contains_key(*node));
-            current.contains(*host) || answers && !is_behind
+            current.contains(*host) || is_reachable && !is_behind
         })
         .map(|(host, record)| Candidate {
             host: host.clone(),
@@ -138,42 +139,42 @@ async fn adjust(
     let leaving: BTreeSet<HostId> =
         fleet.present().filter(|(_, record)| is_drained(record)).map(|(host, _)| host.clone()).collect();
     let chosen = relieve_voters(&candidates, &current, &leaving);
-    let chosen = without_a_risk(chosen, &leaving, |host| host == link.host() || responsive.contains(host));
+    let chosen = protect_majority(chosen, &leaving, |host| host == link.host() || responsive.contains(host));
     let mut wanted: BTreeSet<NodeId> =
         chosen.iter().filter_map(|host| by_host.get(host).map(|node| (*node).clone())).collect();
-    wanted.extend(strangers);
-    let voters: BTreeSet<NodeId> = group.voters.keys().cloned().collect();
-    if wanted == voters && !group.changing {
-        return forget_learners(link, group).await;
+    wanted.extend(unenrolled);
+    let voters: BTreeSet<NodeId> = status.voters.keys().cloned().collect();
+    if wanted == voters && !status.changing {
+        return remove_learners(link, status).await;
     }
     for node in wanted.difference(&voters) {
         if let Some((host, address)) = nodes.get(node) {
-            info!(%host, "joins the voters");
-            link.node().add_learner(node.clone(), *address, CHANGE).await?;
+            info!(%host, "adding a voter");
+            link.node().add_learner(node.clone(), *address, CHANGE_TIMEOUT).await?;
         }
     }
-    link.node().set_voters(wanted, CHANGE).await?;
+    link.node().set_voters(wanted, CHANGE_TIMEOUT).await?;
     Ok(())
 }
 
-/// Leaves out hosts that are leaving where nobody can take their places and the others would be no majority without them: once their machines are gone,
-/// nobody could change anything any more.
-fn without_a_risk(
+/// Drops leaving hosts that have no replacement if the remaining voters alone would not be a majority. Otherwise the
+/// cluster could commit nothing once those machines are gone.
+fn protect_majority(
     chosen: BTreeSet<HostId>,
     leaving: &BTreeSet<HostId>,
-    answers: impl Fn(&HostId) -> bool,
+    is_reachable: impl Fn(&HostId) -> bool,
 ) -> BTreeSet<HostId> {
     let staying: BTreeSet<HostId> = chosen.difference(leaving).cloned().collect();
     let is_at_risk = staying.len() * 2 <= chosen.len();
-    if is_at_risk && !staying.is_empty() && staying.iter().all(answers) { staying } else { chosen }
+    if is_at_risk && !staying.is_empty() && staying.iter().all(is_reachable) { staying } else { chosen }
 }
 
-/// Whether an operator asked all that runs on the host out of service: then the machine is likely to go as well.
+/// Whether all of the host's services are drained, which suggests that the machine is about to be removed.
 fn is_drained(host: &Host) -> bool {
     !host.services.is_empty() && host.services.values().all(|here| here.parked.is_some())
 }
 
-/// Whether the fleet knows that this node's host departed, or came back as another one.
+/// Whether this node's host has departed, or has come back as a new node.
 fn departed(fleet: &Fleet, node: &NodeId) -> bool {
     fleet.hosts.iter().any(|(host, record)| {
         let same_host = node.as_str().rsplit_once('.').is_some_and(|(name, _)| name == host.as_str());
@@ -182,25 +183,25 @@ fn departed(fleet: &Fleet, node: &NodeId) -> bool {
     })
 }
 
-/// Tells the group where a member listens now.
-async fn readdress(
+/// Updates the Raft membership for members whose address has changed.
+async fn update_addresses(
     link: &Link,
     nodes: &BTreeMap<NodeId, (&HostId, SocketAddr)>,
-    group: &RaftStatus,
+    status: &RaftStatus,
 ) -> Result<(), ChangeError> {
     for (node, (host, address)) in nodes {
-        if group.address(node).is_some_and(|known| known != *address) {
-            info!(%host, %address, "has moved");
-            link.node().add_learner(node.clone(), *address, CHANGE).await?;
+        if status.address(node).is_some_and(|known| known != *address) {
+            info!(%host, %address, "updating a member's address");
+            link.node().add_learner(node.clone(), *address, CHANGE_TIMEOUT).await?;
         }
     }
     Ok(())
 }
 
-/// A learner is a voter in the making. One that is not wanted any more is let go; it follows like every other host.
-async fn forget_learners(link: &Link, group: &RaftStatus) -> Result<(), ChangeError> {
-    for node in group.learners.keys() {
-        link.node().remove_learner(node.clone(), CHANGE).await?;
+/// Removes learners, which exist only to become voters. A removed learner follows a member like any other host.
+async fn remove_learners(link: &Link, status: &RaftStatus) -> Result<(), ChangeError> {
+    for node in status.learners.keys() {
+        link.node().remove_learner(node.clone(), CHANGE_TIMEOUT).await?;
     }
     Ok(())
 }
@@ -210,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_that_leave_take_no_majority_with_them() {
+    fn leaving_hosts_do_not_take_the_majority_with_them() {
         let hosts = |names: &str| -> BTreeSet<HostId> {
             names.split_whitespace().map(|name| name.parse().unwrap()).collect()
         };
@@ -223,7 +224,7 @@ mod tests {
             ("h1", "", "", "h1"),
         ] {
             let silent = hosts(silent);
-            let found = without_a_risk(hosts(chosen), &hosts(leaving), |host| !silent.contains(host));
+            let found = protect_majority(hosts(chosen), &hosts(leaving), |host| !silent.contains(host));
             assert_eq!(found, hosts(voters), "{chosen} without {leaving}");
         }
     }

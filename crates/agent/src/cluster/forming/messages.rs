@@ -1,4 +1,4 @@
-//! How a question travels to another host, and its answer back to the machine.
+//! Sends the forming machine's questions to other hosts and feeds the answers back to it.
 
 use std::{
     collections::BTreeMap,
@@ -22,54 +22,55 @@ use tracing::warn;
 use super::Driver;
 use crate::cluster::link::VERSION;
 
-/// Longest wait for the answer to a question. A host that many ask at once takes its time; one that is gone breaks the connection sooner.
-const ANSWER: Duration = Duration::from_secs(10);
+/// Timeout of one question. A host that many ask at once is slow; the connection to a dead host fails sooner.
+const QUESTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A question as it travels. With a roster of hundreds of hosts it takes longer to write than to send.
-pub(super) struct Written {
+/// A serialized question. It is cached because, with a roster of hundreds of hosts, serializing takes longer than
+/// sending.
+pub(super) struct EncodedQuestion {
     ask: Ask,
     hash: u64,
-    text: Vec<u8>,
+    json: Vec<u8>,
 }
 
-impl Written {
+impl EncodedQuestion {
     fn new(ask: Ask) -> Option<Self> {
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&ask);
-        let text = serde_json::to_vec(&ask).ok()?;
-        Some(Self { ask, hash, text })
+        let json = serde_json::to_vec(&ask).ok()?;
+        Some(Self { ask, hash, json })
     }
 }
 
 impl Driver {
-    /// Asks a host, unless it is about to answer the same question: to ask again would only add to what it has to do.
+    /// Asks a host, unless the same question to it is still in flight: repeating it would only add load.
     pub(super) fn ask(&mut self, to: HostId, address: SocketAddr, ask: Ask) {
-        if self.written.as_ref().is_none_or(|written| written.ask != ask) {
-            self.written = Written::new(ask);
+        if self.last_question.as_ref().is_none_or(|last_question| last_question.ask != ask) {
+            self.last_question = EncodedQuestion::new(ask);
         }
-        let Some(Written { hash, text, .. }) = &self.written else { return };
+        let Some(EncodedQuestion { hash, json, .. }) = &self.last_question else { return };
         let hash = *hash;
-        if lock(&self.underway).insert(to.clone(), hash) == Some(hash) {
+        if lock(&self.in_flight).insert(to.clone(), hash) == Some(hash) {
             return;
         }
         let context = self.handle.context();
         let name = context.settings.cluster.name.to_string();
-        let request = FormRequest { version: VERSION, name, question: text.clone(), wants_list: false };
+        let request = FormRequest { version: VERSION, name, question: json.clone(), wants_list: false };
         let (channel, inbox) = (context.connections.to(address), self.inbox.0.clone());
-        let (refusals, underway) = (self.refusals.clone(), self.underway.clone());
+        let (refusals, in_flight) = (self.refusals.clone(), self.in_flight.clone());
         tokio::spawn(async move {
-            let answered = timeout(ANSWER, AgentClient::new(channel).form(request)).await;
-            let mut underway = lock(&underway);
-            if underway.get(&to) == Some(&hash) {
-                underway.remove(&to);
+            let answered = timeout(QUESTION_TIMEOUT, AgentClient::new(channel).form(request)).await;
+            let mut in_flight = lock(&in_flight);
+            if in_flight.get(&to) == Some(&hash) {
+                in_flight.remove(&to);
             }
-            drop(underway);
+            drop(in_flight);
             match answered {
                 Ok(Ok(answer)) => {
                     if let Ok(answer) = serde_json::from_slice(&answer.into_inner().answer) {
                         let _ = inbox.send(Event::Answered { to, answer });
                     }
                 }
-                // It is there, and does not want to: another cluster, another version. Asking again will not help.
+                // The host is up but refuses, as it has another cluster or version. Retrying will not help.
                 Ok(Err(status))
                     if matches!(status.code(), Code::PermissionDenied | Code::FailedPrecondition) =>
                 {
@@ -79,12 +80,12 @@ impl Driver {
                     }
                 }
                 Ok(Err(status)) => {
-                    tracing::debug!(%to, %address, status = status.message(), "ask");
-                    // It may be asked again: STS was silent, or EC2 does not list somebody yet.
-                    if let Some(why) = unproven(&status)
+                    tracing::debug!(%to, %address, status = status.message(), "forming request failed");
+                    // This may be temporary: STS did not answer, or EC2 does not list one of the hosts yet.
+                    if let Some(why) = authentication_error(&status)
                         && lock(&refusals).insert(to.clone(), why.clone()).is_none_or(|before| before != why)
                     {
-                        warn!(host = %to, %address, %why, "this host and another one do not get to know each other yet");
+                        warn!(host = %to, %address, %why, "this host and its peer cannot authenticate each other yet");
                     }
                 }
                 Err(_) => tracing::debug!(%to, %address, "no answer"),
@@ -93,8 +94,8 @@ impl Driver {
     }
 }
 
-/// Why two hosts do not know who the other one is.
-fn unproven(status: &Status) -> Option<String> {
+/// The reason the two hosts could not authenticate each other, if that caused the failure.
+fn authentication_error(status: &Status) -> Option<String> {
     let mut cause = status.source();
     while let Some(error) = cause {
         if let Some(error @ (ConnectError::Unproven(_) | ConnectError::Distrust(_))) = error.downcast_ref() {

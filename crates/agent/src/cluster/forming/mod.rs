@@ -1,4 +1,5 @@
-//! Drives the forming machine: asks the other hosts, answers them, and starts the core once there is a cluster.
+//! Drives the forming state machine: exchanges questions with other hosts, and starts the
+//! [`Membership`](crate::context::Membership) once there is a cluster.
 
 mod messages;
 mod peer_refresh;
@@ -26,7 +27,7 @@ use raft::BootstrapError;
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{info, warn};
 
-use self::{messages::Written, request::FormingRequest};
+use self::{messages::EncodedQuestion, request::FormingRequest};
 use crate::{
     cluster::join::{self, JoinError},
     context::AgentHandle,
@@ -38,45 +39,43 @@ use host::{
     state_file::{self, FileError},
 };
 
-/// Time between two looks at the inventory, and between two questions to a host that has not said what is needed.
-const RETRY: Duration = Duration::from_millis(500);
-/// Time between two looks at the inventory once there is a cluster: what it says is of use only when all members that are known are gone.
-const LOOK_AGAIN: Duration = Duration::from_secs(180);
-/// How long younger hosts let the oldest go first.
+/// How often to list the inventory, and to repeat a question to a host that has not given the required answer.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// How often to list the inventory once the cluster exists. The list then matters only if all known members are gone.
+const PEER_REFRESH_INTERVAL: Duration = Duration::from_secs(180);
+/// How long younger hosts wait so that the oldest can go first.
 const HEAD_START: Duration = Duration::from_millis(1500);
-/// How long a host that does not answer is waited for, if enough others do. Hosts that are started together differ by less.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// Hosts that were launched within so many seconds were launched together.
-const TOGETHER: u64 = 300;
-/// How long a hold lasts before the log tells of it: most are over at once.
-const WORTH_TELLING: Duration = Duration::from_secs(2);
+/// How long to wait for an unresponsive host if enough others answer. Hosts launched together come up within this time.
+const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Hosts launched within this many seconds of each other count as launched together.
+const LAUNCH_WINDOW_SECS: u64 = 300;
+/// A hold is logged only after lasting this long, because most end immediately.
+const LOG_HOLD_AFTER: Duration = Duration::from_secs(2);
 
-/// Why forming cannot go on. The agent ends.
+/// A fatal error while forming or joining a cluster. The agent exits.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FormingError {
-    /// What was agreed could not be written down.
-    #[error("remember what was agreed about forming the cluster")]
+    #[error("save the cluster's forming state")]
     Record(#[from] FileError),
-    /// There is no place for the log of a cluster that was rebuilt.
-    #[error("go over to the cluster that was rebuilt")]
-    Place(#[source] StateError),
-    /// This host could not be started as a member.
+    /// The directory for the recovered cluster's log could not be created.
+    #[error("switch to the recovered cluster")]
+    RaftDir(#[source] StateError),
     #[error("start in the cluster")]
     Member(#[from] JoinError),
 }
 
-/// How it goes on after a request.
+/// The driver's next step after a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Then {
-    GoOn,
-    /// This host has gone over to another cluster, or was about to: the agent begins again from what is on its disk.
-    BeginAgain,
+enum Next {
+    Continue,
+    /// This host switched to another cluster, or tried to. The agent restarts from its state on disk.
+    Restart,
 }
 
-/// Everything that keeps the cluster from forming, for whoever asks.
+/// The current reasons why the cluster has not formed.
 pub(crate) type Holds = watch::Receiver<Vec<FormingHold>>;
 
-/// Drives the forming machine for as long as the agent runs: also a member answers those who have no group yet.
+/// Drives the forming machine for the agent's lifetime, since members must still answer hosts that have no cluster.
 pub(crate) struct Driver {
     former: Former,
     handle: AgentHandle,
@@ -85,42 +84,41 @@ pub(crate) struct Driver {
     inbox: (mpsc::UnboundedSender<Event>, mpsc::UnboundedReceiver<Event>),
     holds: watch::Sender<Vec<FormingHold>>,
     joining: bool,
-    told: Told,
-    /// The question to each host that is not answered yet, as its hash: to ask it again would only add to what that host has to do.
-    underway: Arc<Mutex<BTreeMap<HostId, u64>>>,
-    /// The last question: many hosts are asked the same.
-    written: Option<Written>,
-    /// What the inventory said last.
+    hold_log: HoldLog,
+    /// The hash of the unanswered question to each host, to avoid sending it twice.
+    in_flight: Arc<Mutex<BTreeMap<HostId, u64>>>,
+    /// The last question, cached because many hosts get the same one.
+    last_question: Option<EncodedQuestion>,
+    /// The inventory's last list.
     listed: Vec<Listed>,
-    /// How each host refused to answer, as last logged.
+    /// The last logged refusal of each host.
     refusals: Arc<Mutex<BTreeMap<HostId, String>>>,
-    /// A cluster that was rebuilt beside this host's own, once it was told of.
+    /// The last logged rival: a cluster recovered from the same predecessor as this host's own.
     rival: Option<ClusterId>,
 }
 
-/// The holds, since when each lasts, and whether it was logged: each one is told once, when it has lasted.
+/// Logs each lasting hold once. Maps its text to when it began and whether it was logged.
 #[derive(Default)]
-struct Told(BTreeMap<String, (Timestamp, bool)>);
+struct HoldLog(BTreeMap<String, (Timestamp, bool)>);
 
-impl Told {
-    fn tell(&mut self, holds: &[FormingHold], now: Timestamp) {
+impl HoldLog {
+    fn update(&mut self, holds: &[FormingHold], now: Timestamp) {
         let texts: BTreeMap<String, &FormingHold> = forming::told(holds).into_iter().collect();
         self.0.retain(|text, _| texts.contains_key(text));
         for (text, hold) in texts {
-            let (since, told) = self.0.entry(text).or_insert((now, false));
-            if !*told && WORTH_TELLING <= now.since(*since) {
-                *told = true;
-                warn!("in no cluster yet: {hold}; it goes on when {}", api::advised(&hold.ends_when()));
+            let (since, logged) = self.0.entry(text).or_insert((now, false));
+            if !*logged && LOG_HOLD_AFTER <= now.since(*since) {
+                *logged = true;
+                warn!("not in a cluster yet: {hold}; waiting until {}", api::advised(&hold.ends_when()));
             }
         }
     }
 }
 
 impl Driver {
-    /// With what an earlier run agreed to.
+    /// Loads the forming record of an earlier run.
     ///
-    /// # Errors
-    /// The record is damaged.
+    /// Fails if the record is damaged.
     pub(crate) fn open(
         handle: AgentHandle,
         requests: mpsc::Receiver<FormingRequest>,
@@ -134,13 +132,13 @@ impl Driver {
         };
         let expected =
             NonZeroUsize::new(context.settings.cluster.bootstrap_expect).unwrap_or(NonZeroUsize::MIN);
-        // Who was about to join a cluster knows that there is one.
-        let patience = (!context.state.had_any_raft()).then_some(PATIENCE);
-        let together = context.inventory.has_launch_times().then_some(TOGETHER);
-        let options = Options { expected, retry: RETRY, head_start: HEAD_START, patience, together };
+        // A host that has begun to join a cluster knows that one exists, so it never gives up on unresponsive hosts.
+        let patience = (!context.state.had_any_raft()).then_some(UNRESPONSIVE_TIMEOUT);
+        let together = context.inventory.has_launch_times().then_some(LAUNCH_WINDOW_SECS);
+        let options = Options { expected, retry: RETRY_INTERVAL, head_start: HEAD_START, patience, together };
         let former = Former::new(me, options, record, clock::now());
-        let (holds, seen) = watch::channel(Vec::new());
-        let (told, refusals, underway) = Default::default();
+        let (holds, receiver) = watch::channel(Vec::new());
+        let (hold_log, refusals, in_flight) = Default::default();
         let inbox = mpsc::unbounded_channel();
         Ok((
             Self {
@@ -151,55 +149,50 @@ impl Driver {
                 inbox,
                 holds,
                 joining: false,
-                told,
-                underway,
-                written: None,
+                hold_log,
+                in_flight,
+                last_question: None,
                 listed: Vec::new(),
                 refusals,
                 rival: None,
             },
-            seen,
+            receiver,
         ))
     }
 
-    /// Starts the core of an agent that has a cluster. Before that it could only tell its callers that it has none.
-    ///
-    /// # Errors
-    /// See [`FormingError`].
+    /// Starts the membership if this host already has a cluster. Until then the agent would tell callers that it has
+    /// none.
     pub(crate) async fn resume(&self) -> Result<(), FormingError> {
         if let Some(cluster) = self.former.cluster() {
             join::start(&self.handle, cluster).await?;
-            // A crash between writing "initialising" and the group's first entry: the machine asks again by itself.
+            // After a crash between saving "initialising" and the first Raft entry, the machine retries by itself.
         }
         Ok(())
     }
 
-    /// Runs until the agent stops, or until it is to begin again as this host has gone over to another cluster.
-    ///
-    /// # Errors
-    /// See [`FormingError`].
+    /// Runs until the agent stops, or must restart because this host switched to another cluster.
     pub(crate) async fn run(mut self) -> Result<(), FormingError> {
-        let mut look = tokio::time::interval(RETRY);
-        self.ask_around();
+        let mut ticker = tokio::time::interval(RETRY_INTERVAL);
+        self.check_for_recovery();
         loop {
             self.holds.send_replace(self.former.holds());
             let formed = self.former.cluster().is_some();
-            if formed && look.period() != LOOK_AGAIN {
-                look = tokio::time::interval(LOOK_AGAIN);
+            if formed && ticker.period() != PEER_REFRESH_INTERVAL {
+                ticker = tokio::time::interval(PEER_REFRESH_INTERVAL);
             }
             let event = tokio::select! {
                 Some(request) = self.requests.recv() => match self.answer(request).await? {
-                    Then::GoOn => continue,
-                    Then::BeginAgain => return Ok(()),
+                    Next::Continue => continue,
+                    Next::Restart => return Ok(()),
                 },
                 Some(event) = self.inbox.1.recv() => event,
-                _ = look.tick() => {
-                    self.told.tell(&self.holds.borrow(), clock::now());
+                _ = ticker.tick() => {
+                    self.hold_log.update(&self.holds.borrow(), clock::now());
                     if formed {
-                        self.look_again();
+                        self.refresh_peers();
                         continue;
                     }
-                    let Some(event) = self.listed().await else { continue };
+                    let Some(event) = self.list_inventory().await else { continue };
                     event
                 }
                 () = clock::sleep_until(self.former.deadline()) => Event::DeadlinePassed,
@@ -208,27 +201,27 @@ impl Driver {
         }
     }
 
-    async fn answer(&mut self, request: FormingRequest) -> Result<Then, FormingError> {
+    async fn answer(&mut self, request: FormingRequest) -> Result<Next, FormingError> {
         match request {
             FormingRequest::Asked(ask, reply) => self.step(Event::Asked(ask), Some(reply)).await?,
-            FormingRequest::Succeeded(news, reply) => {
-                let (follows, then) = self.succeeded(news).await?;
+            FormingRequest::Succeeded(successor, reply) => {
+                let (follows, next) = self.handle_successor(successor).await?;
                 if let Some(reply) = reply {
                     let _ = reply.send(follows);
                 }
-                return Ok(then);
+                return Ok(next);
             }
             FormingRequest::Found(founding, reply) => {
-                let (founded, then) = self.found(*founding).await;
+                let (founded, next) = self.found(*founding).await;
                 let _ = reply.send(founded);
-                return Ok(then);
+                return Ok(next);
             }
             FormingRequest::Contacted(cluster, from, done) => {
                 self.step(Event::Contacted { cluster: cluster.clone(), from }, None).await?;
                 if self.former.cluster() == Some(&cluster) {
                     join::start(&self.handle, &cluster).await?;
                 }
-                // Whoever asked looks at the cell, and may be gone.
+                // The requester reads the result from `AgentHandle`, and may have stopped waiting.
                 let _ = done.send(());
             }
             FormingRequest::Bootstrap(without, reason, done) => {
@@ -237,20 +230,20 @@ impl Driver {
                     Effect::Refuse(why) => Some(why.to_string()),
                     _ => None,
                 });
-                self.carry_out(effects, None).await?;
+                self.apply_effects(effects, None).await?;
                 let _ = done.send(refused.map_or(Ok(()), Err));
             }
         }
-        Ok(Then::GoOn)
+        Ok(Next::Continue)
     }
 
-    /// What the inventory says, unless it says it again.
-    async fn listed(&mut self) -> Option<Event> {
+    /// Lists the inventory. Returns `None` if that fails or the list is unchanged.
+    async fn list_inventory(&mut self) -> Option<Event> {
         let context = self.handle.context();
         let listed = match context.inventory.list().await {
             Ok(listed) => listed,
             Err(error) => {
-                warn!(error = %Chain(&error), "list the inventory");
+                warn!(error = %Chain(&error), "cannot list the inventory");
                 return None;
             }
         };
@@ -275,10 +268,10 @@ impl Driver {
         reply: Option<oneshot::Sender<Answer>>,
     ) -> Result<(), FormingError> {
         let effects = self.former.handle(event, clock::now());
-        self.carry_out(effects, reply).await
+        self.apply_effects(effects, reply).await
     }
 
-    async fn carry_out(
+    async fn apply_effects(
         &mut self,
         effects: Vec<Effect>,
         mut reply: Option<oneshot::Sender<Answer>>,
@@ -294,7 +287,7 @@ impl Driver {
                 Effect::Ask { to, address, ask } => self.ask(to, address, ask),
                 Effect::Initialise(roster) => self.initialise(&roster).await?,
                 Effect::Join { cluster, via } => self.join(cluster, via).await?,
-                Effect::Refuse(why) => tracing::debug!(%why, "forming"),
+                Effect::Refuse(why) => tracing::debug!(%why, "forming request refused"),
             }
         }
         Ok(())
@@ -311,7 +304,7 @@ impl Driver {
                 Some((node_id(&seat.identity.host, &state).ok()?, seat.address))
             })
             .collect();
-        info!(cluster = %roster.cluster, voters = voters.len(), hosts = roster.seats.len(), "forms the cluster");
+        info!(cluster = %roster.cluster, voters = voters.len(), hosts = roster.seats.len(), "forming the cluster");
         let event = match membership.link.node().bootstrap(voters).await {
             Ok(()) | Err(BootstrapError::Initialised) => {
                 Event::Initialised { cluster: roster.cluster.clone() }
@@ -329,7 +322,7 @@ impl Driver {
     ) -> Result<(), FormingError> {
         self.handle.context().peers.named(via.into_values());
         let membership = join::start(&self.handle, &cluster).await?;
-        // The machine asks again until the group has taken this host; one wait for that is enough.
+        // The machine repeats this effect until the host is enrolled; one waiting task is enough.
         if std::mem::replace(&mut self.joining, true) {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! Keeps in mind whom else to ask, should the members that this host knows be gone.
+//! Refreshes the list of peers, as a fallback in case all known members are gone.
 
 use std::sync::Arc;
 
@@ -8,8 +8,9 @@ use tracing::warn;
 use super::Driver;
 
 impl Driver {
-    /// Looks who is listed, once there is a cluster. Where that costs others something, the leader says it, and only without one this host asks for itself.
-    pub(super) fn look_again(&self) {
+    /// Refreshes the peers from the inventory once the cluster exists. If hosts share the inventory's rate limit, gets
+    /// the list from the leader, and queries the inventory only if no leader answers.
+    pub(super) fn refresh_peers(&self) {
         let (context, membership) = (Arc::clone(self.handle.shared()), self.handle.get());
         self.handle.context().tasks.spawn("peer refresh", async move {
             if context.inventory.is_shared()
@@ -20,7 +21,7 @@ impl Driver {
             }
             match context.inventory.list().await {
                 Ok(listed) => context.peers.listed(ports::inventory::present(&listed)),
-                Err(error) => warn!(error = %Chain(&error), "list the inventory"),
+                Err(error) => warn!(error = %Chain(&error), "cannot list the inventory"),
             }
         });
     }

@@ -1,4 +1,4 @@
-//! What is asked of the forming machine from outside.
+//! Requests to the forming driver.
 
 use std::collections::BTreeSet;
 
@@ -13,16 +13,15 @@ use crate::cluster::recovery::{
     types::{FoundError, Founded, Founding},
 };
 
-/// What is asked of the forming machine from outside.
 pub(crate) enum FormingRequest {
-    /// Another host asks.
+    /// A question from another host.
     Asked(Ask, oneshot::Sender<Answer>),
-    /// A Raft message of a cluster came from a host; answered once the machine has dealt with it.
+    /// A host sent a Raft message for this cluster. Answered once the machine has handled it.
     Contacted(ClusterId, HostId, oneshot::Sender<()>),
-    /// A cluster was rebuilt; answered with whether this host is in it, or goes over.
+    /// A cluster was recovered. The reply says whether this host is in it or is switching to it.
     Succeeded(Successor, Option<oneshot::Sender<bool>>),
-    /// An operator has this agent rebuild a lost cluster.
+    /// An operator asks this agent to recover a lost cluster.
     Found(Box<Founding>, oneshot::Sender<Result<Founded, FoundError>>),
-    /// An operator asks to go on without some hosts.
+    /// An operator asks to form the cluster without some hosts.
     Bootstrap(BTreeSet<HostId>, String, oneshot::Sender<Result<(), String>>),
 }

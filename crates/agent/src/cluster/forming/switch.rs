@@ -1,27 +1,27 @@
-//! How a host goes over from a cluster that was rebuilt to the one that took its place.
+//! Switches this host from a lost cluster to the recovered one that replaces it.
 
 use std::sync::Arc;
 
 use model::forming::Lineage;
 use tracing::{error, info};
 
-use super::{Driver, FormingError, Then};
+use super::{Driver, FormingError, Next};
 use crate::cluster::recovery::{
     rebuild,
     successor::Successor,
     survey,
     types::{FoundError, Founded, Founding},
-    verify_news::is_doubtful,
+    verify_news::is_unconfirmed,
 };
 use host::state_file;
 
 impl Driver {
-    /// Asks others whether this host's cluster was rebuilt while its agent was away. What they say comes as a request.
-    pub(super) fn ask_around(&self) {
+    /// Asks peers whether this host's cluster was recovered while the agent was down. The result arrives as a request.
+    pub(super) fn check_for_recovery(&self) {
         let Some(cluster) = self.former.cluster().cloned() else { return };
         let context = Arc::clone(self.handle.shared());
         tokio::spawn(async move {
-            // Without a list there are still the members that were known last.
+            // If listing fails, the last known members are still asked.
             if let Ok(listed) = context.inventory.list().await {
                 context.peers.listed(ports::inventory::present(&listed));
             }
@@ -29,53 +29,56 @@ impl Driver {
         });
     }
 
-    /// A cluster was rebuilt. Returns whether this host is in it now, or goes over.
-    pub(super) async fn succeeded(&mut self, to: Successor) -> Result<(bool, Then), FormingError> {
-        let Successor { succession, members } = to.clone();
-        let Some(mine) = self.former.record().succession() else { return Ok((false, Then::GoOn)) };
-        match succession.lineage(&mine) {
-            Lineage::Same => Ok((true, Then::GoOn)),
+    /// Handles the announcement of a recovered cluster. Returns whether this host is in it or is switching to it.
+    pub(super) async fn handle_successor(
+        &mut self,
+        successor: Successor,
+    ) -> Result<(bool, Next), FormingError> {
+        let Successor { succession, members } = successor.clone();
+        let Some(current) = self.former.record().succession() else { return Ok((false, Next::Continue)) };
+        match succession.lineage(&current) {
+            Lineage::Same => Ok((true, Next::Continue)),
             Lineage::Successor => {
                 let context = self.handle.context();
                 if let Some(membership) = self.handle.get()
-                    && is_doubtful(context, &membership, &to).await
+                    && is_unconfirmed(context, &membership, &successor).await
                 {
                     error!(
-                        ours = %mine.cluster, theirs = %succession.cluster, at = ?members,
-                        "one host that does not vote says that the cluster was rebuilt, but its majority answers: this host stays. If that recovery is wanted, stop the agents of the voters until other hosts have gone over"
+                        ours = %current.cluster, theirs = %succession.cluster, at = ?members,
+                        "a single non-voter claims that the cluster was rebuilt, but a majority of the voters still answers, so this host stays. If the recovery is intended, stop the voters' agents until other hosts have switched"
                     );
-                    return Ok((false, Then::GoOn));
+                    return Ok((false, Next::Continue));
                 }
-                context.state.make_raft(&succession.cluster).map_err(FormingError::Place)?;
+                context.state.make_raft(&succession.cluster).map_err(FormingError::RaftDir)?;
                 context.peers.are(members.into_iter().collect());
-                info!(from = %mine.cluster, to = %succession.cluster, "the cluster was rebuilt: this host goes over");
+                info!(from = %current.cluster, to = %succession.cluster, "the cluster was rebuilt; switching to the new one");
                 state_file::write(&self.file, &self.former.record().gone_over(succession))?;
                 if let Some(membership) = self.handle.get() {
-                    // Nobody is to take the old one over.
+                    // Halt instead of shutting down, so that leadership of the old cluster is not transferred.
                     membership.link.node().halt().await;
                 }
-                Ok((true, Then::BeginAgain))
+                Ok((true, Next::Restart))
             }
             Lineage::Rival => {
                 if self.rival.replace(succession.cluster.clone()).as_ref() != Some(&succession.cluster) {
                     error!(
-                        ours = %mine.cluster, theirs = %succession.cluster,
+                        ours = %current.cluster, theirs = %succession.cluster,
                         "the old cluster was rebuilt twice: choose one; on each host of the other, one at a time, stop the agent, delete \
                          forming.json, peers.json and raft from its state directory, and start it"
                     );
                 }
-                Ok((false, Then::GoOn))
+                Ok((false, Next::Continue))
             }
-            Lineage::Predecessor | Lineage::Stranger => Ok((false, Then::GoOn)),
+            Lineage::Predecessor | Lineage::Stranger => Ok((false, Next::Continue)),
         }
     }
 
-    /// Rebuilds a lost cluster: this host alone, for the beginning.
-    pub(super) async fn found(&mut self, founding: Founding) -> (Result<Founded, FoundError>, Then) {
+    /// Recovers a lost cluster, with this host as its only initial member.
+    pub(super) async fn found(&mut self, founding: Founding) -> (Result<Founded, FoundError>, Next) {
         if let Err(error) = founding.check(self.former.record()) {
-            return (Err(error), Then::GoOn);
+            return (Err(error), Next::Continue);
         }
-        // What is under way is gone on with by the next run, as after a crash.
+        // The next run resumes any work in progress, as after a crash.
         if let Some(membership) = self.handle.get() {
             membership.link.node().halt().await;
         }
@@ -86,11 +89,11 @@ impl Driver {
         let founded = founded.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
         match &founded {
             Ok(Founded { cluster, last }) => {
-                info!(%from, %cluster, %last, "rebuilt the cluster from what this host holds");
+                info!(%from, %cluster, %last, "rebuilt the cluster from this host's data");
             }
-            Err(error) => error!(%from, error = %ports::fault::Chain(error), "rebuild the cluster"),
+            Err(error) => error!(%from, error = %ports::fault::Chain(error), "cannot rebuild the cluster"),
         }
-        // Whether it was founded or not, the core is gone.
-        (founded, Then::BeginAgain)
+        // The membership is shut down, so the agent restarts even if the recovery failed.
+        (founded, Next::Restart)
     }
 }

@@ -1,4 +1,4 @@
-//! A host that follows in a large fleet: it asks the member that relays, and spares the voters while they have no leader.
+//! Followers in a large fleet: they call a relaying member instead of the leader, and back off during elections.
 
 use std::{
     net::SocketAddr,
@@ -10,56 +10,56 @@ use rand::seq::SliceRandom as _;
 
 use super::Link;
 
-/// Mean pause after a call that has found no leader.
-pub(super) const BACK_OFF: Duration = Duration::from_secs(1);
-/// How many hosts are asked besides the members, in one round. They may know of new members.
-const OTHERS: usize = 2;
+/// Mean pause after a call that found no leader.
+pub(super) const MEAN_BACKOFF: Duration = Duration::from_secs(1);
+/// Non-members are tried too, because they may know of new members.
+const NON_MEMBERS_PER_ROUND: usize = 2;
 
 impl Link {
-    /// Says which member relays for this host from now on. The others that do not lead stand by: when a whole fleet is overloaded, many
-    /// hosts miss an answer at once, and their connections would all go to the leader.
+    /// Sets the member that relays for this host. The other members, except the leader, are standbys: in an overloaded
+    /// fleet many hosts time out at once, and without standbys they would all connect to the leader.
     pub(crate) fn set_relay(&self, member: Option<SocketAddr>) {
         let Some(member) = member else { return self.relays().clear() };
         let members = self.peers().members();
-        let mut relays = self.peers().to_follow(self.host());
+        let mut relays = self.peers().follow_order(self.host());
         relays.retain(|other| members.contains(other) && *other != member);
         relays.insert(0, member);
         if std::mem::replace(&mut *self.relays(), relays).first() != Some(&member) {
-            // Each costs the other end memory, and all hosts of a large fleet may have started together.
+            // Each connection costs the peer memory, and all hosts of a large fleet may have started together.
             self.connections().keep_only(member);
         }
     }
 
-    /// The member that is asked in the leader's place.
+    /// The member to call instead of the leader.
     pub(crate) fn relay(&self) -> Option<SocketAddr> {
         self.relays().first().copied()
     }
 
-    /// Nobody has answered at `address`. If the member that is followed is there all the same, it soon says again that it relays.
-    pub(crate) fn lose_relay(&self, address: SocketAddr) {
+    /// Drops a relay that did not answer. If it is the followed member and is still up, its next message restores it.
+    pub(crate) fn drop_relay(&self, address: SocketAddr) {
         let (leader, mut relays) = (self.leader(), self.relays());
         if relays.contains(&address) {
             relays.retain(|relay| *relay != address && Some(*relay) != leader);
         }
     }
 
-    /// The member that is followed has said whether the fleet is large.
+    /// Records whether the fleet is large, as reported by the followed member.
     pub(crate) fn set_large(&self, is_large: bool) {
         self.inner.is_large.store(is_large, Ordering::Relaxed);
     }
 
-    /// Waits after a call that has found no leader. All other hosts have found none either, and together they would leave the voters no
-    /// time to elect one.
+    /// Pauses after a call that found no leader. All other hosts are retrying too, and their combined load would keep
+    /// the voters from electing one.
     pub(crate) async fn back_off(&self) {
-        if self.is_one_of_many() {
-            tokio::time::sleep(BACK_OFF.mul_f64(0.5 + rand::random::<f64>())).await;
+        if self.is_large_fleet_follower() {
+            tokio::time::sleep(MEAN_BACKOFF.mul_f64(0.5 + rand::random::<f64>())).await;
         }
     }
 
-    /// Whom to ask in one round: of the members first those that stand by, and last the leader. With a pause after each, a round of all
-    /// hosts would not come back to the members for minutes.
+    /// The addresses to try in one round: standby relays, other members, the leader, then a few non-members. With a
+    /// pause after each call, a round over all hosts would take minutes to return to the members.
     pub(crate) fn round(&self, all: Vec<SocketAddr>) -> Vec<SocketAddr> {
-        if !self.is_one_of_many() {
+        if !self.is_large_fleet_follower() {
             return all;
         }
         let members = self.peers().members();
@@ -68,12 +68,11 @@ impl Link {
         let (leader, relays) = (self.leader(), self.relays().clone());
         round.sort_by_key(|member| (Some(*member) == leader, !relays.contains(member)));
         others.shuffle(&mut rand::rng());
-        round.extend(others.into_iter().take(OTHERS));
+        round.extend(others.into_iter().take(NON_MEMBERS_PER_ROUND));
         round
     }
 
-    /// Whether this host follows in a large fleet.
-    pub(crate) fn is_one_of_many(&self) -> bool {
+    pub(crate) fn is_large_fleet_follower(&self) -> bool {
         self.inner.is_large.load(Ordering::Relaxed) && !self.is_member()
     }
 

@@ -1,4 +1,4 @@
-//! What the leader finds out for all hosts, because each question to the outside costs something that they share.
+//! Queries that the leader makes on behalf of all hosts, because the hosts share the external API's rate limit.
 
 use std::{collections::BTreeSet, future::Future, net::SocketAddr, time::Duration};
 
@@ -9,17 +9,16 @@ use tonic::{Code, Response, Status, transport::Channel};
 
 use super::{Link, VERSION};
 
-/// Longest wait for one answer: the leader may have to ask first.
-const ANSWER: Duration = Duration::from_secs(2);
-/// Longest pause before the leader is asked again. Elections take less, as a rule.
-const ELECTION: Duration = Duration::from_secs(3);
+/// Timeout of one query. The leader may have to call the external API first.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum pause before the retry. Elections usually take less.
+const MAX_RETRY_PAUSE: Duration = Duration::from_secs(3);
 
 impl Link {
-    /// What a target group said last of this host, no longer ago than `age`, and how long ago that was. The target has the port that it has there.
-    /// Nothing where nobody leads who can tell.
+    /// This host's health in a target group, at most `age` old, and the result's actual age. `target` has the port that
+    /// is registered in the group. Returns `None` if no leader can answer.
     ///
-    /// # Errors
-    /// AWS wants fewer calls: then this host is not to make any of its own.
+    /// Fails if AWS is throttling. This host must then not call AWS itself.
     #[cfg_attr(
         not(feature = "aws"),
         allow(dead_code, reason = "only AWS has groups that the leader asks about")
@@ -39,68 +38,72 @@ impl Link {
             age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
             may_relay: true,
         };
-        let told = self.ask_leader(|mut leader| {
+        let response = self.ask_leader(|mut leader| {
             let request = request.clone();
             async move { leader.standing(request).await }
         });
-        match told.await {
-            // A newer leader may have words that this agent does not know.
-            Ok(told) => Ok(serde_json::from_slice(&told.standing)
+        match response.await {
+            // A newer leader may send a state that this agent cannot parse.
+            Ok(response) => Ok(serde_json::from_slice(&response.standing)
                 .ok()
-                .map(|standing| (standing, Duration::from_millis(told.age_ms)))),
+                .map(|standing| (standing, Duration::from_millis(response.age_ms)))),
             Err(status) if status.code() == Code::ResourceExhausted => {
-                let attempted = format!("ask the leader how {} is", target.host);
+                let attempted = format!("ask the leader for the target health of {}", target.host);
                 Err(Fault::new(FaultKind::Throttled, attempted, status.message()))
             }
             Err(status) => {
-                tracing::debug!(group, why = status.message(), "the leader does not say how this host is");
+                tracing::debug!(
+                    group,
+                    why = status.message(),
+                    "cannot get this host's target health from the leader"
+                );
                 Ok(None)
             }
         }
     }
 
-    /// Where the agents listen of all hosts that the leader's inventory lists; nothing where nobody leads who can tell.
+    /// The agent addresses in the leader's inventory, or `None` if no leader can answer.
     pub(crate) async fn listed(&self) -> Option<BTreeSet<SocketAddr>> {
         let request =
             ListedRequest { version: VERSION, cluster: self.cluster().to_string(), may_relay: true };
-        let told = self.ask_leader(|mut leader| {
+        let response = self.ask_leader(|mut leader| {
             let request = request.clone();
             async move { leader.listed(request).await }
         });
-        let addresses = told.await.ok()?.addresses;
+        let addresses = response.await.ok()?.addresses;
         Some(addresses.iter().filter_map(|address| address.parse().ok()).collect())
     }
 
-    /// Asks the leader, and once more after a pause. There may be another one by then, and where there is none, hosts do not all turn to the
-    /// outside at once.
+    /// Asks the leader, and retries once after a random pause. A new leader may be elected by then; if not, the pause
+    /// keeps the hosts from all calling the external API at once.
     async fn ask_leader<T, F>(&self, ask: impl Fn(AgentClient<Channel>) -> F) -> Result<T, Status>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
         match self.ask_leader_once(&ask).await {
             Err(status) if status.code() != Code::ResourceExhausted => {
-                sleep(ELECTION.mul_f64(rand::random())).await;
+                sleep(MAX_RETRY_PAUSE.mul_f64(rand::random())).await;
                 self.ask_leader_once(&ask).await
             }
-            told => told,
+            response => response,
         }
     }
 
-    /// Asks the member that relays, or whoever leads as far as is known here, and then the one that it names.
+    /// Asks the relay or the known leader, and follows one redirect.
     async fn ask_leader_once<T, F>(&self, ask: &impl Fn(AgentClient<Channel>) -> F) -> Result<T, Status>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let leader = self.relay().or_else(|| self.leader());
         let leader = leader.ok_or_else(|| Status::unavailable("no leader is known"))?;
-        let told = match self.ask_at(leader, ask).await {
+        let response = match self.ask_at(leader, ask).await {
             Err((_, Some(named))) if named != leader => self.ask_at(named, ask).await,
-            told => told,
+            response => response,
         };
-        told.map_err(|(status, _)| status)
+        response.map_err(|(status, _)| status)
     }
 
-    /// Fails with the leader that was named instead, if any.
+    /// The error includes the leader that the agent redirected to, if any.
     async fn ask_at<T, F>(
         &self,
         address: SocketAddr,
@@ -109,7 +112,7 @@ impl Link {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let answer = super::within(ANSWER, ask(self.client(address))).await;
+        let answer = super::within(QUERY_TIMEOUT, ask(self.client(address))).await;
         answer.map(Response::into_inner).map_err(|status| {
             let named = self.redirect(address, &status).leader;
             (status, named)

@@ -1,6 +1,6 @@
-//! An agent's way to the fleet machine: proposals reach the leader, wherever it is.
+//! The agent's client for the replicated fleet state. It routes proposals, status reports and queries to the leader.
 //!
-//! A command is numbered once and may be offered many times: a duplicate gets the first reply. So whoever is unsure simply asks again.
+//! A command gets its sequence number once, and a duplicate gets the first reply, so retrying is always safe.
 
 use std::{
     error::Error as _,
@@ -30,51 +30,47 @@ use crate::{
     host_of, node_id,
 };
 
-/// Version of the envelope between agents.
+/// Version of the protocol between agents.
 pub(crate) const VERSION: u32 = 1;
 /// Metadata key with the address of the leader that the answering agent knows.
 pub(crate) const LEADER_KEY: &str = "deployinator-leader";
-/// Longest wait for one answer of the leader.
-const ANSWER: Duration = Duration::from_secs(3);
+/// Timeout of one call to the leader.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a member's word on who the members are counts. It says so every 2 s.
-const TOLD: Duration = Duration::from_secs(6);
+/// How long the member list from the followed member stays valid. It is sent every 2 s.
+const MEMBER_LIST_TTL: Duration = Duration::from_secs(6);
 
-/// Why a proposal was not answered. It may have been committed all the same.
+/// A proposal got no answer.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum LinkError {
-    /// There is no leader, or none that could be reached. Nobody has taken it.
-    #[error("propose to the fleet: no leader answered within {} s; last: {last}", .within.as_secs_f32())]
+    /// No leader could be reached, so the proposal was not accepted.
+    #[error("propose to the fleet: no leader answered within {} s; last error: {last}", .within.as_secs_f32())]
     NoLeader {
-        /// How long was tried.
         within: Duration,
-        /// What was heard last.
+        /// The last error.
         last: String,
     },
-    /// A leader may have taken it, and its answer was lost: it may be committed still, or never.
-    #[error("propose to the fleet: the leader's answer was lost; last: {last}")]
+    /// A leader may have accepted the proposal, but its answer was lost. It may or may not be committed.
+    #[error("propose to the fleet: the leader's answer was lost; last error: {last}")]
     AnswerLost {
-        /// What was heard last.
+        /// The last error.
         last: String,
     },
 }
 
-/// What leads from one agent to the others.
+/// The parts of the agent that a [`Link`] uses.
 #[derive(Clone)]
 pub(crate) struct LinkDeps {
-    /// Where this agent listens.
+    /// This agent's advertised address.
     pub(crate) me: SocketAddr,
-    /// Other agents.
     pub(crate) peers: Peers,
-    /// Connections to them.
     pub(crate) connections: Connections,
-    /// Who is told of a cluster that took the place of this one.
+    /// Notifies the forming driver when this cluster has been replaced.
     pub(crate) requests: mpsc::Sender<FormingRequest>,
-    /// What this agent knows while it leads.
     pub(crate) leadership: Leadership,
 }
 
-/// An agent's way to the fleet machine. Clones share it.
+/// The agent's client for the replicated fleet state. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Link {
     inner: Arc<Inner>,
@@ -87,27 +83,26 @@ struct Inner {
     cluster: ClusterId,
     node: Node<Fleet>,
     deps: LinkDeps,
-    /// Who took the last sighting, or whom it was taken for.
+    /// The leader that received the last status report, directly or through a relay.
     leader: Mutex<Option<SocketAddr>>,
-    /// The member that is followed, while it relays, and after it those that are asked when it does not answer.
+    /// The followed member, if it relays, and then the standby relays.
     relays: Mutex<Vec<SocketAddr>>,
-    /// The fleet is large, as that member said last.
+    /// Whether the fleet is large, as last reported by the followed member.
     is_large: AtomicBool,
-    /// The hosts of the members, as the one that is followed said last, and when.
-    told: Mutex<Option<(Instant, Vec<String>)>>,
-    /// Who is next, while this agent leads.
+    /// The member hosts as last reported by the followed member, and when.
+    reported_members: Mutex<Option<(Instant, Vec<String>)>>,
+    /// The hosts that get the next free slots, while this agent is the leader.
     successors: Mutex<model::planner::Successors>,
-    /// Held from the check of a ban to its commit: two bans that each pass could cost the majority together.
-    banning: tokio::sync::Mutex<()>,
+    /// Held from a ban's check to its commit: two bans that pass separately could together cost the majority.
+    ban_lock: tokio::sync::Mutex<()>,
 }
 
 impl Link {
-    /// What this run of the agent is called in what it proposes.
+    /// Identifies this run of the agent in its proposals.
     pub(crate) fn proposer(&self) -> &str {
         &self.inner.proposer
     }
 
-    /// The way of `host`, whose agent is run `proposer`.
     pub(crate) fn new(
         host: HostId,
         proposer: String,
@@ -127,14 +122,13 @@ impl Link {
                 leader: Mutex::default(),
                 relays: Mutex::default(),
                 is_large: AtomicBool::new(false),
-                told: Mutex::default(),
+                reported_members: Mutex::default(),
                 successors: Mutex::default(),
-                banning: tokio::sync::Mutex::default(),
+                ban_lock: tokio::sync::Mutex::default(),
             }),
         }
     }
 
-    /// This host.
     pub(crate) fn host(&self) -> &HostId {
         &self.inner.host
     }
@@ -145,43 +139,44 @@ impl Link {
         state.is_none_or(|state| node_id(&self.inner.host, state).is_ok_and(|theirs| theirs == node))
     }
 
-    /// The cluster.
     pub(crate) fn cluster(&self) -> &ClusterId {
         &self.inner.cluster
     }
 
-    /// This agent's Raft node.
     pub(crate) fn node(&self) -> &Node<Fleet> {
         &self.inner.node
     }
 
-    /// The addresses of the group's members that the local node knows.
+    /// The members' addresses, according to the local Raft node.
     pub(crate) fn group(&self) -> Vec<SocketAddr> {
         self.inner.node.status().borrow().members().into_values().collect()
     }
 
-    /// The hosts of the same members.
+    /// The members' hosts, according to the local Raft node.
     pub(crate) fn member_hosts(&self) -> Vec<HostId> {
         self.inner.node.status().borrow().members().keys().filter_map(|node| host_of(node.as_str())).collect()
     }
 
-    /// The member that this host follows has named the members' hosts. Older agents name none.
-    pub(crate) fn hear_of_members(&self, hosts: Vec<String>) {
-        *self.inner.told.lock().unwrap_or_else(PoisonError::into_inner) =
+    /// Records the member hosts that the followed member reported. Older agents report none.
+    pub(crate) fn set_reported_members(&self, hosts: Vec<String>) {
+        *self.inner.reported_members.lock().unwrap_or_else(PoisonError::into_inner) =
             (!hosts.is_empty()).then(|| (Instant::now(), hosts));
     }
 
-    /// The hosts of the members, if this agent is in touch with the group. Otherwise the group may have changed.
+    /// The members' hosts, or `None` if this agent has lost contact with the cluster and the membership may have
+    /// changed.
     pub(crate) fn sure_members(&self) -> Option<Vec<String>> {
-        let told = self.inner.told.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let mut hosts = told.filter(|(at, _)| at.elapsed() < TOLD).map(|(_, hosts)| hosts);
+        let reported_members =
+            self.inner.reported_members.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut hosts =
+            reported_members.filter(|(at, _)| at.elapsed() < MEMBER_LIST_TTL).map(|(_, hosts)| hosts);
         if self.is_member() {
             hosts.get_or_insert_default().extend(self.member_hosts().into_iter().map(String::from));
         }
         hosts
     }
 
-    /// Who may speak for the fleet: the members, and while this agent is out of touch with them any agent.
+    /// The agents trusted to answer for the fleet: the members, or any agent while this one has no contact with them.
     pub(crate) fn askable(&self) -> Vec<SocketAddr> {
         let members = self.peers().members();
         if members.is_empty() || self.sure_members().is_none() {
@@ -191,7 +186,6 @@ impl Link {
         }
     }
 
-    /// Connections to other agents.
     pub(crate) fn connections(&self) -> &Connections {
         &self.inner.deps.connections
     }
@@ -203,46 +197,45 @@ impl Link {
             .max_decoding_message_size(api::MESSAGE_LIMIT_BYTES)
     }
 
-    /// Other agents.
     pub(crate) fn peers(&self) -> &Peers {
         &self.inner.deps.peers
     }
 
-    /// Where this agent listens.
+    /// This agent's advertised address.
     pub(crate) fn me(&self) -> SocketAddr {
         self.inner.deps.me
     }
 
-    /// Whether this node has a part in the Raft group now, so that its replica is as good as any other.
+    /// Whether this node is an active Raft member, so that its replica is current.
     pub(crate) fn is_member(&self) -> bool {
         self.inner.node.takes_part()
     }
 
-    /// Whether this node has a replica, however old: it has a part in the group, or had one when it last heard of it.
+    /// Whether this node has a replica, possibly stale: it is a member according to the last membership it saw.
     pub(crate) fn has_replica(&self) -> bool {
-        let group = self.inner.node.status();
-        let group = group.borrow();
-        group.address(&group.node).is_some()
+        let status = self.inner.node.status();
+        let status = status.borrow();
+        status.address(&status.node).is_some()
     }
 
-    /// What follows from a call of `address` that has failed.
+    /// Handles a failed call to `address` and returns where to try next.
     pub(crate) fn redirect(&self, address: SocketAddr, status: &Status) -> Redirect {
         self.learn(status);
         if status.source().is_some() {
-            self.lose_relay(address);
+            self.drop_relay(address);
         }
         let named = status.metadata().get(LEADER_KEY).and_then(|value| value.to_str().ok()?.parse().ok());
         let leader = named.filter(|_| status.code() == Code::FailedPrecondition);
         Redirect { leader, why: format!("{address}: {}", status.message()), taken: may_be_taken(status) }
     }
 
-    /// Whoever is no member names those it knows: they are asked from now on as well.
+    /// Adds the members that a non-member names in its refusal to the known peers.
     ///
-    /// Whoever is of the cluster that took the place of this one says so: then this agent goes over.
+    /// If the refusal names a cluster that replaced this one, asks the forming driver to switch to it.
     pub(crate) fn learn(&self, refusal: &Status) {
-        if let Some(news) = Successor::of(refusal) {
-            // One that is not heard now is heard again.
-            let _ = self.inner.deps.requests.try_send(FormingRequest::Succeeded(news, None));
+        if let Some(successor) = Successor::of(refusal) {
+            // Safe to drop when the queue is full: the next refusal repeats it.
+            let _ = self.inner.deps.requests.try_send(FormingRequest::Succeeded(successor, None));
         }
         let named = refusal.metadata().get(MEMBERS_KEY).and_then(|value| value.to_str().ok());
         let addresses = named.into_iter().flat_map(|named| named.split(','));
@@ -254,19 +247,19 @@ impl Link {
         self.inner.node.status().borrow().role == Role::Leader
     }
 
-    /// Where the leader listens, as far as this agent knows: from its replica, or from the answer to the last sighting.
+    /// The leader's address, from the replica or from the answer to the last status report.
     pub(crate) fn leader(&self) -> Option<SocketAddr> {
         if self.is_member() {
-            let group = self.inner.node.status();
-            let group = group.borrow();
-            return group.leader.as_ref().and_then(|leader| group.address(leader));
+            let status = self.inner.node.status();
+            let status = status.borrow();
+            return status.leader.as_ref().and_then(|leader| status.address(leader));
         }
         let last = *self.inner.leader.lock().unwrap_or_else(PoisonError::into_inner);
         last.filter(|last| self.sure_members().is_none() || self.peers().members().contains(last))
     }
 }
 
-/// A call of another agent, in bounded time.
+/// Runs a call to another agent with a timeout.
 pub(crate) async fn within<T>(
     limit: Duration,
     call: impl Future<Output = Result<T, Status>>,
@@ -274,19 +267,19 @@ pub(crate) async fn within<T>(
     timeout(limit, call).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")))
 }
 
-/// Somebody else has to be asked.
+/// A failed attempt that should be retried at another agent.
 #[derive(Debug, Clone)]
 pub(crate) struct Redirect {
-    /// Where the leader listens, as far as was said.
+    /// The leader's address, if the agent named one.
     pub(crate) leader: Option<SocketAddr>,
-    /// Why not here.
+    /// The reason the attempt failed.
     pub(crate) why: String,
-    /// It may have been taken all the same: the answer is what is missing.
+    /// The proposal may have been accepted, with only the answer lost.
     pub(crate) taken: bool,
 }
 
 impl Redirect {
-    /// Nobody has taken it here.
+    /// A redirect for a proposal that was certainly not accepted.
     pub(crate) fn new(leader: Option<SocketAddr>, why: impl Into<String>) -> Self {
         Self { leader, why: why.into(), taken: false }
     }

@@ -1,4 +1,4 @@
-//! How a command is offered until the leader has answered.
+//! Submits commands to the leader, with redirects and retries.
 
 use std::{
     collections::BTreeSet,
@@ -17,36 +17,35 @@ use model::{
 use raft::ProposeError;
 use tokio::time::{Instant, sleep};
 
-use super::{ANSWER, Link, LinkError, Redirect, VERSION};
+use super::{CALL_TIMEOUT, Link, LinkError, Redirect, VERSION};
 use host::{clock, driver::Reporter};
 
-/// Pause before everybody is asked again.
-const PAUSE: Duration = Duration::from_millis(100);
-/// Longest wait for the answer of an agent that may not be the leader. Well below what keeps a grant fresh.
-const ONE_ANSWER: Duration = Duration::from_millis(800);
+/// Pause between rounds of attempts.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Timeout of a call to an agent that may not be the leader. Well below the time for which a grant stays fresh.
+const SEARCH_TIMEOUT: Duration = Duration::from_millis(800);
 
 impl Link {
-    /// Numbers a command. It may be submitted as often as it takes.
+    /// Gives `act` a sequence number. The command can then be submitted any number of times.
     pub(crate) fn command(&self, act: Act) -> Command {
-        // Whoever calls has been named at the door: what is left is this agent's own.
+        // The agent that was called has already set the caller of a client's request. Any other act is this agent's
+        // own.
         let act = act.asked_by(|| Caller::agent(&self.inner.host));
         let sequence = self.inner.sequence.fetch_add(1, Ordering::Relaxed);
         Command { proposer: self.inner.proposer.clone(), sequence, at: clock::wall(), act }
     }
 
-    /// Numbers and submits.
+    /// Creates a command for `act` and submits it.
     ///
-    /// # Errors
-    /// Nobody answered in time; it may be committed all the same.
+    /// After [`LinkError::AnswerLost`], the command may still be committed.
     pub(crate) async fn propose(&self, act: Act, within: Duration) -> Result<(Revision, Reply), LinkError> {
         let command = self.command(act);
         self.submit(&command, within).await
     }
 
-    /// Has the command committed, by whoever leads, trying until `within` has passed.
+    /// Submits `command` to the leader, retrying until it is committed or `within` has passed.
     ///
-    /// # Errors
-    /// Nobody answered in time; it may be committed all the same.
+    /// After [`LinkError::AnswerLost`], the command may still be committed.
     pub(crate) async fn submit(
         &self,
         command: &Command,
@@ -55,10 +54,9 @@ impl Link {
         self.submit_for(command, None, within).await
     }
 
-    /// The same for a command that carries out a signed call.
+    /// Like [`Self::submit`], with the warrant of the signed call that the command executes.
     ///
-    /// # Errors
-    /// Nobody answered in time; it may be committed all the same.
+    /// After [`LinkError::AnswerLost`], the command may still be committed.
     pub(crate) async fn submit_for(
         &self,
         command: &Command,
@@ -66,8 +64,8 @@ impl Link {
         within: Duration,
     ) -> Result<(Revision, Reply), LinkError> {
         let deadline = Instant::now() + within;
-        let (mut hint, mut hinted) = (None, None);
-        let (mut last, mut taken) = ("nobody was asked yet".to_owned(), false);
+        let (mut hint, mut last_hint) = (None, None);
+        let (mut last, mut taken) = ("no agent was tried".to_owned(), false);
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
@@ -78,8 +76,8 @@ impl Link {
                 });
             }
             let before = self.leader();
-            let redirect = match self.offer(command, warrant, hint.take(), left.min(ANSWER)).await {
-                // Another leader, with other roles in its file, may have taken it.
+            let redirect = match self.offer(command, warrant, hint.take(), left.min(CALL_TIMEOUT)).await {
+                // An earlier leader with different roles in its configuration may have accepted it.
                 Ok((_, Reply::Refused(Refusal::NotAllowed(last)))) if taken => {
                     return Err(LinkError::AnswerLost { last });
                 }
@@ -90,47 +88,48 @@ impl Link {
             last = redirect.why;
             match redirect.leader.filter(|leader| *leader != self.inner.deps.me) {
                 Some(leader) => {
-                    if hinted == Some(leader) {
-                        // It named another one, which names it again: an election is under way.
+                    if last_hint == Some(leader) {
+                        // The redirects form a loop, so an election is in progress.
                         self.pause(before, left).await;
                     }
-                    (hint, hinted) = (Some(leader), Some(leader));
+                    (hint, last_hint) = (Some(leader), Some(leader));
                 }
                 None => {
                     self.pause(before, left).await;
-                    self.back_off_with(command).await;
+                    self.back_off_if_report(command).await;
                 }
             }
         }
     }
 
-    /// Waits a little before everybody is asked again; no longer than until a member of the group hears of another leader than `before`.
+    /// Pauses before the next round. On a member, the pause ends as soon as a leader other than `before` is known.
     async fn pause(&self, before: Option<SocketAddr>, left: Duration) {
-        let mut group = self.inner.node.status();
+        let mut status = self.inner.node.status();
         let elected = async {
-            let heard = group.wait_for(|now| {
+            let new_leader = status.wait_for(|now| {
                 let leader = now.leader.as_ref().and_then(|leader| now.address(leader));
                 leader.is_some() && leader != before
             });
-            if heard.await.is_err() {
-                // A node that has stopped hears of nobody.
+            if new_leader.await.is_err() {
+                // A stopped node never learns of a new leader.
                 std::future::pending::<()>().await;
             }
         };
         tokio::select! {
-            () = sleep(PAUSE.min(left)) => (),
+            () = sleep(RETRY_PAUSE.min(left)) => (),
             () = elected, if self.is_member() => (),
         }
     }
 
-    /// Reports come from all hosts at once. What a person waits for does not.
-    async fn back_off_with(&self, command: &Command) {
+    /// Backs off only for reports, which all hosts send at once. Commands that a person waits for are not delayed.
+    async fn back_off_if_report(&self, command: &Command) {
         if matches!(command.act, Act::Report { .. }) {
             self.back_off().await;
         }
     }
 
-    /// One attempt: at the leader that was named, else a report at the member that relays, else here if this node is in the group, else at any agent.
+    /// Makes one attempt. In order of preference: the `named` leader, the relay (reports only), the local node if it is
+    /// a member, any other agent.
     async fn offer(
         &self,
         command: &Command,
@@ -145,7 +144,7 @@ impl Link {
         let mut last = Redirect::new(None, "no other agent is known");
         if self.is_member() {
             match self.offer_here(command, within).await {
-                // This node may have been left behind by its group, so that others are asked as well.
+                // The cluster may have dropped this node, so try other agents too.
                 Err(redirect) if redirect.leader.is_none() => last = redirect,
                 answer => return answer,
             }
@@ -156,10 +155,10 @@ impl Link {
         let others = others.filter(|address| *address != self.inner.deps.me && Some(*address) != known);
         for address in known.into_iter().chain(others) {
             let left = deadline.saturating_duration_since(Instant::now());
-            match self.offer_to(address, command, warrant, left.min(ONE_ANSWER)).await {
+            match self.offer_to(address, command, warrant, left.min(SEARCH_TIMEOUT)).await {
                 Err(redirect) if redirect.leader.is_none() && !left.is_zero() => {
                     last = Redirect { taken: last.taken || redirect.taken, ..redirect };
-                    self.back_off_with(command).await;
+                    self.back_off_if_report(command).await;
                 }
                 Err(redirect) => {
                     return Err(Redirect { taken: last.taken || redirect.taken, ..redirect });
@@ -170,7 +169,6 @@ impl Link {
         Err(last)
     }
 
-    /// The hosts that vote.
     pub(crate) fn voter_hosts(&self) -> BTreeSet<HostId> {
         self.inner
             .node
@@ -182,28 +180,27 @@ impl Link {
             .collect()
     }
 
-    /// Says who gets the slots that are freed through this node from now on.
-    pub(crate) fn name(&self, successors: Successors) {
+    /// Sets the hosts that get the slots freed by commands proposed through this node.
+    pub(crate) fn set_successors(&self, successors: Successors) {
         *self.inner.successors.lock().unwrap_or_else(PoisonError::into_inner) = successors;
     }
 
-    /// Offers a command to this node only, as the leader it may be.
+    /// Proposes a command on the local node only.
     ///
-    /// # Errors
-    /// It does not lead; who does, as far as it knows.
+    /// If this node is not the leader, the error names the leader, if known.
     pub(crate) async fn offer_here(
         &self,
         command: &Command,
         within: Duration,
     ) -> Result<(Revision, Reply), Redirect> {
-        let mut _turn = None;
+        let mut _ban_guard = None;
         if let Act::Ban { ban, .. } = &command.act {
-            _turn = Some(self.inner.banning.lock().await);
+            _ban_guard = Some(self.inner.ban_lock.lock().await);
             let fleet = self.inner.node.state().borrow().clone();
             if !self.inner.deps.leadership.is_now() {
                 return Err(Redirect::new(
                     self.leader().filter(|leader| *leader != self.me()),
-                    "this agent does not lead",
+                    "this agent is not the leader",
                 ));
             }
             if let Err(refusal) = self.inner.deps.leadership.check_ban(ban, &fleet, &self.voter_hosts()) {
@@ -239,7 +236,7 @@ impl Link {
         };
         let answer = super::within(within, self.client(address).propose(request)).await;
         let answer = answer.map_err(|status| self.redirect(address, &status))?.into_inner();
-        // It is committed, whatever was answered: a newer agent may use words that this one does not know.
+        // The command is committed even if the reply cannot be parsed: a newer agent may send unknown variants.
         let reply = serde_json::from_slice(&answer.reply)
             .map_err(|why| Redirect { taken: true, ..unreadable(why) })?;
         Ok((Revision(answer.revision), reply))
@@ -249,14 +246,14 @@ impl Link {
 #[ports::async_trait]
 impl Reporter for Link {
     async fn report(&self, service: ServiceName, report: Report) -> Answer {
-        // Numbered once, so that a duplicate gets the first reply.
+        // Create the command once, so that a retry gets the first reply.
         let command = self.command(Act::Report { host: self.host().clone(), service, report });
         loop {
             match self.submit(&command, Duration::from_secs(5)).await {
                 Ok((_, Reply::Refused(refusal))) => return Answer::Refused(refusal.to_string()),
                 Ok(_) => return Answer::Accepted,
                 Err(error) => {
-                    tracing::debug!(%error, "report waits");
+                    tracing::debug!(%error, "cannot submit the report; retrying");
                     sleep(Duration::from_millis(200)).await;
                 }
             }

@@ -1,30 +1,30 @@
-//! What a host looks like, told to whoever leads.
+//! Delivers this host's status reports to the leader.
 
 use std::{net::SocketAddr, sync::PoisonError, time::Duration};
 
 use api::v1::SightRequest;
 use tonic::Code;
 
-use super::{ANSWER, Link, Redirect, VERSION, within};
+use super::{CALL_TIMEOUT, Link, Redirect, VERSION, within};
 use crate::leader::HostProfile;
 
-/// Longest wait for a member that relays. It answers by itself, and another one must still be reached before the host counts as silent.
-const RELAY_ANSWER: Duration = Duration::from_secs(2);
-/// The same for each member that is asked in its place: two voters may be lost together.
-const STANDBY_ANSWER: Duration = Duration::from_secs(1);
+/// Timeout of a call to the relay. A relay answers without waiting for the leader, and there must be time to reach
+/// another one before the host counts as silent.
+const RELAY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout of a call to each standby relay. It is shorter because two voters may fail together.
+const STANDBY_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Link {
-    /// Tells the leader what this host looks like. A lost sighting is no harm: the next one is on its way.
+    /// Sends a status report to the leader. A lost report is harmless, as the next one follows soon.
     ///
-    /// # Errors
-    /// Nobody who was asked leads.
-    pub(crate) async fn sight(&self, sightings: &[u8], setup: &HostProfile) -> Result<(), Redirect> {
+    /// Fails if no leader was reached.
+    pub(crate) async fn send_status(&self, reports: &[u8], profile: &HostProfile) -> Result<(), Redirect> {
         let (mut tried, relays) = (None, self.relays().len());
         for _ in 0..relays {
-            // One that does not answer is lost. One that refuses stays, and the leader is asked.
+            // A relay that does not answer is dropped. One that refuses is kept, and the leader is tried instead.
             let Some(relay) = self.relay().filter(|relay| Some(*relay) != tried) else { break };
-            let limit = if tried.replace(relay).is_none() { RELAY_ANSWER } else { STANDBY_ANSWER };
-            if self.sight_at(relay, sightings, setup, limit).await.is_ok() {
+            let limit = if tried.replace(relay).is_none() { RELAY_TIMEOUT } else { STANDBY_TIMEOUT };
+            if self.send_status_to(relay, reports, profile, limit).await.is_ok() {
                 return Ok(());
             }
         }
@@ -33,10 +33,10 @@ impl Link {
         let others: Vec<SocketAddr> = if self.is_member() { Vec::new() } else { others.collect() };
         let mut last = Redirect::new(None, "no leader is known");
         for address in known.into_iter().chain(others).filter(|address| Some(*address) != tried) {
-            let answer = match self.sight_at(address, sightings, setup, ANSWER).await {
-                // Whoever does not lead names the one that does.
+            let answer = match self.send_status_to(address, reports, profile, CALL_TIMEOUT).await {
+                // An agent that is not the leader redirects to it.
                 Err(Redirect { leader: Some(leader), .. }) if leader != address => {
-                    self.sight_at(leader, sightings, setup, ANSWER).await
+                    self.send_status_to(leader, reports, profile, CALL_TIMEOUT).await
                 }
                 answer => answer,
             };
@@ -52,33 +52,33 @@ impl Link {
         Err(last)
     }
 
-    async fn sight_at(
+    async fn send_status_to(
         &self,
         address: SocketAddr,
-        sightings: &[u8],
-        setup: &HostProfile,
+        reports: &[u8],
+        profile: &HostProfile,
         limit: Duration,
     ) -> Result<(), Redirect> {
         let cluster = self.inner.cluster.to_string();
-        let sightings = sightings.to_vec();
+        let sightings = reports.to_vec();
         let millis = |expiry: Option<tls::Expiry>| expiry.map_or(0, |it| tls::wall_time(it.0).0);
         let request = SightRequest {
             version: VERSION,
             cluster,
             host: self.inner.host.to_string(),
             sightings,
-            roles: setup.roles.clone(),
-            notices: setup.notices.clone(),
+            roles: profile.roles.clone(),
+            notices: profile.notices.clone(),
             clock_ms: host::clock::wall().0,
             may_relay: true,
-            certificate_expires_ms: millis(setup.expiries.certificate),
-            ca_expires_ms: millis(setup.expiries.ca),
-            signed_services: setup.signed_services.iter().cloned().collect(),
+            certificate_expires_ms: millis(profile.expiries.certificate),
+            ca_expires_ms: millis(profile.expiries.ca),
+            signed_services: profile.signed_services.iter().cloned().collect(),
         };
         let answer = within(limit, self.client(address).sight(request)).await;
         let answer = answer.inspect_err(|status| {
             if status.code() == Code::DeadlineExceeded {
-                self.lose_relay(address);
+                self.drop_relay(address);
             }
         });
         let answer = answer.map_err(|status| self.redirect(address, &status))?.into_inner();

@@ -1,6 +1,7 @@
-//! The leader of a cluster that was rebuilt tells everybody who was in the old one.
+//! The leader of a recovered cluster announces it to all hosts of the old cluster.
 //!
-//! A host that asks is told as well, but a majority that was not lost after all asks nobody.
+//! A host that calls the new cluster learns of it from the refusal, but an old majority that is still running makes no
+//! such call.
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -16,10 +17,8 @@ use crate::{
     tasks::Periodic,
 };
 
-/// Longest wait for one answer.
-const ANSWER: Duration = Duration::from_millis(1200);
-/// Agents that are told at a time.
-const AT_A_TIME: usize = 32;
+const CALL_TIMEOUT: Duration = Duration::from_millis(1200);
+const MAX_CONCURRENT_CALLS: usize = 32;
 
 /// The leader's task that announces a recovered cluster to all hosts that it has no reports from.
 pub(crate) struct Announcement {
@@ -38,20 +37,25 @@ impl Periodic for Announcement {
             return Ok(());
         }
         let Some(view) = context.leadership.view() else { return Ok(()) };
-        let heard = |host| view.hosts.contains_key(host) && !view.silent.contains_key(host);
-        let known: BTreeSet<SocketAddr> =
-            fleet.present().filter(|(host, _)| heard(host)).map(|(_, record)| record.address).collect();
+        let is_reporting = |host| view.hosts.contains_key(host) && !view.silent.contains_key(host);
+        let known: BTreeSet<SocketAddr> = fleet
+            .present()
+            .filter(|(host, _)| is_reporting(host))
+            .map(|(_, record)| record.address)
+            .collect();
         let all = fleet.hosts.values().map(|record| record.address).chain(context.peers.all());
         let others: BTreeSet<SocketAddr> =
             all.filter(|address| !known.contains(address) && *address != link.me()).collect();
-        let Some(news) = news(context, link) else { return Ok(()) };
-        stream::iter(others).for_each_concurrent(AT_A_TIME, |address| tell(context, &news, address)).await;
+        let Some(request) = announcement(context, link) else { return Ok(()) };
+        stream::iter(others)
+            .for_each_concurrent(MAX_CONCURRENT_CALLS, |address| announce(context, &request, address))
+            .await;
         // Lost hosts never answer, so that is no failure.
         Ok(())
     }
 }
 
-fn news(context: &Context, link: &Link) -> Option<SucceedRequest> {
+fn announcement(context: &Context, link: &Link) -> Option<SucceedRequest> {
     let fleet = link.node().state().borrow().clone();
     let succession = Succession {
         cluster: link.cluster().clone(),
@@ -66,12 +70,14 @@ fn news(context: &Context, link: &Link) -> Option<SucceedRequest> {
     })
 }
 
-async fn tell(context: &Context, news: &SucceedRequest, address: SocketAddr) {
+async fn announce(context: &Context, request: &SucceedRequest, address: SocketAddr) {
     let mut client = AgentClient::new(context.connections.to(address));
-    match timeout(ANSWER, client.succeed(news.clone())).await {
-        Ok(Ok(answer)) if answer.get_ref().follows => info!(%address, "was told of this cluster"),
+    match timeout(CALL_TIMEOUT, client.succeed(request.clone())).await {
+        Ok(Ok(answer)) if answer.get_ref().follows => info!(%address, "announced this cluster to a host"),
         Ok(Ok(_)) => (),
-        Ok(Err(status)) => tracing::debug!(%address, status = status.message(), "tell of this cluster"),
+        Ok(Err(status)) => {
+            tracing::debug!(%address, status = status.message(), "cannot announce this cluster");
+        }
         Err(_) => tracing::debug!(%address, "no answer"),
     }
 }

@@ -1,9 +1,9 @@
-//! What is done about a cluster whose majority is lost: backups, the cluster that takes its place, and how everybody learns of that.
+//! Recovery from a lost majority: backups, building the replacement cluster, and announcing it to the hosts.
 //!
-//! Promise: a host is in one cluster at a time. It goes over in one step, written down before anything follows from it; then the agent begins
-//! again, as after a crash, and the services run on (P8). A host that went over never goes back.
+//! A host is in one cluster at a time. It switches in one step, which is saved before it takes effect. The agent then
+//! restarts as after a crash, and services keep running (P8). A host never switches back.
 //!
-//! Absent on purpose: evidence that the lost voters are gone. That is the word of the operator who asks.
+//! Recovery requires no proof that the lost voters are gone: the operator vouches for that.
 
 pub(crate) mod announce;
 pub(crate) mod backup;

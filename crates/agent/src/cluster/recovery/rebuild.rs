@@ -1,4 +1,5 @@
-//! Makes the cluster that takes the place of a lost one: this agent alone, with all that is known, and every fence raised.
+//! Builds the replacement for a lost cluster: this agent as the only voter, with all known state and every fence
+//! raised.
 
 use std::path::Path;
 
@@ -20,18 +21,15 @@ use super::{
 use crate::{context::Context, node_id, startup::state_dir::StateError};
 use host::{clock, ledger, state_file};
 
-/// Founds the cluster. The node of the old one must have stopped. Blocks while it writes.
-///
-/// # Errors
-/// See [`FoundError`].
+/// Creates the new cluster. The old cluster's node must be stopped. Does blocking I/O.
 pub(crate) fn found(context: &Context, record: &Record, founding: Founding) -> Result<Founded, FoundError> {
     founding.check(record)?;
     let Founding { from, backup, gives_way, closes: _, mut gone, by } = founding;
     let (settings, state) = (&context.settings, &context.state);
     let host = settings.agent.host.clone();
-    let mine = state.state().simple().to_string();
-    let node = node_id(&host, &mine).expect("a host name and a UUID make a valid node id");
-    let log = |source| FoundError::Log { cluster: from.clone(), source };
+    let own_state = state.state().simple().to_string();
+    let node = node_id(&host, &own_state).expect("a host name and a UUID make a valid node id");
+    let log_error = |source| FoundError::Log { cluster: from.clone(), source };
     let (mut fleet, last) = match backup {
         Some(Backup { about, mut fleet }) => {
             fleet.forget_keys();
@@ -47,44 +45,45 @@ pub(crate) fn found(context: &Context, record: &Record, founding: Founding) -> R
         }
         None => salvage(&state.raft(&from, !record.predecessors.is_empty()), &node, &from)?,
     };
-    // This host was another one then, if its disk is another one.
-    if fleet.hosts.get(&host).is_some_and(|known| known.state != mine) {
+    // With a different state directory, this host is not the one that the old cluster knew by this name.
+    if fleet.hosts.get(&host).is_some_and(|known| known.state != own_state) {
         gone.insert(host.clone());
     }
     let known = fleet.predecessors.iter().map(|known| known.cluster.clone());
-    let predecessors = chain(
+    let predecessors = deduplicate(
         known.chain(record.predecessors.iter().cloned()).chain([from.clone()]).chain(gives_way.clone()),
     );
-    // Nobody knows of fewer lives than these; the hosts tell of more when they enrol.
+    // There were at least this many recoveries. Hosts report higher counts when they enrol.
     let lives = Incarnation(u64::try_from(predecessors.len()).unwrap_or(u64::MAX));
     let load = |name| ledger::load(&state.place_of(name));
     let ledgers: Vec<Ledger> = settings.services.keys().map(load).collect::<Result<_, _>>()?;
     let obeyed = ledgers.iter().filter_map(Ledger::obeyed).max().unwrap_or_default();
     let newest = obeyed.max(fleet.incarnation);
     let newest = if newest.lives() < lives.lives() { lives } else { newest };
-    let word = Uuid::new_v4();
+    let nonce = Uuid::new_v4();
     let predecessor = |cluster| Predecessor { cluster, last, host: host.clone(), by: by.clone() };
     fleet.rebuild(Rebuilding {
         from: predecessor(from.clone()),
         newest,
-        drawn: word.as_fields().0,
+        drawn: nonce.as_fields().0,
         gone,
         at: clock::wall(),
     });
-    // A cluster of empty disks that gives way: whoever is in it is to hear of this one too.
+    // If a cluster formed from empty disks is superseded, its hosts must learn of the new one too.
     fleet.predecessors.extend(gives_way.map(predecessor));
 
-    let cluster: ClusterId = format!("r{}-{}", fleet.incarnation.lives(), word.simple())
+    let cluster: ClusterId = format!("r{}-{}", fleet.incarnation.lives(), nonce.simple())
         .parse()
         .expect("a number and a UUID make a valid name");
     let dir = state.make_raft(&cluster)?;
-    raft::found(&dir, &node, settings.agent.advertise, &cluster, fleet.revision, &fleet).map_err(log)?;
-    // The log was begun in a fresh directory.
-    let unnamed = |source| FoundError::Place(StateError::NotWritable { path: dir.clone(), source });
-    durable::sync_parent(&dir).map_err(unnamed)?;
+    raft::found(&dir, &node, settings.agent.advertise, &cluster, fleet.revision, &fleet)
+        .map_err(log_error)?;
+    // The log's directory is new, so its entry must be synced too.
+    let sync_error = |source| FoundError::Place(StateError::NotWritable { path: dir.clone(), source });
+    durable::sync_parent(&dir).map_err(sync_error)?;
     // From here on this host is in the new cluster.
-    let over = record.gone_over(Succession { cluster: cluster.clone(), predecessors });
-    state_file::write(&state.forming(), &over).map_err(FoundError::Record)?;
+    let switched = record.gone_over(Succession { cluster: cluster.clone(), predecessors });
+    state_file::write(&state.forming(), &switched).map_err(FoundError::Record)?;
     Ok(Founded { cluster, last })
 }
 
@@ -95,13 +94,13 @@ fn salvage(dir: &Path, node: &NodeId, from: &ClusterId) -> Result<(Fleet, Revisi
     Ok((salvaged.machine, salvaged.held.revision))
 }
 
-/// One after the other, each once.
-fn chain(clusters: impl IntoIterator<Item = ClusterId>) -> Vec<ClusterId> {
-    let mut chain = Vec::new();
+/// Removes duplicates and keeps the order.
+fn deduplicate(clusters: impl IntoIterator<Item = ClusterId>) -> Vec<ClusterId> {
+    let mut unique = Vec::new();
     for cluster in clusters {
-        if !chain.contains(&cluster) {
-            chain.push(cluster);
+        if !unique.contains(&cluster) {
+            unique.push(cluster);
         }
     }
-    chain
+    unique
 }

@@ -1,4 +1,4 @@
-//! Asks agents what they hold of a cluster's log.
+//! Asks agents how much of a cluster's log they have.
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
@@ -15,29 +15,22 @@ use crate::{
     context::{Context, Membership},
 };
 
-/// Longest wait for one answer.
-const ANSWER: Duration = Duration::from_millis(1200);
-/// Agents that are asked at a time.
-const AT_A_TIME: usize = 64;
-/// Most agents that one that starts asks whether its cluster was rebuilt.
-const ASKED_AT_START: usize = 16;
+const CALL_TIMEOUT: Duration = Duration::from_millis(1200);
+const MAX_CONCURRENT_CALLS: usize = 64;
+/// Maximum number of agents that a starting agent asks whether its cluster was recovered.
+const MAX_PEERS_AT_START: usize = 16;
 
-/// What an agent said.
+/// An agent's answer to the survey.
 #[derive(Debug, Clone)]
 pub(crate) enum Said {
-    /// What it holds.
-    Holds {
-        /// Where it listens.
-        address: SocketAddr,
-        /// What it holds.
-        holds: HoldsResponse,
-    },
-    /// The cluster was rebuilt already.
+    /// The state of the agent's log.
+    Holds { address: SocketAddr, holds: HoldsResponse },
+    /// The cluster has already been recovered.
     Succeeded(Successor),
 }
 
-/// Asks all of these agents what they hold of `cluster`. Who does not answer, or is of another cluster, is not among the answers. Whoever knows
-/// that this agent's own cluster was rebuilt is believed.
+/// Surveys the agents at `addresses`, omitting those that do not answer or belong to another cluster. Passes any
+/// reported recovery on to the forming driver.
 pub(crate) async fn ask(
     context: &Context,
     cluster: &ClusterId,
@@ -45,17 +38,18 @@ pub(crate) async fn ask(
 ) -> Vec<Said> {
     let asked = stream::iter(addresses)
         .map(|address| ask_one(context, cluster, address, context.connections.to(address)));
-    let said: Vec<Said> = asked.buffer_unordered(AT_A_TIME).filter_map(async |said| said).collect().await;
-    for said in &said {
-        if let Said::Succeeded(news) = said {
-            // One that is not heard now is heard again.
-            let _ = context.requests.try_send(FormingRequest::Succeeded(news.clone(), None));
+    let answers: Vec<Said> =
+        asked.buffer_unordered(MAX_CONCURRENT_CALLS).filter_map(async |answer| answer).collect().await;
+    for answer in &answers {
+        if let Said::Succeeded(successor) = answer {
+            // Safe to drop when the queue is full: the announcement is repeated.
+            let _ = context.requests.try_send(FormingRequest::Succeeded(successor.clone(), None));
         }
     }
-    said
+    answers
 }
 
-/// Asks one agent, and draws no conclusion.
+/// Asks one agent without acting on the answer.
 pub(super) async fn ask_one(
     context: &Context,
     cluster: &ClusterId,
@@ -67,38 +61,38 @@ pub(super) async fn ask_one(
         cluster: cluster.to_string(),
         name: context.settings.cluster.name.to_string(),
     };
-    match timeout(ANSWER, AgentClient::new(channel).holds(question)).await.ok()? {
+    match timeout(CALL_TIMEOUT, AgentClient::new(channel).holds(question)).await.ok()? {
         Ok(holds) => Some(Said::Holds { address, holds: holds.into_inner() }),
         Err(refusal) => Successor::of(&refusal).map(Said::Succeeded),
     }
 }
 
-/// Asks some of the others whether this agent's cluster was rebuilt while it was away.
+/// Asks a few peers whether this agent's cluster was recovered while it was down.
 pub(crate) async fn at_start(context: &Context, cluster: &ClusterId) {
     let me = context.settings.agent.advertise;
-    let others = context.peers.all().into_iter().filter(|address| *address != me).take(ASKED_AT_START);
+    let others = context.peers.all().into_iter().filter(|address| *address != me).take(MAX_PEERS_AT_START);
     ask(context, cluster, others.collect()).await;
 }
 
-/// What this agent holds itself.
+/// This agent's own answer to the survey.
 pub(crate) fn here(membership: &Membership) -> HoldsResponse {
     let node = membership.link.node();
-    let group = node.status().borrow().clone();
-    let held = node.held().filter(|_| group.role != Role::Stopped && membership.link.has_replica());
+    let status = node.status().borrow().clone();
+    let held = node.held().filter(|_| status.role != Role::Stopped && membership.link.has_replica());
     HoldsResponse {
         host: membership.link.host().to_string(),
         cluster: membership.link.cluster().to_string(),
         holds: held.is_some(),
         term: held.map(|held| held.term).unwrap_or_default(),
         revision: held.map(|held| held.revision.0).unwrap_or_default(),
-        acknowledged: group.last_applied.map(|revision| revision.0).unwrap_or_default(),
-        voters: group
+        acknowledged: status.last_applied.map(|revision| revision.0).unwrap_or_default(),
+        voters: status
             .voters
             .iter()
             .map(|(node, address)| HeldVoter { node: node.to_string(), address: address.to_string() })
             .collect(),
-        node: group.node.to_string(),
-        quorums: group
+        node: status.node.to_string(),
+        quorums: status
             .quorums
             .iter()
             .map(|set| VoterSet { nodes: set.iter().map(ToString::to_string).collect() })
@@ -106,17 +100,18 @@ pub(crate) fn here(membership: &Membership) -> HoldsResponse {
     }
 }
 
-/// The first of those that answer who could be elected by the others that answer, as Raft would: by a majority of each set of voters that it
-/// knows of, of nodes that hold no more than it does. Names are no evidence: a host that lost its disk has another node.
-pub(crate) fn electable(heard: &[HoldsResponse]) -> Option<&HoldsResponse> {
+/// The first responder that the responders could elect under Raft's rules: in each voter set that it knows, a majority
+/// must have a log no newer than its own. Compares node ids, not host names, because a host that lost its disk is a new
+/// node.
+pub(crate) fn electable(responses: &[HoldsResponse]) -> Option<&HoldsResponse> {
     let held = |it: &HoldsResponse| (it.term, it.revision);
-    let votes = |for_whom: &HoldsResponse, set: &VoterSet| {
-        let would = |node: &&String| {
-            heard.iter().any(|it| it.holds && it.node == **node && held(it) <= held(for_whom))
+    let votes = |candidate: &HoldsResponse, set: &VoterSet| {
+        let would_vote = |node: &&String| {
+            responses.iter().any(|it| it.holds && it.node == **node && held(it) <= held(candidate))
         };
-        set.nodes.len() < 2 * set.nodes.iter().filter(would).count()
+        set.nodes.len() < 2 * set.nodes.iter().filter(would_vote).count()
     };
-    heard.iter().find(|it| {
+    responses.iter().find(|it| {
         let is_voter = it.quorums.iter().any(|set| set.nodes.contains(&it.node));
         it.holds && is_voter && it.quorums.iter().all(|set| votes(it, set))
     })
@@ -126,7 +121,7 @@ pub(crate) fn electable(heard: &[HoldsResponse]) -> Option<&HoldsResponse> {
 mod tests {
     use super::*;
 
-    /// One that holds so much and knows these sets of voters.
+    /// The answer of a node with a log up to `revision` and these voter sets.
     fn holds(node: &str, revision: u64, sets: &[&str]) -> HoldsResponse {
         let set = |nodes: &&str| VoterSet { nodes: nodes.split_whitespace().map(str::to_owned).collect() };
         let quorums = sets.iter().map(set).collect();
@@ -134,26 +129,26 @@ mod tests {
     }
 
     #[test]
-    fn a_quorum_lives_when_somebody_could_be_elected_by_those_that_answer() {
-        let elected = |heard: &[HoldsResponse]| electable(heard).map(|it| it.node.clone());
+    fn a_quorum_exists_if_the_responders_could_elect_a_leader() {
+        let elected = |responses: &[HoldsResponse]| electable(responses).map(|it| it.node.clone());
         let three = ["a b c"];
         assert_eq!(elected(&[holds("a", 5, &three), holds("b", 4, &three)]).as_deref(), Some("a"));
         assert_eq!(elected(&[holds("a", 5, &three)]), None);
         assert_eq!(elected(&[]), None);
-        // While the voters change, both sets count: half of all that are named are enough of them here,
+        // During a membership change both sets count. Here, half of all nodes form a majority of each set.
         let joint = ["a b c", "a b d"];
         assert_eq!(elected(&[holds("a", 5, &joint), holds("b", 5, &joint)]).as_deref(), Some("a"));
-        // and most of all that are named are not enough there.
+        // Here, most of the nodes answer, but they are not a majority of the second set.
         let apart = ["a b c", "c d e"];
         assert_eq!(elected(&[holds("a", 5, &apart), holds("b", 5, &apart), holds("d", 5, &apart)]), None);
-        // What only one holds of a change binds nobody who has not seen it.
+        // A change that only one node has does not bind the nodes that have not seen it.
         let begun = ["a b c", "a d e"];
         let rest = [holds("a", 6, &begun), holds("b", 5, &three), holds("c", 5, &three)];
         assert_eq!(elected(&rest).as_deref(), Some("b"));
-        // Who is far behind knows of voters that are none any more: they hold more, and do not elect it.
+        // A node that is far behind lists former voters. Their logs are newer, so they do not elect it.
         let behind = [holds("a", 1, &three), holds("b", 9, &["b d e"]), holds("c", 9, &["b d e"])];
         assert_eq!(elected(&behind), None);
-        // Another disk under the same name is another node, and who holds nothing elects nobody.
+        // A host with a new disk is a new node, and a node without a log cannot vote.
         let empty = HoldsResponse { holds: false, ..holds("b", 0, &three) };
         assert_eq!(elected(&[holds("a", 5, &three), empty]), None);
     }

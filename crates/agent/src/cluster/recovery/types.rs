@@ -1,4 +1,4 @@
-//! What takes the place of a lost cluster: what is asked for, what came of it, and why it may not be.
+//! The request, result and errors of a cluster recovery.
 
 use std::collections::BTreeSet;
 
@@ -9,28 +9,28 @@ use super::backup::Backup;
 use crate::startup::state_dir::StateError;
 use host::state_file::FileError;
 
-/// What is to be founded.
+/// A request to recover a lost cluster.
 #[derive(Debug)]
 pub(crate) struct Founding {
-    /// The cluster that is lost.
+    /// The lost cluster.
     pub(crate) from: ClusterId,
-    /// What it is rebuilt from; this agent's own log when there is none.
+    /// The backup to restore. `None` uses this agent's own log.
     pub(crate) backup: Option<Backup>,
-    /// The other cluster that this host is in.
+    /// Another cluster that this host is in, which the recovered one supersedes.
     pub(crate) gives_way: Option<ClusterId>,
-    /// Whether that one is to be closed first; it is lost too otherwise.
+    /// Whether the superseded cluster must be closed first. If not, it is lost too.
     pub(crate) closes: bool,
     /// Hosts whose disks are gone.
     pub(crate) gone: BTreeSet<HostId>,
-    /// Who asks, and why.
+    /// The operator and the reason.
     pub(crate) by: Operator,
 }
 
 impl Founding {
-    /// Whether a host that has written this down may found it: whatever it is in was looked at before.
+    /// Checks that this host's forming record still matches what the request was validated against.
     ///
-    /// # Errors
-    /// It has come into another cluster since, or has agreed to form one, which the others may do without it.
+    /// Fails if the host has since joined another cluster, or has agreed to form one, which the others may complete
+    /// without it.
     pub(crate) fn check(&self, record: &Record) -> Result<(), FoundError> {
         if let Some(roster) = record.bound() {
             return Err(FoundError::Forms { from: self.from.clone(), cluster: roster.cluster.clone() });
@@ -42,65 +42,48 @@ impl Founding {
     }
 }
 
-/// What was founded.
+/// The result of a recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Founded {
-    /// The new cluster.
     pub(crate) cluster: ClusterId,
-    /// The last revision of the old one that it has.
+    /// The last revision of the old cluster that the new one includes.
     pub(crate) last: Revision,
 }
 
-/// Why it was not founded. Nothing has changed then.
+/// A failed recovery. Nothing has changed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FoundError {
-    /// The old log, or the new one.
+    /// The old log could not be read, or the new one could not be written.
     #[error("rebuild cluster {cluster}")]
-    Log {
-        /// The lost cluster.
-        cluster: ClusterId,
-        /// Why.
-        source: OpenError,
-    },
-    /// There is no log.
-    #[error("rebuild cluster {cluster}: this agent holds nothing of its log")]
-    Nothing {
-        /// The lost cluster.
-        cluster: ClusterId,
-    },
-    /// This host has agreed to form a cluster: the others may do so without asking it again.
-    #[error("rebuild cluster {from}: this host has agreed to form another one, {cluster}")]
+    Log { cluster: ClusterId, source: OpenError },
+    #[error("rebuild cluster {cluster}: this agent has no copy of its log")]
+    Nothing { cluster: ClusterId },
+    /// This host has agreed to form a cluster, which the others may complete without asking it again.
+    #[error("rebuild cluster {from}: this host has agreed to form another cluster, {cluster}")]
     Forms {
-        /// The lost cluster.
         from: ClusterId,
-        /// The one that is being formed.
+        /// The cluster that is being formed.
         cluster: ClusterId,
     },
-    /// What was looked at is so no more.
-    #[error("rebuild cluster {from}: meanwhile this host has come into another cluster")]
-    Elsewhere {
-        /// The lost cluster.
-        from: ClusterId,
-    },
-    /// The directory of the new log.
-    #[error("make a place for the new log")]
+    /// This host's cluster changed after the request was validated.
+    #[error("rebuild cluster {from}: this host has joined another cluster in the meantime")]
+    Elsewhere { from: ClusterId },
+    #[error("create the directory for the new log")]
     Place(#[from] StateError),
-    /// That this host has gone over.
-    #[error("write down that this host has gone over")]
+    #[error("record this host's switch to the new cluster")]
     Record(#[source] FileError),
-    /// What this host has obeyed.
-    #[error("read what this host has obeyed")]
+    #[error("read the ledgers of this host's services")]
     Ledger(#[from] FileError),
 }
 
 impl FoundError {
-    /// What the asker can do about it, where it is no fault.
+    /// Advice for the operator, unless the error is an internal failure.
     pub(crate) fn next(&self) -> Option<&'static str> {
         match self {
             Self::Forms { .. } => Some(
-                "wait until that has formed, as `deployinator status` tells, and ask the same again: it gives way then; if it waits for a host that never comes, `deployinator cluster bootstrap --without HOST --reason WHY` forms it without that one",
+                "wait until `deployinator status` shows that this cluster has formed, then run the command again to supersede it; if it is waiting for a host that is permanently gone, `deployinator cluster bootstrap --without HOST --reason WHY` forms it without that host",
             ),
-            Self::Elsewhere { .. } => Some("ask the same again: this agent looks again then"),
+            Self::Elsewhere { .. } => Some("run the command again"),
             Self::Log { .. } | Self::Nothing { .. } | Self::Place(_) | Self::Record(_) | Self::Ledger(_) => {
                 None
             }
@@ -124,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_has_agreed_to_form_a_cluster_or_came_into_one_meanwhile_rebuilds_none() {
+    fn a_host_that_is_forming_or_has_joined_another_cluster_cannot_recover() {
         let founding = |gives_way: Option<&str>| Founding {
             from: "c1".parse().unwrap(),
             backup: None,
@@ -135,19 +118,22 @@ mod tests {
         };
         let member = |cluster: &str| record(FormingState::Member { cluster: cluster.parse().unwrap() });
         for standing in [FormingState::Agreed(roster()), FormingState::Withdrawn(roster())] {
-            let no = founding(None).check(&record(standing)).unwrap_err();
-            assert!(no.to_string().contains("agreed to form another one, c9"), "{no}");
-            assert!(no.next().is_some_and(|next| next.contains("cluster bootstrap --without HOST")), "{no}");
+            let error = founding(None).check(&record(standing)).unwrap_err();
+            assert!(error.to_string().contains("agreed to form another cluster, c9"), "{error}");
+            assert!(
+                error.next().is_some_and(|next| next.contains("cluster bootstrap --without HOST")),
+                "{error}"
+            );
         }
-        for (looked_at, now) in [(None, member("c9")), (Some("c9"), member("c8")), (Some("c9"), member("c1"))]
+        for (expected, now) in [(None, member("c9")), (Some("c9"), member("c8")), (Some("c9"), member("c1"))]
         {
-            let no = founding(looked_at).check(&now).unwrap_err();
-            assert!(matches!(no, FoundError::Elsewhere { .. }), "{no}");
+            let error = founding(expected).check(&now).unwrap_err();
+            assert!(matches!(error, FoundError::Elsewhere { .. }), "{error}");
         }
-        for (looked_at, now) in
+        for (expected, now) in
             [(None, record(FormingState::Free)), (None, member("c1")), (Some("c9"), member("c9"))]
         {
-            founding(looked_at).check(&now).unwrap();
+            founding(expected).check(&now).unwrap();
         }
     }
 }

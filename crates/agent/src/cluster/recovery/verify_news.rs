@@ -1,7 +1,7 @@
-//! Whether news of a recovery is believed. Any host could make it up, and would then lead the whole fleet.
+//! Verifies the announcement of a recovery. Any host could forge one, and would then lead the whole fleet.
 //!
-//! While a majority of the old voters answers, it takes the word of a member, or of two hosts. Without such a majority one host's word has to do: that
-//! is what a recovery from a backup looks like.
+//! While a majority of the old voters answers, a member or two hosts must confirm it. Without such a majority one host
+//! is enough, because that is the situation after a recovery from a backup.
 
 use std::{collections::BTreeSet, net::SocketAddr};
 
@@ -19,16 +19,20 @@ use super::{
 };
 use crate::context::{Context, Membership};
 
-/// So many hosts are asked whether they are in the new cluster.
-const WITNESSES: usize = 8;
+/// Maximum number of hosts that are asked whether they are in the new cluster.
+const MAX_WITNESSES: usize = 8;
 
-/// Whether this host stays where it is for now.
-pub(crate) async fn is_doubtful(context: &Context, membership: &Membership, news: &Successor) -> bool {
+/// Whether the announcement lacks confirmation, so that this host must not switch yet.
+pub(crate) async fn is_unconfirmed(
+    context: &Context,
+    membership: &Membership,
+    successor: &Successor,
+) -> bool {
     if context.trust.is_none() || membership.link.node().state().borrow().gives_way.is_some() {
         return false;
     }
-    let new = &news.succession.cluster;
-    // A former voter's replica has the group of long ago.
+    let new = &successor.succession.cluster;
+    // A former voter's replica has an outdated membership.
     let members = if membership.link.is_member() {
         membership.link.group()
     } else {
@@ -38,29 +42,31 @@ pub(crate) async fn is_doubtful(context: &Context, membership: &Membership, news
     let asked = members.map(|address| {
         survey::ask_one(context, membership.link.cluster(), address, context.connections.to(address))
     });
-    let mut heard = vec![survey::here(membership)];
+    let mut logs = vec![survey::here(membership)];
     let mut answers = asked.collect::<FuturesUnordered<_>>().filter_map(ready);
-    while let Some(said) = answers.next().await {
-        match said {
+    while let Some(answer) = answers.next().await {
+        match answer {
             Said::Succeeded(theirs) if theirs.succession.cluster == *new => return false,
             Said::Succeeded(_) => (),
-            Said::Holds { holds, .. } => heard.push(holds),
+            Said::Holds { holds, .. } => logs.push(holds),
         }
     }
-    // Voters can be kept from taking new connections, but not from using their open ones.
-    if survey::electable(&heard).is_none() && membership.link.sure_members().is_none() {
+    // An attacker can keep voters from accepting new connections, but not from using their open ones.
+    if survey::electable(&logs).is_none() && membership.link.sure_members().is_none() {
         return false;
     }
-    // A cluster of two has one member. The news is repeated, so its other host is drawn sooner or later.
+    // A cluster of two hosts has one member. The announcement is repeated, so the random sample eventually includes the
+    // other host.
     let mut others = context.peers.all();
-    others.retain(|address| !news.members.contains(address));
+    others.retain(|address| !successor.members.contains(address));
     others.shuffle(&mut rand::rng());
-    let asked = news.members.iter().chain(&others).take(WITNESSES);
+    let asked = successor.members.iter().chain(&others).take(MAX_WITNESSES);
     let witnesses = join_all(asked.map(|address| witness(context, new, *address))).await;
     witnesses.into_iter().flatten().collect::<BTreeSet<_>>().len() < 2
 }
 
-/// The host at this address, if it is in that cluster. It is asked twice: TLS checks the name that it gave the first time.
+/// The name of the host at `address`, if it is in `cluster`. Asks twice, so that TLS verifies the name from the first
+/// answer.
 async fn witness(context: &Context, cluster: &ClusterId, address: SocketAddr) -> Option<String> {
     let ask = |host| {
         survey::ask_one(
@@ -71,7 +77,7 @@ async fn witness(context: &Context, cluster: &ClusterId, address: SocketAddr) ->
         )
     };
     let Said::Holds { holds, .. } = ask(None).await? else { return None };
-    let again = ask(Some(holds.host.parse::<HostId>().ok()?)).await?;
-    // Names in certificates know no case.
-    matches!(again, Said::Holds { .. }).then(|| holds.host.to_ascii_lowercase())
+    let verified = ask(Some(holds.host.parse::<HostId>().ok()?)).await?;
+    // Names in certificates are case-insensitive.
+    matches!(verified, Said::Holds { .. }).then(|| holds.host.to_ascii_lowercase())
 }

@@ -1,7 +1,7 @@
-//! Reads the channels, where CI leaves word of what it has released, and pushes what is new there.
+//! Polls the release channels, where CI publishes its latest release, and pushes new releases.
 //!
-//! Promise: what a channel says is pushed once, whoever leads; whether it is new is decided by the fleet machine. A channel that cannot be read
-//! disturbs nothing.
+//! Each pointer is pushed once, even across leader changes, because the fleet machine decides whether it is new. An
+//! unreadable channel affects nothing else.
 
 mod poller;
 
@@ -25,22 +25,22 @@ use self::poller::ChannelPoller;
 use super::Leadership;
 use crate::{cluster::link::Link, context::Context};
 
-/// Longest wait for the hosts that a new cluster is made of, before the first release is pushed to those that are there.
-const ALL_THERE: Duration = Duration::from_secs(10);
-/// Least time between two looks at who declares which channel.
-const SETTLING: Duration = Duration::from_millis(500);
+/// How long to wait for a new cluster's hosts to enrol before pushing the first release to those that have.
+const ENROLMENT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Minimum time between two scans of the declared channels.
+const MIN_SCAN_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The start of the name of each poller's task.
+/// The prefix of each poller's task name.
 pub(crate) const TASK_PREFIX: &str = "channel of ";
 
-/// Follows what the hosts declare, for as long as this node leads.
-pub(super) async fn keep(link: &Link, leadership: &Leadership, deps: &Arc<Context>) {
+/// Runs a poller for each declared channel while this node is the leader.
+pub(super) async fn run(link: &Link, leadership: &Leadership, context: &Arc<Context>) {
     let mut state = link.node().state();
-    all_there(&mut state, deps.configuration.settings().cluster.bootstrap_expect).await;
-    let mut reloads = deps.configuration.reloads();
+    wait_for_hosts(&mut state, context.configuration.settings().cluster.bootstrap_expect).await;
+    let mut reloads = context.configuration.reloads();
     let mut tasks = JoinSet::new();
-    let mut following: BTreeMap<ServiceName, (String, Duration, AbortHandle)> = BTreeMap::new();
-    let (mut differing, mut doubted) = (BTreeSet::new(), BTreeSet::new());
+    let mut pollers: BTreeMap<ServiceName, (String, Duration, AbortHandle)> = BTreeMap::new();
+    let (mut differing, mut untrusted) = (BTreeSet::new(), BTreeSet::new());
     loop {
         let fleet = state.borrow_and_update().clone();
         let mut declared = BTreeMap::new();
@@ -49,78 +49,80 @@ pub(super) async fn keep(link: &Link, leadership: &Leadership, deps: &Arc<Contex
             let differs = 1 < channels(&fleet, service).len();
             if differs && differing.insert(service.clone()) {
                 let channel = url.as_deref().unwrap_or("none");
-                warn!(%service, channel, "hosts declare different channels, or some declare none: what most of them say is followed");
+                warn!(%service, channel, "hosts declare different channels, or some declare none: using the most common declaration");
             } else if !differs {
                 differing.remove(service);
             }
-            let has_tls = deps.configuration.settings().transport.tls.is_some();
+            let has_tls = context.configuration.settings().transport.tls.is_some();
             if has_tls
-                && url.as_ref().is_some_and(|url| is_doubtful(&fleet, service, url, &link.member_hosts()))
+                && url.as_ref().is_some_and(|url| is_untrusted(&fleet, service, url, &link.member_hosts()))
             {
-                doubted.insert(service.clone());
+                untrusted.insert(service.clone());
                 continue;
             }
-            if doubted.remove(service) {
-                leadership.read(service, None);
+            if untrusted.remove(service) {
+                leadership.set_channel_error(service, None);
             }
             declared.extend(url.map(|url| (service.clone(), url)));
         }
         drop(fleet);
-        following.retain(|service, (url, interval, task)| {
-            let goes_on = declared.get(service) == Some(url)
-                && *interval == poll(&deps.configuration.settings(), service, url);
-            if !goes_on {
+        pollers.retain(|service, (url, interval, task)| {
+            let is_unchanged = declared.get(service) == Some(url)
+                && *interval == poll_interval(&context.configuration.settings(), service, url);
+            if !is_unchanged {
                 task.abort();
-                leadership.read(service, None);
+                leadership.set_channel_error(service, None);
             }
-            goes_on
+            is_unchanged
         });
-        for service in &doubted {
-            let why = "only one host declares it, which does not vote: declare it on all hosts of the service, with s3:// or https://";
-            leadership.read(service, Some(why.into()));
+        for service in &untrusted {
+            let why = "only one host declares it, and that host is not a voter: declare it on all hosts of the service, with s3:// or https://";
+            leadership.set_channel_error(service, Some(why.into()));
         }
         for (service, url) in declared {
-            following.entry(service).or_insert_with_key(|service| {
-                let poll = poll(&deps.configuration.settings(), service, &url);
-                let follower = ChannelPoller::new(
+            pollers.entry(service).or_insert_with_key(|service| {
+                let poll = poll_interval(&context.configuration.settings(), service, &url);
+                let poller = ChannelPoller::new(
                     link.clone(),
                     leadership.clone(),
-                    deps.clone(),
+                    context.clone(),
                     service.clone(),
                     &url,
                     poll,
                 );
                 let name = format!("{TASK_PREFIX}{service}");
-                (url, poll, tasks.spawn(deps.tasks.run(name, |task| follower.run(task))))
+                (url, poll, tasks.spawn(context.tasks.run(name, |task| poller.run(task))))
             });
         }
-        sleep(SETTLING).await;
+        sleep(MIN_SCAN_INTERVAL).await;
         tokio::select! {
-                    changed = state.changed() => if changed.is_err() { return },
-                    Ok(()) = reloads.changed() => (),
-                    Some(_) = tasks.join_next() => (),
+            changed = state.changed() => if changed.is_err() { return },
+            Ok(()) = reloads.changed() => (),
+            Some(_) = tasks.join_next() => (),
         }
     }
 }
 
-/// Waits until the hosts that a cluster is made of are there, so that the first release goes to all of them; where something was rolled out
-/// before, it is not the first.
-async fn all_there(state: &mut watch::Receiver<Arc<Fleet>>, expected: usize) {
-    let there = |fleet: &Arc<Fleet>| {
+/// Waits for a new cluster's hosts to enrol, so that the first release goes to all of them. Returns immediately if
+/// there has been a rollout before.
+async fn wait_for_hosts(state: &mut watch::Receiver<Arc<Fleet>>, expected: usize) {
+    let is_ready = |fleet: &Arc<Fleet>| {
         let rolled_out = fleet.services.values().any(|service| !service.rollouts.is_empty());
         rolled_out || expected <= fleet.present().count()
     };
-    let _ = timeout(ALL_THERE, state.wait_for(there)).await;
+    let _ = timeout(ENROLMENT_TIMEOUT, state.wait_for(is_ready)).await;
 }
 
-/// The channel of a service: where its hosts differ, as while they are told of another one or of none any more, that of most of them.
+/// The channel to poll for a service. If its hosts disagree, as while the channel is being changed or removed, the most
+/// common declaration wins.
 pub(crate) fn followed(fleet: &Fleet, service: &ServiceName) -> Option<String> {
     let (url, _) = channels(fleet, service).into_iter().max_by_key(|(url, hosts)| (*hosts, Reverse(*url)))?;
     url.map(str::to_owned)
 }
 
-/// One follower is not to choose what other hosts run, nor to have the leader read its own files and ports.
-fn is_doubtful(fleet: &Fleet, service: &ServiceName, url: &str, members: &[HostId]) -> bool {
+/// Whether a single non-member declares `url` and must not be trusted with it. It must not choose what other hosts run,
+/// or make the leader read the leader's own files and ports.
+fn is_untrusted(fleet: &Fleet, service: &ServiceName, url: &str, members: &[HostId]) -> bool {
     let mut hosts =
         fleet.declaring(service).filter(|(_, here)| here.declaration.channel.as_deref() == Some(url));
     let is_lone = matches!((hosts.next(), hosts.next()), (Some((host, _)), None) if !members.contains(host));
@@ -128,7 +130,7 @@ fn is_doubtful(fleet: &Fleet, service: &ServiceName, url: &str, members: &[HostI
     is_lone && (!is_remote || 1 < fleet.declaring(service).count())
 }
 
-/// What the hosts of a service declare, with how many of them do; none is a word of its own.
+/// Counts the hosts that declare each channel. Declaring none counts as a choice too.
 fn channels<'a>(fleet: &'a Fleet, service: &'a ServiceName) -> BTreeMap<Option<&'a str>, usize> {
     let mut hosts: BTreeMap<Option<&str>, usize> = BTreeMap::new();
     for url in fleet.declaring(service).map(|(_, here)| here.declaration.channel.as_deref()) {
@@ -137,8 +139,8 @@ fn channels<'a>(fleet: &'a Fleet, service: &'a ServiceName) -> BTreeMap<Option<&
     hosts
 }
 
-/// As this host's own configuration says, if it follows the same.
-fn poll(settings: &Settings, service: &ServiceName, url: &str) -> Duration {
+/// The poll interval from this host's configuration if it declares the same channel, or else the default.
+fn poll_interval(settings: &Settings, service: &ServiceName, url: &str) -> Duration {
     let own = settings.services.get(service).and_then(|service| service.channel.as_ref());
     own.filter(|own| own.url.to_string() == url).map_or(DEFAULTS.channel_poll, |own| own.poll)
 }
@@ -154,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn where_hosts_differ_the_channel_of_most_of_them_is_followed() {
+    fn the_most_common_channel_is_followed() {
         let mut fleet = Fleet::default();
         let web: ServiceName = "web".parse().unwrap();
         let mut enrol = |number: u64, channel: Option<&str>| {
@@ -176,14 +178,14 @@ mod tests {
             followed(&fleet, &web)
         };
         assert_eq!(enrol(1, None), None);
-        assert_eq!(enrol(2, Some("file:/b")), None, "one of two decides nothing");
+        assert_eq!(enrol(2, Some("file:/b")), None, "one of two is not a majority");
         assert_eq!(enrol(3, Some("file:/b")).as_deref(), Some("file:/b"));
         assert_eq!(enrol(4, Some("file:/a")).as_deref(), Some("file:/b"));
-        assert_eq!(enrol(5, Some("file:/a")).as_deref(), Some("file:/a"), "of as many the first by name");
-        assert_eq!(enrol(6, None), None, "and none before any");
+        assert_eq!(enrol(5, Some("file:/a")).as_deref(), Some("file:/a"), "a tie goes to the first by name");
+        assert_eq!(enrol(6, None), None, "no channel wins a tie");
         enrol(7, Some("s3://c/web"));
-        assert!(is_doubtful(&fleet, &web, "s3://c/web", &[]));
-        assert!(!is_doubtful(&fleet, &web, "s3://c/web", &["h7".parse().unwrap()]));
-        assert!(!is_doubtful(&fleet, &web, "file:/a", &[]));
+        assert!(is_untrusted(&fleet, &web, "s3://c/web", &[]));
+        assert!(!is_untrusted(&fleet, &web, "s3://c/web", &["h7".parse().unwrap()]));
+        assert!(!is_untrusted(&fleet, &web, "file:/a", &[]));
     }
 }

@@ -1,4 +1,4 @@
-//! Reads one channel.
+//! Polls one release channel.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,105 +18,103 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 
 use super::Leadership;
-use crate::leader::PROPOSAL;
+use crate::leader::PROPOSAL_TIMEOUT;
 use crate::{cluster::link::Link, context::Context, tasks::Task};
 use host::store::sources;
 
-/// Longest wait for one look.
-const LOOK: Duration = Duration::from_secs(10);
-/// Longest wait for an archive that is named before the fleet hears that it is on its way.
-const FETCH: Duration = Duration::from_secs(5);
-/// Longest time between two looks that fail, and two tries to find what is named.
-const PATIENT: Duration = Duration::from_secs(60);
+const POLL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long to wait for an archive before telling the fleet that it is still being fetched.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum backoff after a failed poll or a failed release lookup.
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
-/// Most letters of a reason that are kept.
-const REASON_LETTERS: usize = 500;
+const MAX_REASON_CHARS: usize = 500;
 
-/// Reads one channel, for as long as this node leads.
+/// Polls one channel while this node is the leader.
 pub(super) struct ChannelPoller {
     link: Link,
     leadership: Leadership,
-    deps: Arc<Context>,
+    context: Arc<Context>,
     service: ServiceName,
     url: String,
     poll: Duration,
     channel: Option<Arc<dyn Channel>>,
-    /// What tells what was read last from what is said later.
+    /// The version tag of the last content read, for conditional polls.
     tag: Option<String>,
-    /// What was read and is not answered yet.
-    open: Option<Arc<[u8]>>,
-    /// When what is named is looked for again, and how often it was.
-    again: (Option<Instant>, u32),
-    in_trouble: bool,
+    /// Content that was read but has no final outcome yet.
+    pending: Option<Arc<[u8]>>,
+    /// When to look up the named release again, and the number of failed lookups.
+    retry: (Option<Instant>, u32),
+    is_failing: bool,
 }
 
 impl ChannelPoller {
     pub(super) fn new(
         link: Link,
         leadership: Leadership,
-        deps: Arc<Context>,
+        context: Arc<Context>,
         service: ServiceName,
         url: &str,
         poll: Duration,
     ) -> Self {
         let url = url.to_owned();
-        let (channel, tag, open) = (None, None, None);
+        let (channel, tag, pending) = (None, None, None);
         Self {
             link,
             leadership,
-            deps,
+            context,
             service,
             url,
             poll,
             channel,
             tag,
-            open,
-            again: (None, 0),
-            in_trouble: false,
+            pending,
+            retry: (None, 0),
+            is_failing: false,
         }
     }
 
     pub(super) async fn run(mut self, task: Task) {
         let mut failures = 0;
         loop {
-            let looked = self.look().await;
-            failures = if looked.is_err() { failures + 1 } else { 0 };
-            task.record(looked.as_ref().err());
-            self.tell(looked.err());
+            let result = self.poll_once().await;
+            failures = if result.is_err() { failures + 1 } else { 0 };
+            task.record(result.as_ref().err());
+            self.record_result(result.err());
             sleep(pause(self.poll, failures)).await;
         }
     }
 
-    /// Says once that it cannot be read, and once that it can be read again.
-    fn tell(&mut self, trouble: Option<String>) {
+    /// Records the poll's result. Logs above debug level only when the channel starts failing or recovers.
+    fn record_result(&mut self, error: Option<String>) {
         let (service, channel) = (&self.service, &self.url);
-        match (&trouble, self.in_trouble) {
+        match (&error, self.is_failing) {
             (Some(why), false) => warn!(%service, channel, why, "the channel cannot be read"),
             (None, true) => info!(%service, channel, "the channel can be read again"),
             (Some(why), true) => debug!(%service, channel, why, "the channel cannot be read"),
             (None, false) => (),
         }
-        self.in_trouble = trouble.is_some();
-        self.leadership.read(&self.service, trouble);
+        self.is_failing = error.is_some();
+        self.leadership.set_channel_error(&self.service, error);
     }
 
-    /// Reads it, and pushes what is new.
-    async fn look(&mut self) -> Result<(), String> {
-        let before = self.heard().map(|heard| heard.mark);
+    /// Polls the channel and pushes the release if it is new.
+    async fn poll_once(&mut self) -> Result<(), String> {
+        let before = self.recorded().map(|recorded| recorded.mark);
         let channel = self.channel().await?;
-        let looked = timeout(LOOK, channel.poll(self.tag.as_deref())).await;
-        match looked
-            .map_err(|_| format!("no answer within {} s", LOOK.as_secs()))?
-            .map_err(|fault| words(&fault))?
+        let result = timeout(POLL_TIMEOUT, channel.poll(self.tag.as_deref())).await;
+        match result
+            .map_err(|_| format!("no answer within {} s", POLL_TIMEOUT.as_secs()))?
+            .map_err(|fault| error_text(&fault))?
         {
             Poll::NotModified => (),
-            Poll::NotFound => (self.tag, self.open) = (None, None),
-            Poll::Content(said) => {
-                let new = said.bytes.into();
-                if self.open.as_ref() != Some(&new) {
-                    self.again = (None, 0);
+            Poll::NotFound => (self.tag, self.pending) = (None, None),
+            Poll::Content(content) => {
+                let new = content.bytes.into();
+                if self.pending.as_ref() != Some(&new) {
+                    self.retry = (None, 0);
                 }
-                (self.tag, self.open) = (said.tag, Some(new));
+                (self.tag, self.pending) = (content.tag, Some(new));
             }
         }
         // A pointer that changes while the service is stopped is pushed after `start`.
@@ -128,21 +126,23 @@ impl ChannelPoller {
             .services
             .get(&self.service)
             .is_some_and(|it| it.stopped.is_some());
-        let Some(bytes) = self.open.clone().filter(|_| !is_stopped) else { return Ok(()) };
+        let Some(bytes) = self.pending.clone().filter(|_| !is_stopped) else { return Ok(()) };
         let mark = channel::mark(&bytes);
-        // A backup names the channel without its token. To push that pointer again could undo a roll back.
-        let known = self.heard().or_else(|| self.heard_at(&redact(&self.url)).filter(|heard| !heard.open));
-        let known = known.filter(|heard| heard.mark == mark);
-        if known.as_ref().is_some_and(|heard| !heard.open) {
-            self.open = None;
+        // A backup stores the channel's URL without its token. Pushing that pointer again could undo a rollback.
+        let known = self
+            .recorded()
+            .or_else(|| self.recorded_for(&redact(&self.url)).filter(|recorded| !recorded.open));
+        let known = known.filter(|recorded| recorded.mark == mark);
+        if known.as_ref().is_some_and(|recorded| !recorded.open) {
+            self.pending = None;
             return Ok(());
         }
-        if self.again.0.is_some_and(|at| Instant::now() < at) {
+        if self.retry.0.is_some_and(|at| Instant::now() < at) {
             return Ok(());
         }
         let found = match Pointer::read(&bytes) {
-            Ok(pointer) => self.find(pointer).await,
-            Err(unfit) => Found::Unfit { reason: tidy(&unfit.to_string()) },
+            Ok(pointer) => self.resolve_pointer(pointer).await,
+            Err(unfit) => Found::Unfit { reason: sanitize(&unfit.to_string()) },
         };
         if known.is_none() || matches!(found, Found::Release { .. }) {
             self.propose(ChannelWord { channel: self.url.clone(), before, mark, found }).await;
@@ -155,50 +155,52 @@ impl ChannelPoller {
             return Ok(channel.clone());
         }
         let address: Address = self.url.parse().map_err(|error| format!("its address {error}"))?;
-        let opened = self.deps.adapters.channel(&address, &self.deps.configuration).await;
+        let opened = self.context.adapters.channel(&address, &self.context.configuration).await;
         let opened = opened.map_err(|error| Chain(&error).to_string())?;
         Ok(self.channel.insert(opened.into()).clone())
     }
 
-    /// What the fleet remembers of it.
-    fn heard(&self) -> Option<Heard> {
-        self.heard_at(&self.url)
+    /// The fleet's record of this channel.
+    fn recorded(&self) -> Option<Heard> {
+        self.recorded_for(&self.url)
     }
 
-    fn heard_at(&self, url: &str) -> Option<Heard> {
+    fn recorded_for(&self, url: &str) -> Option<Heard> {
         let state = self.link.node().state();
         let fleet = state.borrow();
         fleet.services.get(&self.service)?.channels.get(url).cloned()
     }
 
-    /// Finds out what release is named. What is none, or cannot be looked up, may be one later. Either way the fleet has to hear of it now, so
-    /// that what is asked for in between counts as the newer word.
-    async fn find(&mut self, pointer: Pointer) -> Found {
+    /// Resolves the release that the pointer names. An invalid or unavailable one may resolve later. The fleet must
+    /// record the pointer now either way, so that requests made in the meantime count as newer.
+    async fn resolve_pointer(&mut self, pointer: Pointer) -> Found {
         let Pointer { source, provenance } = pointer;
-        let allowed = sources::check(&self.deps.configuration.settings(), &self.service, &source, true);
+        let allowed = sources::check(&self.context.configuration.settings(), &self.service, &source, true);
         let prepared = async {
             allowed?;
-            self.deps.store.prepare(&source, FETCH).await
+            self.context.store.prepare(&source, FETCH_TIMEOUT).await
         };
         let resolved = match prepared.await {
-            Ok(None) => self.deps.store.resolve(&source).await,
+            Ok(None) => self.context.store.resolve(&source).await,
             Ok(Some(_)) => {
-                self.again.0 = None;
-                let words = format!(
-                    "{source} is being fetched, and pushed then; what goes wrong is in the leader's log"
+                self.retry.0 = None;
+                let reason = format!(
+                    "{source} is being fetched and will be pushed afterwards; see the leader's log for errors"
                 );
-                return Found::Unfit { reason: tidy(&words) };
+                return Found::Unfit { reason: sanitize(&reason) };
             }
-            Err(no) => Err(no),
+            Err(error) => Err(error),
         };
         let reason = match resolved {
             Ok(release) => return Found::Release { release, provenance },
             Err(NotARelease::Invalid { source_name, problem, .. }) => format!("{source_name}: {problem}"),
-            Err(NotARelease::Fault(fault)) => format!("{source} cannot be looked up now: {}", words(&fault)),
+            Err(NotARelease::Fault(fault)) => {
+                format!("{source} cannot be looked up now: {}", error_text(&fault))
+            }
         };
-        let tries = self.again.1 + 1;
-        self.again = (Some(Instant::now() + pause(self.poll, tries)), tries);
-        Found::Unfit { reason: tidy(&reason) }
+        let tries = self.retry.1 + 1;
+        self.retry = (Some(Instant::now() + pause(self.poll, tries)), tries);
+        Found::Unfit { reason: sanitize(&reason) }
     }
 
     async fn propose(&mut self, word: ChannelWord) {
@@ -209,43 +211,43 @@ impl ChannelPoller {
         };
         let by = Operator::new(format!("channel {channel}"), "");
         let act = Act::Ask { service: service.clone(), by, request: Request::Follow(word) };
-        let answer = self.link.offer_here(&self.link.command(act), PROPOSAL).await;
+        let answer = self.link.offer_here(&self.link.command(act), PROPOSAL_TIMEOUT).await;
         match answer {
             Ok((_, Reply::Accepted(rollout))) => {
-                info!(%service, channel, %rollout, "pushed what the channel says");
+                info!(%service, channel, %rollout, "pushed the channel's release");
             }
             Ok((_, Reply::Joined(rollout))) => {
-                info!(%service, channel, %rollout, "the channel says what is the target already");
+                info!(%service, channel, %rollout, "the channel's release is already the target");
             }
             Ok((_, Reply::Done)) => {
-                let why = self.heard().and_then(|heard| heard.refused).or(unfit);
+                let why = self.recorded().and_then(|recorded| recorded.refused).or(unfit);
                 if let Some(why) = why {
-                    warn!(%service, channel, why, "what the channel says is not pushed");
+                    warn!(%service, channel, why, "the channel's release was not pushed");
                 }
             }
-            // Another leader has read it since: it is read anew.
-            Ok((_, Reply::Refused(Refusal::Outdated { .. }))) => (self.tag, self.open) = (None, None),
-            // Looked at again, as it is still open.
+            // Another leader has read the channel since, so read it again.
+            Ok((_, Reply::Refused(Refusal::Outdated { .. }))) => (self.tag, self.pending) = (None, None),
+            // The content stays pending, so the next poll retries it.
             Ok((_, Reply::Refused(refusal))) => debug!(%service, channel, %refusal, "not pushed"),
-            Ok((_, reply)) => debug!(%service, channel, ?reply, "an answer to something else"),
+            Ok((_, reply)) => debug!(%service, channel, ?reply, "unexpected reply"),
             Err(redirect) => debug!(%service, channel, why = redirect.why, "not committed"),
         }
     }
 }
 
-fn words(fault: &Fault) -> String {
+fn error_text(fault: &Fault) -> String {
     Chain(fault).to_string()
 }
 
-/// One line of what somebody else wrote, and not too much of it: it is kept in the log, and shown in terminals.
-fn tidy(reason: &str) -> String {
-    let clean = reason.chars().map(|letter| if letter.is_control() { ' ' } else { letter });
-    clean.take(REASON_LETTERS).collect()
+/// Reduces untrusted text to one line of bounded length, because it is stored in the log and shown in terminals.
+fn sanitize(reason: &str) -> String {
+    let clean = reason.chars().map(|character| if character.is_control() { ' ' } else { character });
+    clean.take(MAX_REASON_CHARS).collect()
 }
 
-/// Time until the next look, or try: longer with each that failed, up to a minute.
+/// The pause before the next poll or lookup. It grows with each failure, up to a minute.
 fn pause(poll: Duration, failures: u32) -> Duration {
-    Backoff { first: poll, max: PATIENT.max(poll) }.pause(failures).mul_f64(rand::random_range(0.9..1.1))
+    Backoff { first: poll, max: MAX_BACKOFF.max(poll) }.pause(failures).mul_f64(rand::random_range(0.9..1.1))
 }
 
 #[cfg(test)]
@@ -254,12 +256,12 @@ mod tests {
 
     #[test]
     fn a_reason_is_one_line_of_bounded_length() {
-        assert_eq!(tidy("unknown field `a\n\u{1b}[2Jb`"), "unknown field `a  [2Jb`");
-        assert_eq!(tidy(&"ä".repeat(10_000)).chars().count(), REASON_LETTERS);
+        assert_eq!(sanitize("unknown field `a\n\u{1b}[2Jb`"), "unknown field `a  [2Jb`");
+        assert_eq!(sanitize(&"ä".repeat(10_000)).chars().count(), MAX_REASON_CHARS);
     }
 
     #[test]
-    fn what_fails_is_looked_at_less_and_less_but_once_a_minute() {
+    fn failures_back_off_up_to_a_minute() {
         let around = |poll: u64, failures: u32, expected: u64| {
             let paused = pause(Duration::from_secs(poll), failures).as_secs_f64();
             let expected = Duration::from_secs(expected).as_secs_f64();
