@@ -1,4 +1,4 @@
-//! The balancer that sends requests to a service.
+//! The load balancer that routes requests to a service.
 
 pub mod contract;
 pub mod fake;
@@ -15,7 +15,7 @@ pub use model::host::TargetHealth;
 
 use crate::Fault;
 
-/// One host's place behind a balancer.
+/// One host's entry in a balancer.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Target {
     /// The host.
@@ -24,34 +24,35 @@ pub struct Target {
     pub address: SocketAddr,
 }
 
-/// Admits and drains one target of one service. What every implementation owes is written in [`contract`].
+/// Admits and drains the targets of one service. [`contract`] tests the requirements for every implementation.
 #[async_trait]
 pub trait Balancer: Send + Sync + 'static {
-    /// Registers the target. Doing it twice is doing it once; during a drain it ends the drain.
+    /// Registers the target. Idempotent. During a drain, it cancels the drain.
     async fn join(&self, target: &Target) -> Result<(), Fault>;
-    /// Deregisters the target, which starts its drain. Doing it twice is doing it once. Returns how long the drain takes at the most from now,
-    /// where the balancer says so.
+    /// Deregisters the target, which starts its drain. Idempotent. Returns the longest remaining drain time, if the
+    /// balancer reports one.
     async fn leave(&self, target: &Target) -> Result<Option<Duration>, Fault>;
-    /// Asks what the balancer says of the target now.
+    /// Queries the target's current health.
     async fn health(&self, target: &Target) -> Result<TargetHealth, Fault>;
-    /// The same, where an answer that was given to somebody else will do, if it is no older than `age`. Returns how old it is.
+    /// Like [`Self::health`], but may reuse another caller's response if it is at most `age` old. Also returns the response's age.
     async fn health_within(&self, target: &Target, age: Duration) -> Result<(TargetHealth, Duration), Fault> {
         let _ = age;
         Ok((self.health(target).await?, Duration::ZERO))
     }
-    /// Looks whether the target could be admitted and drained, and changes nothing: its group is there and gets requests, and this host may
-    /// ask about it. Registered or not makes no difference, nor does the port.
+    /// Checks that the target could be admitted and drained: its group exists and receives requests, and this host may
+    /// query it. Changes nothing. The result depends neither on the port nor on whether the target is registered.
     async fn check(&self, target: &Target) -> Result<(), Fault>;
-    /// Why it could not tell the health of two targets of one host apart, with the way out; none if it can.
+    /// Why the balancer cannot tell the health of two targets on one host apart, with the fix. `None` if it can.
     async fn two_targets_obstacle(&self) -> Result<Option<String>, Fault> {
         Ok(None)
     }
 }
 
-/// Calls about whole groups of targets, which the leader makes for all hosts because they share a rate limit.
+/// Calls about whole target groups. The leader makes them for all hosts, because the hosts share a rate limit.
 #[async_trait]
 pub trait BalancerGroups: Send + Sync + 'static {
-    /// A target's health in `group`, from an answer that is at most `age` old, and that answer's age. The target's port is the group's.
+    /// A target's health in `group`, from a response that is at most `age` old, and that response's age. The target's
+    /// port is the group's.
     async fn health(
         &self,
         group: &str,
@@ -72,8 +73,9 @@ pub struct Swept {
     pub remaining: Vec<String>,
 }
 
-/// What is said of several targets, or of one in several groups, as one: absent only if all are, in service only if all are, and never better
-/// than the worst. Each has a name for people, which is left out where there is only one.
+/// Combines the health of several targets, or of one target in several groups. The result is absent only if all are, in
+/// service only if all are, and never better than the worst. A reason is prefixed with the entry's name, unless there
+/// is only one entry.
 #[must_use]
 pub fn combine_health<N: std::fmt::Display>(all: &[(N, TargetHealth)]) -> TargetHealth {
     let is = |wanted: &[TargetHealth]| all.iter().all(|(_, one)| wanted.contains(one));
@@ -91,12 +93,12 @@ pub fn combine_health<N: std::fmt::Display>(all: &[(N, TargetHealth)]) -> Target
             _ => None,
         })
     };
-    // That one of them finds it unhealthy is said of what runs there, whatever the others do with it.
+    // Unhealthy takes precedence: it describes the process, whatever state the other entries are in.
     match unhealthy.or_else(unused) {
         Some(bad) => bad,
         None if is(&[TargetHealth::Absent]) => TargetHealth::Absent,
         None if is(&[TargetHealth::InService]) => TargetHealth::InService,
-        // None of them gets new requests. With one that does, leaving has not had its effect.
+        // None receives new requests. If one still does, the deregistration has not taken effect.
         None if is(&[TargetHealth::Absent, TargetHealth::Draining]) => TargetHealth::Draining,
         None => TargetHealth::Initial,
     }

@@ -1,71 +1,71 @@
-//! Where CI leaves word of what it has released, to be read there.
+//! Release channels: the locations where CI publishes which release to deploy.
 
 use std::{fmt, path::PathBuf, str::FromStr};
 
 use crate::Fault;
 use async_trait::async_trait;
 
-/// Most that is read of what a channel says, in bytes. Whoever reads hands on one byte more, so that it shows.
+/// The largest content of a channel, in bytes. Readers return one extra byte, so that the caller can detect oversized content.
 pub const LIMIT_BYTES: usize = 16 << 10;
 
-/// What was seen in a channel.
+/// The result of polling a channel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Poll {
-    /// What was known already.
+    /// The content still has the known tag.
     NotModified,
-    /// Nothing: nobody has left anything there yet.
+    /// Nothing has been published yet.
     NotFound,
-    /// This.
+    /// The current content.
     Content(Content),
 }
 
-/// What a channel says.
+/// The content of a channel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Content {
-    /// All of it, or one byte more than [`LIMIT_BYTES`].
+    /// The whole content, truncated to one byte more than [`LIMIT_BYTES`].
     pub bytes: Vec<u8>,
-    /// What tells it from what is said later, if the channel has a word for that.
+    /// The version tag, such as an `ETag`, if the channel provides one.
     pub tag: Option<String>,
 }
 
-/// Reads what somebody left.
+/// Reads a release channel.
 #[async_trait]
 pub trait Channel: Send + Sync + 'static {
-    /// Looks at it. `known` is the tag of what was seen last.
+    /// Polls the channel. `known` is the tag of the last content seen.
     async fn poll(&self, known: Option<&str>) -> Result<Poll, Fault>;
 }
 
-/// Where a channel is.
+/// The location of a channel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Address {
     /// An object in S3.
     S3 {
         /// Its bucket.
         bucket: String,
-        /// Its key, without a slash before it.
+        /// Its key, without a leading slash.
         key: String,
-        /// The bucket's region, where it was said.
+        /// The bucket's region, if specified.
         region: Option<String>,
     },
-    /// Something on a web server, over TLS.
+    /// An HTTPS URL.
     Https(Web),
-    /// The same in plaintext.
+    /// A plaintext HTTP URL.
     Http(Web),
-    /// A file of whichever host looks. Absolute.
+    /// An absolute path on the host that polls.
     File(PathBuf),
 }
 
-/// Something on a web server.
+/// An HTTP or HTTPS URL without its scheme.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Web {
-    /// Host, and the port where it was said.
+    /// The host, and the port if specified.
     pub authority: String,
-    /// Path and query, from the slash on.
+    /// The path and query, starting with `/`.
     pub path: String,
 }
 
 impl Web {
-    /// The host by itself, without brackets.
+    /// The host, without port or brackets.
     #[must_use]
     pub fn host(&self) -> &str {
         let host = match self.authority.rsplit_once(':') {
@@ -75,7 +75,7 @@ impl Web {
         host.trim_matches(['[', ']'])
     }
 
-    /// The port, where it was said.
+    /// The port, if specified.
     #[must_use]
     pub fn port(&self) -> Option<u16> {
         let (_, port) = self.authority.rsplit_once(':')?;
@@ -83,7 +83,7 @@ impl Web {
     }
 }
 
-/// Headers for a web server. They are credentials, so they have no `Debug` output.
+/// HTTP request headers. They contain credentials, so `Debug` omits them.
 #[derive(Clone, Default)]
 pub struct Headers(pub Vec<(String, String)>);
 
@@ -93,7 +93,7 @@ impl fmt::Debug for Headers {
     }
 }
 
-/// Whether an address is `prefix` or lies below it. A server may resolve `..` in any spelling, so an address with one never does.
+/// Whether an address equals `prefix` or is below it. An address with `..` in any encoding never is, because a server may resolve it.
 #[must_use]
 pub fn is_below(address: &str, prefix: &str) -> bool {
     let path = address.split(['?', '#']).next().unwrap_or_default();
@@ -102,21 +102,21 @@ pub fn is_below(address: &str, prefix: &str) -> bool {
     (rest.is_empty() || rest.starts_with('/')) && !decoded.contains("..")
 }
 
-/// Why something is no address of a channel.
+/// Why a string is not a valid channel address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidAddress {
-    /// No word before the colon that is known.
+    /// The scheme is missing or unknown.
     #[error("must be s3://BUCKET/KEY, https://HOST/PATH, http://HOST/PATH or file:/PATH")]
     Kind,
-    /// No bucket, or no key.
+    /// The bucket or key is missing or invalid.
     #[error(
-        "must be s3://BUCKET/KEY, with ?region=REGION after it where the bucket is in another region than the hosts"
+        "must be s3://BUCKET/KEY, with ?region=REGION appended if the bucket is not in the hosts' region"
     )]
     S3,
-    /// No host, or no path.
+    /// The host or path is missing or invalid.
     #[error("must name a host and a path, such as https://releases.example.com/web, and no user or password")]
     Web,
-    /// Not from the root on.
+    /// The path is not absolute.
     #[error("must be file: and an absolute path, such as file:/srv/releases/web")]
     File,
 }
@@ -171,7 +171,7 @@ fn file(rest: &str) -> Option<Address> {
     fits.then(|| Address::File(path.into()))
 }
 
-/// As it was written, but for needless slashes.
+/// Formats the address as it was written, without redundant slashes.
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,23 +1,23 @@
-//! What can go wrong outside, in three words.
+//! Errors of external systems, classified as throttled, transient or permanent.
 
 use std::error::Error;
 
 pub use model::host::FaultKind;
 
-/// A call to the outside that did not work: what was attempted on what, and why it failed.
+/// A failed call to an external system.
 #[derive(Debug, thiserror::Error)]
 #[error("{attempted}")]
 pub struct Fault {
-    /// How it is classified.
+    /// The class of the failure.
     pub kind: FaultKind,
-    /// What was attempted on what: "deregister h1 from target group web".
+    /// The operation and its object, such as "deregister h1 from target group web".
     pub attempted: String,
-    /// Why it failed.
+    /// The cause.
     pub source: Box<dyn Error + Send + Sync>,
 }
 
 impl Fault {
-    /// A fault of `kind` in `attempted`.
+    /// Creates a fault for the operation `attempted`.
     pub fn new(
         kind: FaultKind,
         attempted: impl Into<String>,
@@ -27,7 +27,7 @@ impl Fault {
     }
 }
 
-/// An error and all its sources on one line, for the one place that prints it.
+/// Displays an error and all its sources on one line. Use it only where the error is finally printed.
 pub struct Chain<'a>(pub &'a dyn Error);
 
 impl std::fmt::Display for Chain<'_> {

@@ -1,11 +1,11 @@
-//! A seeded mutation fuzzer for the tests of parsers. `DEPLOYINATOR_FUZZ_FACTOR=1000` makes a long run of them.
+//! A seeded mutation fuzzer for parser tests. Set `DEPLOYINATOR_FUZZ_FACTOR=1000` for a long run.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 /// Bytes that matter to most formats.
 const SPECIAL: &[u8] = b"\0\n\r\t \"'\\#;=/.:,[]{}07\x7f\x80\xc3\xff\xfe\xef\xbb\xbf";
 
-/// A source of random changes.
+/// A source of random mutations.
 #[derive(Debug)]
 pub struct Fuzzer(u64);
 
@@ -33,7 +33,7 @@ impl Fuzzer {
         usize::try_from(self.0 >> 33).unwrap_or_default() % limit.max(1)
     }
 
-    /// One of these.
+    /// A random element of `all`.
     pub fn pick<T: Copy>(&mut self, all: &[T]) -> T {
         all[self.below(all.len())]
     }

@@ -1,4 +1,4 @@
-//! Who should be in the fleet.
+//! The inventory, which lists the hosts that should be in the fleet.
 
 use std::{collections::BTreeSet, net::SocketAddr};
 
@@ -20,30 +20,30 @@ pub struct Listed {
     pub zone: Option<String>,
     /// Launch order: lower is older. A static list uses its own order.
     pub launched: u64,
-    /// What the inventory says of it.
+    /// Its state in the inventory.
     pub state: ListedState,
 }
 
-/// What the inventory says of a host.
+/// A host's state in the inventory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ListedState {
-    /// It should be there.
+    /// The host should exist.
     Present,
-    /// It is gone for good. This, and only this, is evidence that a host is no more.
+    /// The host is permanently gone. This is the only accepted evidence of that.
     Terminated,
 }
 
-/// Where the agents of those are reached that should be there.
+/// The agent addresses of the hosts that are [`ListedState::Present`].
 pub fn present(listed: &[Listed]) -> impl Iterator<Item = SocketAddr> + '_ {
     listed.iter().filter(|listed| listed.state == ListedState::Present).map(|listed| listed.address)
 }
 
-/// Lists the fleet's hosts. An error, an empty or a partial answer never removes anybody.
+/// Lists the fleet's hosts. An error, an empty list or a partial list never removes a host.
 #[async_trait]
 pub trait Inventory: Send + Sync + 'static {
     /// All hosts that the inventory knows now.
     async fn list(&self) -> Result<Vec<Listed>, Fault>;
-    /// Whether all hosts share one rate limit, so that the leader should ask for them.
+    /// Whether all hosts share one rate limit, so that the leader should query on their behalf.
     fn is_shared(&self) -> bool {
         false
     }
@@ -53,13 +53,13 @@ pub trait Inventory: Send + Sync + 'static {
         false
     }
 
-    /// Whether this agent asks for all hosts from now on, or for itself alone, as each of them does. Whoever pays for questions may answer the first more
-    /// often.
+    /// Sets whether this agent queries on behalf of all hosts, or only for itself. A rate-limited inventory may refresh
+    /// more often for the former.
     fn set_leading(&self, all: bool) {
         let _ = all;
     }
-    /// Those of `hosts`, none of which is listed, that are gone for good, as far as the inventory knows by now. It may find out behind this: ask
-    /// again. Not to be named is no evidence of anything.
+    /// Returns those of the unlisted `hosts` that are known to be terminated. The lookup may continue in the
+    /// background, so call again later. A host's absence from the result proves nothing.
     async fn terminated(&self, hosts: &BTreeSet<HostId>) -> Result<BTreeSet<HostId>, Fault> {
         let _ = hosts;
         Ok(BTreeSet::new())

@@ -1,8 +1,11 @@
-//! The traits for everything outside: balancer, inventory, release store and where archives come from, supervisor, probes and channels. Each is
-//! named by its role, never by a vendor. All but `channel` and `origin` ship with a fake that can fail. Balancer and store have a
-//! contract too, which fake and adapters both pass.
+//! The traits for external systems: balancer, inventory, release store, archive origin, supervisor, prober, release
+//! channel, secret source and termination notices.
 //!
-//! Absent on purpose: decisions. An adapter classifies a fault, and `model` decides what follows.
+//! Each trait is named after its role, never after a vendor. [`Balancer`], [`Inventory`], [`Prober`], [`ReleaseStore`]
+//! and [`Supervisor`] come with a fake that supports fault injection. The balancer and the store also have a contract
+//! test, which both the fake and the adapters pass.
+//!
+//! Adapters make no decisions: an adapter classifies a fault, and `model` decides what follows.
 
 pub mod balancer;
 pub mod channel;

@@ -1,36 +1,36 @@
-//! Where archives of releases lie, to be read from any byte on.
+//! Resumable downloads of release archives.
 
 use async_trait::async_trait;
 pub use bytes::Bytes;
 
 use crate::{Fault, FaultKind, channel::Address};
 
-/// Where a reader goes on that was cut off.
+/// The position at which to resume an interrupted download.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Resume {
-    /// The first byte that it has not read.
+    /// The offset of the first unread byte.
     pub from: u64,
-    /// What told the archive from whatever else may lie there by now, if the server has a word for that.
+    /// The archive's version tag when the download began, if the server provided one.
     pub tag: Option<String>,
 }
 
-/// What an answer says before it brings the first byte.
+/// The metadata of a response.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Head {
-    /// The first byte that comes: 0 where the server cannot begin further on.
+    /// The offset of the body's first byte. 0 if the server does not support ranges.
     pub from: u64,
-    /// Bytes of the whole archive, if that is said.
+    /// The size of the whole archive in bytes, if reported.
     pub length: Option<u64>,
-    /// What tells the archive from another one at the same address, if there is a word for that.
+    /// The version tag that distinguishes archives at the same address, if the server provides one.
     pub tag: Option<String>,
 }
 
 /// An archive that is being read.
 #[derive(Debug)]
 pub struct Opened<B = Box<dyn Body>> {
-    /// What was said of it.
+    /// The response's metadata.
     pub head: Head,
-    /// Its bytes.
+    /// The response's body.
     pub body: B,
 }
 
@@ -42,25 +42,25 @@ impl<B: Body> Opened<B> {
     }
 }
 
-/// The bytes of an archive, as they arrive. Dropped, it is not read any further.
+/// The byte stream of an archive. Dropping it cancels the download.
 #[async_trait]
 pub trait Body: Send + 'static {
-    /// The next ones; nothing after the last.
+    /// The next chunk, or `None` at the end.
     async fn next(&mut self) -> Result<Option<Bytes>, Fault>;
 }
 
 /// Reads archives.
 #[async_trait]
 pub trait Origin: Send + Sync + 'static {
-    /// Opens what lies at `address`, and goes on where it was cut off. Answers within seconds, or fails.
+    /// Opens the archive at `address`, from `resume` if given. Returns or fails within seconds.
     async fn open(&self, address: &Address, resume: Option<&Resume>) -> Result<Opened, Fault>;
 }
 
-/// What a reader is told whose archive was replaced.
-const REPLACED: &str = "it was replaced by something else while it was read: push what is there now";
+/// The error for an archive that changed during its download.
+const REPLACED: &str = "it was replaced during the download: push the current archive";
 
 impl Resume {
-    /// The header of HTTP that asks for the rest.
+    /// The value of the HTTP `Range` header that requests the rest.
     #[must_use]
     pub fn range(&self) -> String {
         format!("bytes={}-", self.from)
@@ -68,17 +68,17 @@ impl Resume {
 }
 
 impl Head {
-    /// Reads the head of an answer over HTTP.
+    /// Parses the status and headers of an HTTP response.
     ///
     /// # Errors
-    /// Why it brings no archive and what to do, with how that is classified.
+    /// The response carries no archive. The error has the fault's kind, and a message with the cause and the fix.
     pub fn read<'a>(
         status: u16,
         header: impl Fn(&'static str) -> Option<&'a str>,
     ) -> Result<Self, (FaultKind, String)> {
         let number = |text: &str| text.trim().parse::<u64>().ok();
         let tag = header("etag").or_else(|| header("last-modified")).map(str::to_owned);
-        let (kind, words) = match status {
+        let (kind, message) = match status {
             200 => {
                 return Ok(Self { from: 0, length: header("content-length").and_then(number), tag });
             }
@@ -89,32 +89,33 @@ impl Head {
                 if let (Some(from), Some((_, length))) = (from, parts) {
                     return Ok(Self { from, length: number(length), tag });
                 }
-                (FaultKind::Transient, "it answered a part of something, and not which".to_owned())
+                (FaultKind::Transient, "it answered 206 without a valid Content-Range header".to_owned())
             }
             300..400 => {
-                let words = format!("it answered {status}: push the address that it sends others to");
-                (FaultKind::Permanent, words)
+                let message = format!("it answered {status}: push the address that it redirects to");
+                (FaultKind::Permanent, message)
             }
             401 | 403 => {
-                let words = format!("it answered {status}: let the hosts read it, or correct the address");
-                (FaultKind::Permanent, words)
+                let message =
+                    format!("it answered {status}: give the hosts read access, or correct the address");
+                (FaultKind::Permanent, message)
             }
             404 | 410 => {
-                let words = format!("it answered {status}: upload the archive, or correct the address");
-                (FaultKind::Permanent, words)
+                let message = format!("it answered {status}: upload the archive, or correct the address");
+                (FaultKind::Permanent, message)
             }
             412 | 416 => (FaultKind::Permanent, REPLACED.to_owned()),
             429 => (FaultKind::Throttled, "it answered 429".to_owned()),
             400..500 => (FaultKind::Permanent, format!("it answered {status}")),
             status => (FaultKind::Transient, format!("it answered {status}")),
         };
-        Err((kind, words))
+        Err((kind, message))
     }
 
-    /// Whether what is read on is what was begun.
+    /// Checks that this response continues the interrupted download.
     ///
     /// # Errors
-    /// Something else lies there by now.
+    /// The archive has been replaced.
     pub fn continues(&self, before: &Resume) -> Result<(), &'static str> {
         let differs = matches!((&self.tag, &before.tag), (Some(now), Some(before)) if now != before);
         if differs || before.from < self.from { Err(REPLACED) } else { Ok(()) }
@@ -142,16 +143,16 @@ mod tests {
 
     #[test]
     fn an_answer_without_an_archive_says_what_to_do() {
-        for (status, kind, words) in [
-            (302, FaultKind::Permanent, "push the address that it sends others to"),
-            (403, FaultKind::Permanent, "let the hosts read it"),
+        for (status, kind, message) in [
+            (302, FaultKind::Permanent, "push the address that it redirects to"),
+            (403, FaultKind::Permanent, "give the hosts read access"),
             (404, FaultKind::Permanent, "upload the archive"),
-            (412, FaultKind::Permanent, "something else"),
+            (412, FaultKind::Permanent, "replaced"),
             (429, FaultKind::Throttled, "429"),
             (503, FaultKind::Transient, "503"),
         ] {
             let (found, said) = head(status, &[]).unwrap_err();
-            assert!(found == kind && said.contains(words), "{status}: {found:?}, {said}");
+            assert!(found == kind && said.contains(message), "{status}: {found:?}, {said}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! Whether a service answers as it should.
+//! Health probes of a service.
 
 use std::{collections::BTreeMap, fmt, net::SocketAddr, time::Duration};
 
@@ -7,38 +7,38 @@ use serde::{Deserialize, Serialize};
 
 pub mod fake;
 
-/// What to ask a service, and what it must answer.
+/// A probe's request, and the response that passes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum ProbeSpec {
-    /// A GET must answer with `status`.
+    /// A GET request must return `status`.
     Http {
         /// Path and query, starting with `/`.
         path: String,
-        /// The status wanted.
+        /// The expected status.
         status: u16,
-        /// Headers sent with the request, `Host` among them when it matters.
+        /// The request headers, including `Host` if needed.
         headers: BTreeMap<String, String>,
-        /// Longest wait for one answer.
+        /// Timeout for one response.
         timeout: Duration,
     },
     /// A connection must be accepted.
     Tcp {
-        /// Longest wait for one connection.
+        /// Timeout for one connection.
         timeout: Duration,
     },
     /// `grpc.health.v1.Health/Check` must answer "serving".
     Grpc {
-        /// The service asked about; none is the server as a whole.
+        /// The gRPC service to check. `None` checks the whole server.
         service: Option<String>,
-        /// Longest wait for one answer.
+        /// Timeout for one response.
         timeout: Duration,
     },
-    /// A program must exit with code 0. The last line that it says is the reason when it does not.
+    /// A program must exit with 0. Otherwise its last line of output is the reason for the failure.
     Command {
-        /// The program and its arguments; no shell sees them.
+        /// The program and its arguments. No shell interprets them.
         argv: Vec<String>,
-        /// Longest wait for its end; then it is killed, with all that it started.
+        /// Timeout after which the program and all its descendants are killed.
         timeout: Duration,
     },
 }
@@ -58,7 +58,7 @@ impl fmt::Display for ProbeSpec {
     }
 }
 
-/// One word of a command, in quotes where it would not be read as one.
+/// One word of a command, quoted if necessary.
 struct Word<'a>(&'a str);
 
 impl fmt::Display for Word<'_> {
@@ -72,13 +72,13 @@ impl fmt::Display for Word<'_> {
     }
 }
 
-/// Why a probe did not pass, in words for people: "GET /healthz answered 503", "connection refused".
+/// Why a probe did not pass, as a message such as "GET /healthz answered 503" or "connection refused".
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProbeFailure {
-    /// The service did not answer as it should.
+    /// The service did not respond as expected.
     #[error("{0}")]
     Failed(String),
-    /// The service was not asked: what asks it could not be run. That says nothing about it.
+    /// The probe could not be run, so the service's health is unknown.
     #[error("{0}")]
     NotRun(String),
 }
@@ -86,7 +86,7 @@ pub enum ProbeFailure {
 /// Probes a service once. Never follows redirects, never retries.
 #[async_trait]
 pub trait Prober: Send + Sync + 'static {
-    /// Asks once, within the probe's own time-out.
+    /// Probes once, within the probe's own timeout.
     async fn probe(&self, spec: &ProbeSpec, address: SocketAddr) -> Result<(), ProbeFailure>;
 }
 

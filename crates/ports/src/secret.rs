@@ -1,4 +1,4 @@
-//! Where a secret of a service is kept, outside of the fleet.
+//! The addresses of a service's secrets, and the external stores that they are read from.
 
 use std::{fmt, str::FromStr};
 
@@ -16,16 +16,16 @@ pub trait SecretSource: Send + Sync + 'static {
 /// A secret's address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Secret {
-    /// What keeps it.
+    /// The service that stores the secret.
     pub provider: Provider,
-    /// Its name there, or its whole ARN.
+    /// Its name in that service, or its full ARN.
     pub id: String,
-    /// Its region, where the ARN says it.
+    /// Its region, if the ARN has one.
     pub region: Option<String>,
 }
 
 impl Secret {
-    /// All of it, where this is one value of its JSON.
+    /// The address of the whole secret, without a JSON key.
     #[must_use]
     pub fn whole(&self) -> Self {
         let provider = match self.provider {
@@ -36,22 +36,22 @@ impl Secret {
     }
 }
 
-/// What keeps secrets.
+/// A service that stores secrets.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Provider {
     /// The Parameter Store of AWS Systems Manager.
     ParameterStore,
     /// AWS Secrets Manager.
     SecretsManager {
-        /// Which value of the secret's JSON is wanted; none: the secret as it is.
+        /// The key to select from the secret's JSON. `None` selects the whole secret.
         key: Option<String>,
     },
 }
 
-/// Why something is no address of a secret.
+/// A string that is not a valid secret address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "must be ssm:/NAME of Parameter Store, secretsmanager:NAME, or the ARN of either; #KEY after a secret takes one value of its JSON"
+    "must be ssm:/NAME (Parameter Store), secretsmanager:NAME, or the ARN of either; append #KEY to select one JSON value of a Secrets Manager secret"
 )]
 pub struct InvalidSecret;
 
@@ -66,7 +66,7 @@ impl FromStr for Secret {
             Some((address, key)) => (address, Some(key.to_owned())),
             None => (text, None),
         };
-        // Letters and marks that names and versions of both may have.
+        // The characters that both providers allow in names and versions.
         let fits = |c: char| c.is_ascii_alphanumeric() || "/_+=.@-:".contains(c);
         let (word, name) = address.split_once(':').ok_or(InvalidSecret)?;
         if name.is_empty() || !name.chars().all(fits) {

@@ -1,4 +1,4 @@
-//! Where releases come from and where they are kept on a host.
+//! The release store, which fetches releases and keeps them on a host.
 
 use std::{collections::BTreeSet, fmt, path::PathBuf, sync::Arc, time::Duration};
 
@@ -10,41 +10,41 @@ use crate::Fault;
 pub mod contract;
 pub mod fake;
 
-/// Why something named in a push is not a release. Nothing was changed.
+/// Why the source of a push could not be resolved to a release. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum NotARelease {
-    /// It is not one, and never will be.
+    /// The source is not a release, so retrying does not help.
     #[error("{source_name}: {problem}")]
     Invalid {
-        /// What the push named.
+        /// The source that the push named.
         source_name: String,
-        /// What is wrong, and what a release must have.
+        /// The problem, and the requirement that it violates.
         problem: String,
-        /// What to do instead.
+        /// The suggested fix.
         next: String,
     },
-    /// It could not be found out.
+    /// The source could not be examined.
     #[error(transparent)]
     Fault(#[from] Fault),
 }
 
-/// Hears how far the staging of a release is.
+/// A callback for staging progress.
 #[derive(Clone)]
 pub struct Progress(Arc<dyn Fn(StageProgress) + Send + Sync>);
 
 impl Progress {
-    /// `hears` is called with each word; it must not block.
-    pub fn new(hears: impl Fn(StageProgress) + Send + Sync + 'static) -> Self {
-        Self(Arc::new(hears))
+    /// Calls `callback` with each update. It must not block.
+    pub fn new(callback: impl Fn(StageProgress) + Send + Sync + 'static) -> Self {
+        Self(Arc::new(callback))
     }
 
-    /// Nobody listens.
+    /// Discards all updates.
     #[must_use]
     pub fn ignored() -> Self {
         Self::new(drop)
     }
 
-    /// It is so far now.
+    /// Reports the progress so far.
     pub fn report(&self, so_far: StageProgress) {
         (self.0)(so_far);
     }
@@ -59,10 +59,11 @@ impl fmt::Debug for Progress {
 /// Keeps releases on this host: fetched, verified and pinned.
 #[async_trait]
 pub trait ReleaseStore: Send + Sync + 'static {
-    /// Finds out which release `source` is: its id, and whether it migrates.
+    /// Determines which release `source` is: its id, and whether it has a migration.
     async fn resolve(&self, source: &str) -> Result<Release, NotARelease>;
-    /// Begins to fetch what [`Self::resolve`] has to read whole, such as an archive, and waits for it so long at most. Says how far it is, and
-    /// nothing once there is nothing left to wait for. It goes on when the caller gives up, and asking again goes on with it.
+    /// Starts fetching a source that [`Self::resolve`] must read completely, such as an archive, and waits at most the
+    /// given time. Returns the progress, or `None` once there is nothing to wait for. The fetch continues if the caller
+    /// gives up, and another call joins it.
     async fn prepare(
         &self,
         _source: &str,
@@ -70,25 +71,25 @@ pub trait ReleaseStore: Send + Sync + 'static {
     ) -> Result<Option<StageProgress>, NotARelease> {
         Ok(None)
     }
-    /// Fetches, verifies and pins the release. Doing it twice is doing it once; a half-done attempt is no harm.
-    /// `progress` hears how far it is, as often as the store knows.
+    /// Fetches, verifies and pins the release. Idempotent, and safe to interrupt. Reports to `progress` as often as the store can.
     async fn stage(&self, release: &Release, progress: &Progress) -> Result<(), Fault>;
-    /// Verifies a staged release again, and says where its root is. What [`Self::begin`] can put back is no trouble. Done before every use: right before, or while the host
-    /// leaves the balancer for it.
+    /// Verifies a staged release again, and returns its root. Changes that [`Self::begin`] can repair are not errors.
+    /// Called before every use: either right before it, or while the host drains.
     async fn verify(&self, release: &ReleaseId) -> Result<PathBuf, Fault>;
-    /// A digest of everything that [`Self::verify`] checks, the same on every host: what people sign. It is the id where that is such a digest.
+    /// The digest that people sign. It covers everything that [`Self::verify`] checks, and is the same on every host.
+    /// Defaults to the id, for stores whose ids are such digests.
     async fn content(&self, release: &ReleaseId) -> Result<String, Fault> {
         Ok(release.to_string())
     }
-    /// Makes a release that was just verified ready to be run: nothing of it runs here for this service. What was changed in it and can be
-    /// put back is put back now.
+    /// Prepares a release that was just verified to run, and undoes the changes to it that can be repaired. The service
+    /// must not be running this release on this host.
     async fn begin(&self, _release: &ReleaseId) -> Result<(), Fault> {
         Ok(())
     }
-    /// The releases that are staged. One that [`Self::verify`] has found changed is none of them, until it is staged again: whoever needs it
-    /// is to see that.
+    /// The staged releases. One that [`Self::verify`] found modified is omitted until it is staged again, so that
+    /// callers that need it notice.
     async fn staged(&self) -> Result<BTreeSet<ReleaseId>, Fault>;
-    /// Unpins and removes old releases, the least recently staged first, until the store's own limit holds. Those
-    /// in `keep` are never removed. Returns what was removed.
+    /// Unpins and removes old releases, least recently staged first, until the store is within its limit. Never removes
+    /// those in `keep`. Returns the removed releases.
     async fn collect(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, Fault>;
 }

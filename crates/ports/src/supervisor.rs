@@ -1,4 +1,4 @@
-//! What runs `bin/serve` and `bin/migrate` so that they outlive the agent.
+//! The supervisor, which runs `bin/serve` and `bin/migrate` so that they outlive the agent.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -14,21 +14,21 @@ pub use fake::FakeSupervisor;
 pub use launch::{Account, EnvironmentFile, ExecOptions, KillMode, Launch, Limits, Readiness, StopSignal};
 pub use model::host::{Exit, MigrationRun, Observation, Process};
 
-/// Longest status that a service can give itself, in bytes; what is longer is cut.
+/// The longest status that a service can report, in bytes. A longer one is truncated.
 pub const STATUS_LIMIT_BYTES: usize = 256;
 
-/// Why the supervisor did not do it.
+/// Why a call to the supervisor failed.
 #[derive(Debug, thiserror::Error)]
 pub enum SupervisorError {
-    /// The fence is older than the newest seen. Final: the grant is no longer ours.
+    /// The fence is older than the newest seen. This is final: the grant has been superseded.
     #[error("fence {offered} is older than {newest}")]
     Stale {
-        /// What was offered.
+        /// The caller's fence.
         offered: Fence,
-        /// The newest seen.
+        /// The newest fence seen.
         newest: Fence,
     },
-    /// Something else runs. The caller stops it first.
+    /// Another process is running. The caller must stop it first.
     #[error("{release} runs under fence {fence}")]
     Occupied {
         /// The release that runs.
@@ -41,7 +41,7 @@ pub enum SupervisorError {
     Exec {
         /// The program.
         program: PathBuf,
-        /// Why.
+        /// The cause.
         source: std::io::Error,
     },
     /// The keeper could not be reached or did not answer.
@@ -51,33 +51,35 @@ pub enum SupervisorError {
 
 /// Runs one service, and its migrations, so that they outlive the caller.
 ///
-/// The service and its migrations are two locks, so each has its own newest fence. Whatever carries an older one is
-/// refused as [`SupervisorError::Stale`]; equal is welcome, so that a caller may ask again.
+/// The service and its migrations have separate locks, so each has its own newest fence. A call with an older fence
+/// fails with [`SupervisorError::Stale`]. An equal fence is accepted, so that callers can retry.
 #[async_trait]
 pub trait Supervisor: Send + Sync + 'static {
-    /// What runs now. Starts the keeper when there is none, adopting what an earlier one left.
+    /// Returns the current state. Starts a keeper if there is none, which adopts the processes of an earlier one.
     async fn observe(&self) -> Result<Observation, SupervisorError>;
-    /// Waits until the count of changes is above `seen`, then observes.
+    /// Waits until the change counter exceeds `seen`, then observes.
     async fn changed(&self, seen: u64) -> Result<Observation, SupervisorError>;
-    /// Starts `bin/serve`. The same release and fence as what already runs: answers with that. Refused as
-    /// [`SupervisorError::Occupied`] while another one runs. It is not kept running until the caller says so.
+    /// Starts `bin/serve`. If the same release already runs under the same fence, returns its state. Fails with
+    /// [`SupervisorError::Occupied`] while another one runs. The process is not restarted until [`Self::keep_running`]
+    /// asks for that.
     async fn start(&self, launch: &Launch) -> Result<Observation, SupervisorError>;
-    /// Whether the keeper starts the service again, after a pause, when it ends unasked: also when it has ended already.
-    /// Nothing was started, or it was stopped: no effect.
+    /// Sets whether the keeper restarts the service, after a delay, when it exits unexpectedly or has already done so.
+    /// Has no effect if the service was never started, or was stopped.
     async fn keep_running(&self, fence: Fence, keep: bool) -> Result<Observation, SupervisorError>;
-    /// The [signal](StopSignal) that it was started with, `grace`, then SIGKILL, each to all its processes; returns when it is
-    /// gone. No process: done already.
+    /// Sends the launch's [stop signal](StopSignal), waits up to `grace`, then sends SIGKILL to all its processes.
+    /// [`KillMode`] selects which processes get the stop signal. Returns when the service is gone, or at once if it has
+    /// no process.
     async fn stop(&self, fence: Fence, grace: Duration) -> Result<Observation, SupervisorError>;
     /// Closes the held socket, if there is one. A running process keeps its own copy.
     async fn close_socket(&self);
-    /// Starts `bin/serve` and keeps it running, even if nothing can be written. It does nothing if there is a process already.
+    /// Starts `bin/serve` and keeps it running, even if nothing can be written to disk. Does nothing if there is already a process.
     async fn rescue(&self, launch: &Launch) -> Result<Observation, SupervisorError>;
-    /// Starts `bin/migrate` unless this grant's record says that it was started before; then answers with what is
-    /// known of it. A newer grant may start it again. Refused as [`SupervisorError::Occupied`] while another one runs.
+    /// Starts `bin/migrate`. If it was already started under this grant, returns its recorded state instead; a newer
+    /// grant may start it again. Fails with [`SupervisorError::Occupied`] while another migration runs.
     async fn migrate(&self, launch: &Launch) -> Result<Observation, SupervisorError>;
-    /// SIGTERM, `grace`, then SIGKILL to a running migration; returns when it is gone.
+    /// Sends SIGTERM to a running migration, waits up to `grace`, then sends SIGKILL. Returns when it is gone.
     async fn stop_migration(&self, fence: Fence, grace: Duration) -> Result<Observation, SupervisorError>;
-    /// The end of what the service (`migration` = false) or the migration wrote under `fence`, at most `limit` bytes,
-    /// cut at the start of a line.
+    /// The last output of the service, or of the migration if `migration` is true, under `fence`. At most `limit`
+    /// bytes, cut at the start of a line.
     async fn tail(&self, fence: Fence, migration: bool, limit: usize) -> Result<String, SupervisorError>;
 }

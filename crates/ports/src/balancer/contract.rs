@@ -1,17 +1,16 @@
-//! What every [`Balancer`] owes its callers, as a test that real ones and the fake run alike.
+//! The contract test that every [`Balancer`] must pass, including the fake.
 //!
-//! Absent on purpose: how targets get healthy and how time passes. Each implementation's own test brings
-//! that as [`Fixture`].
+//! Each implementation's test supplies a [`Fixture`], which controls target health and the passing of time.
 
 use std::future::Future;
 
 use super::{Balancer, Target, TargetHealth};
 use crate::FaultKind;
 
-/// How often [`Fixture::pass_time`] is called for one wait, before the wait has failed.
+/// The number of calls to [`Fixture::pass_time`] after which a wait fails.
 pub const PATIENCE: u32 = 1_000;
 
-/// What stands around a balancer under test. It starts with no target registered and both targets healthy.
+/// The test setup of a balancer. Initially both targets are healthy and unregistered.
 pub trait Fixture: Sync {
     /// The balancer under test.
     type Balancer: Balancer;
@@ -23,11 +22,11 @@ pub trait Fixture: Sync {
     fn set_healthy(&self, target: &Target, healthy: bool) -> impl Future<Output = ()> + Send;
     /// Sends one request that reaches this target, the only one in service, and stays in flight.
     fn begin_request(&self, target: &Target) -> impl Future<Output = ()> + Send;
-    /// Lets that request end; it must have been answered in full.
+    /// Completes that request, which must have received a full response.
     fn end_request(&self, target: &Target) -> impl Future<Output = ()> + Send;
-    /// Makes the next call fail like this, without effect.
+    /// Makes the next call fail with `kind`, without effect.
     fn fail_next(&self, kind: FaultKind) -> impl Future<Output = ()> + Send;
-    /// Makes the next call have its effect and lose its answer.
+    /// Makes the next call take effect, but lose its response.
     fn lose_next_answer(&self) -> impl Future<Output = ()> + Send;
     /// Lets a little time pass, at most a tenth of a drain's.
     fn pass_time(&self) -> impl Future<Output = ()> + Send;
@@ -36,7 +35,7 @@ pub trait Fixture: Sync {
 /// Checks the whole contract.
 ///
 /// # Panics
-/// Where the balancer breaks it, saying how.
+/// If the balancer violates it. The message names the violation.
 pub async fn check<S: Fixture>(fixture: &S) {
     let [one, two] = fixture.targets();
     joins_and_leaves(fixture, &one).await;
@@ -52,29 +51,29 @@ pub async fn check<S: Fixture>(fixture: &S) {
 async fn checking_changes_nothing<S: Fixture>(fixture: &S, target: &Target) {
     let check = || async { fixture.balancer().check(target).await.expect("check") };
     check().await;
-    assert_eq!(standing(fixture, target).await, TargetHealth::Absent, "after a check");
+    assert_eq!(health(fixture, target).await, TargetHealth::Absent, "after a check");
     join(fixture, target).await;
     until(fixture, target, "joining", |s| *s == TargetHealth::InService).await;
     check().await;
-    assert_eq!(standing(fixture, target).await, TargetHealth::InService, "after a check in service");
+    assert_eq!(health(fixture, target).await, TargetHealth::InService, "after a check in service");
     fixture.fail_next(FaultKind::Permanent).await;
-    fixture.balancer().check(target).await.expect_err("a balancer that refuses was found to be usable");
+    fixture.balancer().check(target).await.expect_err("the check passed although the balancer refused it");
     gone(fixture, target).await;
 }
 
 async fn joins_and_leaves<S: Fixture>(fixture: &S, target: &Target) {
-    assert_eq!(standing(fixture, target).await, TargetHealth::Absent, "before it joined");
+    assert_eq!(health(fixture, target).await, TargetHealth::Absent, "before it joined");
     leave(fixture, target).await;
-    assert_eq!(standing(fixture, target).await, TargetHealth::Absent, "after it left without having joined");
+    assert_eq!(health(fixture, target).await, TargetHealth::Absent, "after it left without having joined");
     join(fixture, target).await;
-    assert_ne!(standing(fixture, target).await, TargetHealth::Absent, "after it joined");
+    assert_ne!(health(fixture, target).await, TargetHealth::Absent, "after it joined");
     until(fixture, target, "joining", |s| *s == TargetHealth::InService).await;
     join(fixture, target).await;
-    assert_eq!(standing(fixture, target).await, TargetHealth::InService, "after it joined twice");
+    assert_eq!(health(fixture, target).await, TargetHealth::InService, "after it joined twice");
     leave(fixture, target).await;
     leave(fixture, target).await;
     for _ in 0..PATIENCE {
-        match standing(fixture, target).await {
+        match health(fixture, target).await {
             TargetHealth::Draining => fixture.pass_time().await,
             TargetHealth::Absent => return,
             other => panic!("{} was {other:?} after it left", target.host),
@@ -90,7 +89,7 @@ async fn targets_are_apart<S: Fixture>(fixture: &S, one: &Target, two: &Target) 
     until(fixture, two, "joining", |s| *s == TargetHealth::InService).await;
     leave(fixture, two).await;
     until(fixture, two, "leaving", |s| *s == TargetHealth::Absent).await;
-    assert_eq!(standing(fixture, one).await, TargetHealth::InService, "when only the other one left");
+    assert_eq!(health(fixture, one).await, TargetHealth::InService, "when only the other one left");
     gone(fixture, one).await;
 }
 
@@ -98,7 +97,7 @@ async fn health_decides<S: Fixture>(fixture: &S, target: &Target) {
     fixture.set_healthy(target, false).await;
     join(fixture, target).await;
     for _ in 0..PATIENCE {
-        match standing(fixture, target).await {
+        match health(fixture, target).await {
             TargetHealth::Initial => fixture.pass_time().await,
             TargetHealth::Unhealthy { reason } => {
                 assert!(!reason.is_empty(), "unhealthy without a reason");
@@ -121,7 +120,7 @@ async fn drain_waits_for_requests<S: Fixture>(fixture: &S, target: &Target) {
     fixture.begin_request(target).await;
     leave(fixture, target).await;
     for _ in 0..3 {
-        assert_eq!(standing(fixture, target).await, TargetHealth::Draining, "while a request is in flight");
+        assert_eq!(health(fixture, target).await, TargetHealth::Draining, "while a request is in flight");
         fixture.pass_time().await;
     }
     fixture.end_request(target).await;
@@ -133,12 +132,12 @@ async fn joining_ends_a_drain<S: Fixture>(fixture: &S, target: &Target) {
     until(fixture, target, "joining", |s| *s == TargetHealth::InService).await;
     fixture.begin_request(target).await;
     leave(fixture, target).await;
-    assert_eq!(standing(fixture, target).await, TargetHealth::Draining, "while a request is in flight");
+    assert_eq!(health(fixture, target).await, TargetHealth::Draining, "while a request is in flight");
     join(fixture, target).await;
     until(fixture, target, "joining again", |s| *s == TargetHealth::InService).await;
     fixture.end_request(target).await;
     fixture.pass_time().await;
-    assert_eq!(standing(fixture, target).await, TargetHealth::InService, "after its drain was ended");
+    assert_eq!(health(fixture, target).await, TargetHealth::InService, "after its drain was ended");
     gone(fixture, target).await;
 }
 
@@ -148,17 +147,17 @@ async fn faults_are_classified<S: Fixture>(fixture: &S, target: &Target) {
         let fault = fixture.balancer().join(target).await.expect_err("the call was made to fail");
         assert_eq!(fault.kind, kind, "{fault}: {}", fault.source);
         assert!(fault.attempted.contains(target.host.as_str()), "{fault:?} does not name the host");
-        assert_eq!(standing(fixture, target).await, TargetHealth::Absent, "after a call that failed");
+        assert_eq!(health(fixture, target).await, TargetHealth::Absent, "after a call that failed");
     }
     fixture.fail_next(FaultKind::Throttled).await;
-    fixture.balancer().health(target).await.expect_err("a standing that is not known was made up");
+    fixture.balancer().health(target).await.expect_err("a failed health query returned a result");
 }
 
 async fn lost_answers_do_no_harm<S: Fixture>(fixture: &S, target: &Target) {
     fixture.lose_next_answer().await;
     let fault = fixture.balancer().join(target).await.expect_err("the answer was lost");
     assert_eq!(fault.kind, FaultKind::Transient, "a lost answer");
-    assert_ne!(standing(fixture, target).await, TargetHealth::Absent, "the call had its effect");
+    assert_ne!(health(fixture, target).await, TargetHealth::Absent, "the call had its effect");
     join(fixture, target).await;
     until(fixture, target, "joining", |s| *s == TargetHealth::InService).await;
     fixture.lose_next_answer().await;
@@ -179,24 +178,24 @@ async fn gone<S: Fixture>(fixture: &S, target: &Target) {
     until(fixture, target, "leaving", |s| *s == TargetHealth::Absent).await;
 }
 
-async fn standing<S: Fixture>(fixture: &S, target: &Target) -> TargetHealth {
-    fixture.balancer().health(target).await.expect("standing")
+async fn health<S: Fixture>(fixture: &S, target: &Target) -> TargetHealth {
+    fixture.balancer().health(target).await.expect("health")
 }
 
-/// Waits for a standing; `doing` says what the target is at, for the panic.
+/// Waits until the target's health is as `wanted`. `doing` names the step in the panic message.
 async fn until<S: Fixture>(
     fixture: &S,
     target: &Target,
     doing: &str,
     wanted: impl Fn(&TargetHealth) -> bool,
 ) {
-    let mut last = standing(fixture, target).await;
+    let mut last = health(fixture, target).await;
     for _ in 0..PATIENCE {
         if wanted(&last) {
             return;
         }
         fixture.pass_time().await;
-        last = standing(fixture, target).await;
+        last = health(fixture, target).await;
     }
     panic!("{} got stuck {doing}: {last:?}", target.host);
 }

@@ -1,7 +1,6 @@
-//! A balancer in memory, for tests: it obeys the same contract test as the real ones, and it can fail.
+//! An in-memory balancer for tests. It passes the same contract test as the real ones, and supports fault injection.
 //!
-//! Absent on purpose: time. A target moves on after it was seen: a standing that is asked for answers with the
-//! present one, and the next one may differ.
+//! It has no clock. A health query returns the target's current state, and then advances it.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -12,20 +11,20 @@ use std::{
 use super::{Balancer, Target, TargetHealth};
 use crate::{Fault, FaultKind};
 
-/// A call that reached the balancer, in the order of arrival. Calls that failed as scripted did not.
+/// A call that reached the balancer. Calls with a scripted failure are not recorded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Call {
     /// The target was registered.
     Join(Target),
     /// The target was deregistered.
     Leave(Target),
-    /// The target was asked about.
+    /// The target's health was queried.
     Health(Target),
-    /// It was looked whether the target could be admitted.
+    /// The target was checked with [`Balancer::check`].
     Check(Target),
 }
 
-/// A balancer in memory. Clones share one state, as two agents would share one balancer.
+/// An in-memory balancer. Clones share their state, as two agents share one balancer.
 #[derive(Debug, Clone, Default)]
 pub struct FakeBalancer {
     state: Arc<Mutex<State>>,
@@ -52,13 +51,13 @@ enum Phase {
 }
 
 impl FakeBalancer {
-    /// Knows no target, finds every target healthy, has nothing in flight, and does not fail.
+    /// Creates a balancer with no targets, no requests in flight and no failures. Targets are healthy by default.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Says whether the target passes its health checks from now on.
+    /// Sets whether the target passes its health checks.
     pub fn set_healthy(&self, target: &Target, healthy: bool) {
         let mut state = self.lock();
         if healthy {
@@ -68,48 +67,48 @@ impl FakeBalancer {
         }
     }
 
-    /// Says how many requests are in flight to the target. It drains until there are none.
+    /// Sets the number of requests in flight to the target. A drain lasts until there are none.
     pub fn set_in_flight(&self, target: &Target, count: u32) {
         self.lock().in_flight.insert(target.clone(), count);
     }
 
-    /// It says that drains take so long, or no longer says how long. They end when nothing is in flight, whatever it says.
+    /// Sets the drain time that the balancer reports, if any. Regardless of it, a drain ends when nothing is in flight.
     pub fn say_drains_take(&self, drain: Option<Duration>) {
         self.lock().drain = drain;
     }
 
-    /// While stalled, no target moves on: what is initial stays so, and no drain ends.
+    /// While stalled, no target advances: initial targets stay initial, and no drain ends.
     pub fn stall(&self, stalled: bool) {
         self.lock().stalled = stalled;
     }
 
-    /// The next calls fail like this, one after the other, and do nothing.
+    /// Makes the next calls fail with these kinds, in order and without effect.
     pub fn fail(&self, kinds: impl IntoIterator<Item = FaultKind>) {
         self.lock().failures.extend(kinds);
     }
 
-    /// Every call fails like this and does nothing, until it is `None`.
+    /// Makes every call fail with `kind`, without effect. `None` ends the outage.
     pub fn outage(&self, kind: Option<FaultKind>) {
         self.lock().outage = kind;
     }
 
-    /// The next `count` calls do what they should, but their answers are lost, which looks transient.
+    /// Makes the next `count` calls take effect but lose their responses, which shows as a transient fault.
     pub fn lose_answers(&self, count: u32) {
         self.lock().lost_answers = count;
     }
 
-    /// The target vanishes without a drain, as when somebody else deregistered it.
+    /// Removes the target without a drain, as if a third party had deregistered it.
     pub fn forget(&self, target: &Target) {
         self.lock().members.remove(target);
     }
 
-    /// The target's standing now, without a call that could fail and without moving it on.
+    /// The target's current health. Never fails, and does not advance the target.
     #[must_use]
     pub fn now(&self, target: &Target) -> TargetHealth {
         self.lock().health(target)
     }
 
-    /// Every call that reached the balancer.
+    /// Every call that reached the balancer, in order.
     #[must_use]
     pub fn calls(&self) -> Vec<Call> {
         self.lock().calls.clone()
@@ -119,7 +118,7 @@ impl FakeBalancer {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// One call: fails as scripted, acts, and loses the answer as scripted.
+    /// Performs one call, with any scripted failure or lost response.
     fn call<T>(&self, attempted: String, call: Call, act: impl FnOnce(&mut State) -> T) -> Result<T, Fault> {
         let mut state = self.lock();
         if let Some(kind) = state.failures.pop_front().or(state.outage) {
@@ -148,7 +147,7 @@ impl State {
         }
     }
 
-    /// What the time until the next question brings.
+    /// Simulates the time until the next query.
     fn advance(&mut self, target: &Target) {
         let idle = self.in_flight.get(target).copied().unwrap_or(0) == 0;
         match self.members.get_mut(target) {
@@ -184,18 +183,14 @@ impl Balancer for FakeBalancer {
 
     async fn health(&self, target: &Target) -> Result<TargetHealth, Fault> {
         self.call(format!("describe {}", target.host), Call::Health(target.clone()), |state| {
-            let standing = state.health(target);
+            let health = state.health(target);
             state.advance(target);
-            standing
+            health
         })
     }
 
     async fn check(&self, target: &Target) -> Result<(), Fault> {
-        self.call(
-            format!("look whether {} can be admitted", target.host),
-            Call::Check(target.clone()),
-            |_| (),
-        )
+        self.call(format!("check that {} can be admitted", target.host), Call::Check(target.clone()), |_| ())
     }
 }
 
@@ -266,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stalled_balancer_admits_and_drains_nobody() {
+    fn a_stalled_balancer_admits_and_drains_no_target() {
         let (balancer, h1) = (FakeBalancer::new(), target("h1", 1));
         balancer.stall(true);
         finish(balancer.join(&h1)).unwrap();

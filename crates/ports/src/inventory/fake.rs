@@ -1,4 +1,4 @@
-//! An inventory in memory, for tests: it lists what it is told, and it can fail.
+//! An in-memory inventory for tests, with fault injection.
 
 use std::{
     collections::VecDeque,
@@ -10,7 +10,7 @@ use model::HostId;
 use super::{Inventory, Listed, ListedState};
 use crate::{Fault, FaultKind};
 
-/// An inventory in memory. Clones share one state, as all agents ask the same cloud.
+/// An in-memory inventory. Clones share their state, as all agents query the same cloud.
 #[derive(Debug, Clone, Default)]
 pub struct FakeInventory {
     state: Arc<Mutex<State>>,
@@ -25,7 +25,7 @@ struct State {
 }
 
 impl FakeInventory {
-    /// Lists `hosts`, and does not fail.
+    /// Creates an inventory that lists `hosts` and does not fail.
     #[must_use]
     pub fn new(hosts: Vec<Listed>) -> Self {
         let inventory = Self::default();
@@ -33,34 +33,34 @@ impl FakeInventory {
         inventory
     }
 
-    /// Lists these from now on.
+    /// Replaces the listed hosts.
     pub fn set(&self, hosts: Vec<Listed>) {
         self.lock().hosts = hosts;
     }
 
-    /// The host is listed as gone for good from now on.
+    /// Lists the host as terminated.
     pub fn terminate(&self, host: &HostId) {
         for listed in self.lock().hosts.iter_mut().filter(|listed| listed.host == *host) {
             listed.state = ListedState::Terminated;
         }
     }
 
-    /// The host is not listed any more, which says nothing.
+    /// Removes the host from the list, which is not evidence of termination.
     pub fn forget(&self, host: &HostId) {
         self.lock().hosts.retain(|listed| listed.host != *host);
     }
 
-    /// The next calls fail like this, one after the other.
+    /// Makes the next calls fail with these kinds, in order.
     pub fn fail(&self, kinds: impl IntoIterator<Item = FaultKind>) {
         self.lock().failures.extend(kinds);
     }
 
-    /// Every call fails like this, until it is `None`.
+    /// Makes every call fail with `kind`. `None` ends the outage.
     pub fn outage(&self, kind: Option<FaultKind>) {
         self.lock().outage = kind;
     }
 
-    /// How often it was asked, failures included.
+    /// The number of calls, including failed ones.
     #[must_use]
     pub fn calls(&self) -> usize {
         self.lock().calls

@@ -1,4 +1,4 @@
-//! A prober in memory, for tests: every service answers as it is told to.
+//! An in-memory prober for tests, with a scripted result for each address.
 
 use std::{
     collections::BTreeMap,
@@ -8,7 +8,7 @@ use std::{
 
 use super::{ProbeFailure, ProbeSpec, Prober};
 
-/// A prober in memory. Clones share one state. What it was told nothing about refuses the connection.
+/// An in-memory prober. Clones share their state. An address without a scripted result refuses the connection.
 #[derive(Debug, Clone, Default)]
 pub struct FakeProber {
     state: Arc<Mutex<State>>,
@@ -21,23 +21,23 @@ struct State {
 }
 
 impl FakeProber {
-    /// Nothing answers.
+    /// Creates a prober for which every address refuses the connection.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Probes of this address pass from now on.
+    /// Makes probes of this address pass.
     pub fn pass(&self, address: SocketAddr) {
         self.lock().answers.insert(address, Ok(()));
     }
 
-    /// Probes of this address fail with these words from now on.
+    /// Makes probes of this address fail with `text`.
     pub fn fail(&self, address: SocketAddr, text: impl Into<String>) {
         self.lock().answers.insert(address, Err(ProbeFailure::Failed(text.into())));
     }
 
-    /// Nothing listens at this address from now on.
+    /// Makes this address refuse the connection.
     pub fn forget(&self, address: SocketAddr) {
         self.lock().answers.remove(&address);
     }

@@ -1,7 +1,6 @@
-//! What every [`ReleaseStore`] owes its callers, as a test that real ones and the fake run alike.
+//! The contract test that every [`ReleaseStore`] must pass, including the fake.
 //!
-//! Absent on purpose: where releases come from. Each implementation's own test brings that as
-//! [`Fixture`].
+//! Each implementation's test supplies a [`Fixture`], which creates the releases.
 
 use std::{
     collections::BTreeSet,
@@ -14,28 +13,28 @@ use model::{Release, ReleaseId};
 use super::{NotARelease, Progress, ReleaseStore};
 use crate::{Fault, FaultKind};
 
-/// What stands around a store under test. It starts with nothing staged.
+/// The test setup of a store. Initially nothing is staged.
 pub trait Fixture: Sync {
     /// The store under test.
     type Store: ReleaseStore;
     /// The store under test.
     fn store(&self) -> &Self::Store;
-    /// How many releases it keeps. At least 2.
+    /// The number of releases that the store keeps. At least 2.
     fn limit(&self) -> usize;
-    /// A new release with content of its own; returns what a push would name.
+    /// Creates a release with unique content, and returns its source.
     fn add(&self, migrates: bool) -> impl Future<Output = String> + Send;
-    /// Something that is not a release.
+    /// Returns a source that is not a release.
     fn not_a_release(&self) -> impl Future<Output = String> + Send;
-    /// Takes the source away, so that nothing can be fetched from it.
+    /// Removes the source, so that it cannot be fetched.
     fn withdraw(&self, source: &str) -> impl Future<Output = ()> + Send;
-    /// Changes what is staged under this id, behind the store's back.
+    /// Modifies the staged release without the store's knowledge.
     fn tamper(&self, release: &ReleaseId) -> impl Future<Output = ()> + Send;
 }
 
 /// Checks the whole contract.
 ///
 /// # Panics
-/// Where the store breaks it, saying how.
+/// If the store violates it. The message names the violation.
 pub async fn check<S: Fixture>(fixture: &S) {
     resolves(fixture).await;
     stages_and_verifies(fixture).await;
@@ -62,34 +61,34 @@ async fn resolves<S: Fixture>(fixture: &S) {
         }
         other => panic!("{bad} was {other:?}"),
     }
-    assert_eq!(staged(fixture).await, BTreeSet::new(), "to resolve is not to stage");
+    assert_eq!(staged(fixture).await, BTreeSet::new(), "resolving must not stage");
 }
 
 async fn stages_and_verifies<S: Fixture>(fixture: &S) {
     let store = fixture.store();
     let source = fixture.add(false).await;
     let release = resolve(fixture, &source).await;
-    assert_permanent(store.verify(&release.id).await, "verifying what is not staged");
+    assert_permanent(store.verify(&release.id).await, "verifying an unstaged release");
     for attempt in ["the first", "the second"] {
-        let told = Arc::new(Mutex::new(None));
-        let hears = told.clone();
+        let reported = Arc::new(Mutex::new(None));
+        let sink = reported.clone();
         let progress = Progress::new(move |so_far| {
-            *hears.lock().unwrap_or_else(PoisonError::into_inner) = Some(so_far);
+            *sink.lock().unwrap_or_else(PoisonError::into_inner) = Some(so_far);
         });
         let done = store.stage(&release, &progress).await;
         done.unwrap_or_else(|fault| panic!("{attempt} staging: {fault:?}"));
-        if let Some(last) = *told.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(last) = *reported.lock().unwrap_or_else(PoisonError::into_inner) {
             let ended = (last.paths_done, last.bytes_done) == (last.paths, last.bytes);
-            assert!(ended, "{attempt} staging ended, and its last word was {last:?}");
+            assert!(ended, "{attempt} staging ended, and its last progress was {last:?}");
         }
         assert_eq!(staged(fixture).await, BTreeSet::from([release.id.clone()]), "after {attempt} staging");
     }
-    let root = store.verify(&release.id).await.expect("what was staged is verified");
+    let root = store.verify(&release.id).await.expect("a staged release verifies");
     assert_eq!(store.verify(&release.id).await.expect("twice"), root, "its root moved");
     assert!(root.is_absolute(), "{} is not absolute", root.display());
     fixture.withdraw(&source).await;
-    store.verify(&release.id).await.expect("a staged release needs its source no more");
-    store.stage(&release, &Progress::ignored()).await.expect("what is staged is not fetched again");
+    store.verify(&release.id).await.expect("a staged release does not need its source");
+    store.stage(&release, &Progress::ignored()).await.expect("a staged release is not fetched again");
 }
 
 async fn a_failed_attempt_leaves_nothing<S: Fixture>(fixture: &S) {
@@ -111,11 +110,11 @@ async fn tampering_is_refused_and_staging_repairs_it<S: Fixture>(fixture: &S) {
     let release = resolve(fixture, &fixture.add(false).await).await;
     store.stage(&release, &Progress::ignored()).await.expect("staging");
     fixture.tamper(&release.id).await;
-    assert_permanent(store.verify(&release.id).await, "verifying what was tampered with");
-    assert!(!staged(fixture).await.contains(&release.id), "what was found changed passes for staged");
+    assert_permanent(store.verify(&release.id).await, "verifying a modified release");
+    assert!(!staged(fixture).await.contains(&release.id), "a modified release counts as staged");
     store.stage(&release, &Progress::ignored()).await.expect("staging again");
-    store.verify(&release.id).await.expect("what was staged again is whole");
-    assert!(staged(fixture).await.contains(&release.id), "what was staged again does not pass for staged");
+    store.verify(&release.id).await.expect("a restaged release is intact");
+    assert!(staged(fixture).await.contains(&release.id), "a restaged release does not count as staged");
 }
 
 async fn collects<S: Fixture>(fixture: &S) {
@@ -127,7 +126,7 @@ async fn collects<S: Fixture>(fixture: &S) {
         store.stage(&release, &Progress::ignored()).await.expect("staging");
         releases.push(release);
     }
-    // Staging the second one again makes the third the least recent but one.
+    // Staging the second release again makes the third one the second oldest.
     store.stage(&releases[1], &Progress::ignored()).await.expect("staging again");
     let keep = BTreeSet::from([releases[0].id.clone()]);
     let removed = store.collect(&keep).await.expect("collecting");
@@ -138,12 +137,12 @@ async fn collects<S: Fixture>(fixture: &S) {
     let left: BTreeSet<ReleaseId> = releases.iter().map(|release| release.id.clone()).collect();
     let left: BTreeSet<ReleaseId> = left.into_iter().filter(|id| !oldest.contains(id)).collect();
     assert_eq!(staged(fixture).await, left, "after collecting");
-    assert_permanent(store.verify(&oldest[0]).await, "verifying what was removed");
+    assert_permanent(store.verify(&oldest[0]).await, "verifying a removed release");
     assert_eq!(store.collect(&keep).await.expect("collecting twice"), [], "the limit held already");
     let all = staged(fixture).await;
     assert_eq!(store.collect(&all).await.expect("collecting"), [], "all are kept");
     for id in &all {
-        store.verify(id).await.expect("what is left is whole");
+        store.verify(id).await.expect("the remaining releases are intact");
     }
 }
 
@@ -154,7 +153,7 @@ async fn resolve<S: Fixture>(fixture: &S, source: &str) -> Release {
 }
 
 async fn staged<S: Fixture>(fixture: &S) -> BTreeSet<ReleaseId> {
-    fixture.store().staged().await.expect("what is staged can be asked")
+    fixture.store().staged().await.expect("listing the staged releases")
 }
 
 fn assert_permanent<T: std::fmt::Debug>(result: Result<T, Fault>, what: &str) {

@@ -1,4 +1,4 @@
-//! A store in memory, for tests: it obeys the same contract test as the real ones, and it can fail.
+//! An in-memory store for tests. It passes the same contract test as the real ones, and supports fault injection.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -11,7 +11,7 @@ use model::{Release, ReleaseId};
 use super::{NotARelease, Progress, ReleaseStore};
 use crate::{Fault, FaultKind};
 
-/// A call that reached the store, in the order of arrival. Calls that failed as scripted did not.
+/// A call that reached the store. Calls with a scripted failure are not recorded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Call {
     /// A source was resolved.
@@ -24,7 +24,7 @@ pub enum Call {
     Collect,
 }
 
-/// A store in memory. Clones share one state, as an agent that was started again finds its old store.
+/// An in-memory store. Clones share their state, as a restarted agent finds its old store.
 #[derive(Debug, Clone)]
 pub struct FakeStore {
     state: Arc<Mutex<State>>,
@@ -43,7 +43,7 @@ struct State {
 }
 
 impl FakeStore {
-    /// Knows no source, keeps `limit` releases, and does not fail.
+    /// Creates a store that has no sources, keeps `limit` releases and does not fail.
     #[must_use]
     pub fn new(limit: usize) -> Self {
         let state = State {
@@ -58,32 +58,32 @@ impl FakeStore {
         Self { state: Arc::new(Mutex::new(state)) }
     }
 
-    /// The release's source resolves to it, and can be fetched from, from now on.
+    /// Makes the release available at its source.
     pub fn offer(&self, release: &Release) {
         self.lock().sources.insert(release.source.clone(), release.clone());
     }
 
-    /// Nothing can be fetched from the source from now on.
+    /// Makes the source unavailable.
     pub fn withdraw(&self, source: &str) {
         self.lock().sources.remove(source);
     }
 
-    /// What is staged under this id is no longer what was staged.
+    /// Marks the staged release as modified.
     pub fn tamper(&self, release: &ReleaseId) {
         self.lock().broken.insert(release.clone());
     }
 
-    /// The next calls fail like this, one after the other, and do nothing.
+    /// Makes the next calls fail with these kinds, in order and without effect.
     pub fn fail(&self, kinds: impl IntoIterator<Item = FaultKind>) {
         self.lock().failures.extend(kinds);
     }
 
-    /// Every call fails like this and does nothing, until it is `None`.
+    /// Makes every call fail with `kind`, without effect. `None` ends the outage.
     pub fn outage(&self, kind: Option<FaultKind>) {
         self.lock().outage = kind;
     }
 
-    /// Every call that reached the store.
+    /// Every call that reached the store, in order.
     #[must_use]
     pub fn calls(&self) -> Vec<Call> {
         self.lock().calls.clone()
@@ -93,7 +93,7 @@ impl FakeStore {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Fails as scripted; otherwise the call has arrived.
+    /// Returns a scripted failure, or else records the call.
     fn arrive(&self, attempted: &str, call: Option<Call>) -> Result<MutexGuard<'_, State>, Fault> {
         let mut state = self.lock();
         if let Some(kind) = state.failures.pop_front().or(state.outage) {
@@ -116,8 +116,8 @@ impl ReleaseStore for FakeStore {
         let state = self.arrive(&format!("resolve {source}"), Some(Call::Resolve(source.to_owned())))?;
         state.sources.get(source).cloned().ok_or_else(|| NotARelease::Invalid {
             source_name: source.to_owned(),
-            problem: "is not on offer".to_owned(),
-            next: "push what is on offer".to_owned(),
+            problem: "is not available".to_owned(),
+            next: "push an available source".to_owned(),
         })
     }
 
@@ -130,7 +130,7 @@ impl ReleaseStore for FakeStore {
                 Some(_) => {
                     return Err(Fault::new(FaultKind::Permanent, attempted, "it holds another release"));
                 }
-                None => return Err(Fault::new(FaultKind::Permanent, attempted, "it is not on offer")),
+                None => return Err(Fault::new(FaultKind::Permanent, attempted, "it is not available")),
             }
             state.broken.remove(&release.id);
         }
@@ -188,12 +188,12 @@ mod tests {
         Release { id, source: format!("/source/{number}"), migrates }
     }
 
-    struct Around {
+    struct TestFixture {
         store: FakeStore,
         made: Mutex<usize>,
     }
 
-    impl Fixture for Around {
+    impl Fixture for TestFixture {
         type Store = FakeStore;
         fn store(&self) -> &FakeStore {
             &self.store
@@ -221,7 +221,7 @@ mod tests {
 
     #[test]
     fn obeys_the_contract() {
-        finish(contract::check(&Around { store: FakeStore::new(3), made: Mutex::new(0) }));
+        finish(contract::check(&TestFixture { store: FakeStore::new(3), made: Mutex::new(0) }));
     }
 
     #[test]

@@ -1,141 +1,105 @@
-//! A supervisor in memory, for tests: it obeys the same contract test as the real one, and it can fail.
+//! An in-memory supervisor for tests. It passes the same contract test as the real one, and supports fault injection.
 //!
-//! Absent on purpose: time. What a program does, it does at once, and a stop never needs its grace.
+//! It has no clock: programs act at once, and a stop never needs its grace period.
+
+mod state;
 
 use std::{
     collections::BTreeMap,
     future::poll_fn,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    task::{Poll, Waker},
+    task::Poll,
     time::Duration,
 };
 
 use model::{Fence, ReleaseId};
 
-use super::{
-    ExecOptions, Exit, Launch, MigrationRun, Observation, Process, Readiness, Supervisor, SupervisorError,
-};
+use self::state::{Service, State, accept};
+use super::{ExecOptions, Exit, Launch, Observation, Readiness, Supervisor, SupervisorError};
 use crate::{Fault, FaultKind};
 
-/// What a program does when it is started.
+/// The scripted behaviour of a program.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Program {
-    /// It runs until it is stopped. What a program does that nothing was said about.
+    /// It runs until it is stopped.
     #[default]
     Runs,
-    /// It writes, and ends.
+    /// It writes output and exits.
     Exits {
-        /// How it ends.
+        /// How it exits.
         exit: Exit,
-        /// What it wrote.
+        /// Its output.
         output: String,
     },
-    /// It cannot be started: there is no such file.
+    /// It cannot be started, because the file does not exist.
     Missing,
 }
 
-/// A supervisor in memory. Clones share one state, as two agents would share one keeper.
+/// An in-memory supervisor. Clones share their state, as two agents share one keeper.
 #[derive(Debug, Clone, Default)]
 pub struct FakeSupervisor {
     state: Arc<Mutex<State>>,
 }
 
-#[derive(Debug, Default)]
-struct State {
-    change: u64,
-    programs: BTreeMap<PathBuf, Program>,
-    next_pid: u32,
-    fence: Option<Fence>,
-    migration_fence: Option<Fence>,
-    service: Option<Service>,
-    migrations: Vec<(Launch, MigrationRun)>,
-    outputs: BTreeMap<(bool, Fence), String>,
-    started: Vec<Launch>,
-    migrated: Vec<Launch>,
-    failures: u32,
-    lost_answers: u32,
-    waiting: Vec<Waker>,
-}
-
-#[derive(Debug, Clone)]
-struct Service {
-    launch: Launch,
-    keep: bool,
-    restarts: u32,
-    /// The process id while it runs, how it ended when it did.
-    run: Result<u32, Exit>,
-    ready: bool,
-    status: Option<String>,
-}
-
-impl Service {
-    /// A service that was just started, and has said nothing yet.
-    fn new(launch: Launch, keep: bool, restarts: u32, run: Result<u32, Exit>) -> Self {
-        let ready = launch.manner.readiness == Readiness::Up;
-        Self { launch, keep, restarts, run, ready, status: None }
-    }
-}
-
 impl FakeSupervisor {
-    /// Nothing runs, nothing fails, every program runs for ever.
+    /// Creates a supervisor with no processes and no failures. Programs run until stopped by default.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Says what the program at `path` does from now on.
+    /// Sets the behaviour of the program at `path`.
     pub fn script(&self, path: impl Into<PathBuf>, program: Program) {
         self.lock().programs.insert(path.into(), program);
     }
 
-    /// The next `count` calls fail and do nothing.
+    /// Makes the next `count` calls fail without effect.
     pub fn fail(&self, count: u32) {
         self.lock().failures = count;
     }
 
-    /// The next `count` calls do what they should, but their answers are lost.
+    /// Makes the next `count` calls take effect but lose their responses.
     pub fn lose_answers(&self, count: u32) {
         self.lock().lost_answers = count;
     }
 
-    /// The service ends unasked. Nothing runs: no effect.
+    /// Makes the service exit unexpectedly. Has no effect if it is not running.
     pub fn exit(&self, exit: Exit) {
         let mut state = self.lock();
         if let Some(service) = state.service.as_mut().filter(|service| service.run.is_ok()) {
             service.run = Err(exit);
-            state.turn();
+            state.notify_change();
             state.restart();
         }
     }
 
-    /// The service says that it is ready, or no longer, and gives itself a status. Nothing runs, or it counts as ready
-    /// while it runs: no effect.
+    /// Simulates a readiness and status notification from the service. Has no effect unless it runs with [`Readiness::Notify`].
     pub fn say(&self, ready: bool, status: Option<&str>) {
         let mut state = self.lock();
-        let speaks = |service: &&mut Service| {
+        let notifies = |service: &&mut Service| {
             service.run.is_ok() && service.launch.manner.readiness == Readiness::Notify
         };
-        if let Some(service) = state.service.as_mut().filter(speaks) {
+        if let Some(service) = state.service.as_mut().filter(notifies) {
             (service.ready, service.status) = (ready, status.map(str::to_owned));
-            state.turn();
+            state.notify_change();
         }
     }
 
-    /// The running migration ends. None runs: no effect.
+    /// Makes the running migration exit. Has no effect if there is none.
     pub fn end_migration(&self, exit: Exit) {
         self.lock().end_migration(exit);
     }
 
-    /// The host boots anew: nothing runs, and the end of a migration was not seen.
+    /// Simulates a reboot: nothing runs, and the result of a running migration is unknown.
     pub fn reboot(&self) {
         let mut state = self.lock();
         state.service = None;
         state.end_migration(Exit::Unknown);
-        state.turn();
+        state.notify_change();
     }
 
-    /// Every start of `bin/serve` that a caller asked for, restarts not counted.
+    /// Every start of `bin/serve` that a caller requested, excluding restarts.
     #[must_use]
     pub fn started(&self) -> Vec<Launch> {
         self.lock().started.clone()
@@ -147,7 +111,7 @@ impl FakeSupervisor {
         self.lock().migrated.clone()
     }
 
-    /// What is observed now, without a call that could fail.
+    /// The current observation. Never fails.
     #[must_use]
     pub fn now(&self) -> Observation {
         self.lock().observation()
@@ -157,7 +121,7 @@ impl FakeSupervisor {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// One call: fails as scripted, acts, and loses the answer as scripted.
+    /// Performs one call, with any scripted failure or lost response.
     fn call<T>(
         &self,
         attempted: &str,
@@ -179,132 +143,6 @@ impl FakeSupervisor {
 
 fn fault(attempted: &str, source: &str) -> SupervisorError {
     Fault::new(FaultKind::Transient, attempted, source).into()
-}
-
-/// Refuses a fence older than the newest.
-fn check(newest: Option<Fence>, offered: Fence) -> Result<(), SupervisorError> {
-    match newest {
-        Some(newest) if offered < newest => Err(SupervisorError::Stale { offered, newest }),
-        _ => Ok(()),
-    }
-}
-
-/// Refuses a fence older than the newest, and remembers it otherwise.
-fn accept(newest: &mut Option<Fence>, offered: Fence) -> Result<(), SupervisorError> {
-    check(*newest, offered)?;
-    *newest = Some(offered);
-    Ok(())
-}
-
-impl State {
-    /// Counts a change and wakes all who wait for one.
-    fn turn(&mut self) {
-        self.change += 1;
-        self.waiting.drain(..).for_each(Waker::wake);
-    }
-
-    fn observation(&self) -> Observation {
-        let process = match &self.service {
-            None => Process::Stopped,
-            Some(Service { launch, restarts, run, ready, status, .. }) => {
-                let (release, fence, restarts) = (launch.release.clone(), launch.fence, *restarts);
-                match run {
-                    Ok(pid) => Process::Running {
-                        release,
-                        fence,
-                        pid: *pid,
-                        restarts,
-                        ready: *ready,
-                        status: status.clone(),
-                        unheard: false,
-                    },
-                    Err(exit) => Process::Exited { release, fence, exit: *exit, restarts, note: None },
-                }
-            }
-        };
-        let migration = self.migrations.last().map(|(launch, run)| (launch.release.clone(), *run));
-        let (change, fence) = (self.change, self.fence);
-        Observation { change, process, migration, fence, beside: None, instances: Vec::new() }
-    }
-
-    /// Runs the program: its process id, or how it ended.
-    fn run(&mut self, launch: &Launch, migration: bool) -> Result<Result<u32, Exit>, SupervisorError> {
-        self.next_pid += 1;
-        let pid = 1000 + self.next_pid;
-        match self.programs.get(&launch.program).cloned().unwrap_or_default() {
-            Program::Runs => Ok(Ok(pid)),
-            Program::Exits { exit, output } => {
-                self.outputs.entry((migration, launch.fence)).or_default().push_str(&output);
-                Ok(Err(exit))
-            }
-            Program::Missing => Err(SupervisorError::Exec {
-                program: launch.program.clone(),
-                source: std::io::Error::from(std::io::ErrorKind::NotFound),
-            }),
-        }
-    }
-
-    /// Starts the service again, once, if it ended and is to be kept running. Once, as there is no time to wait in.
-    fn restart(&mut self) {
-        let Some(service) = self.service.clone().filter(|service| service.keep && service.run.is_err())
-        else {
-            return;
-        };
-        if let Ok(run) = self.run(&service.launch, false) {
-            self.service = Some(Service::new(service.launch, true, service.restarts + 1, run));
-            self.turn();
-        }
-    }
-
-    fn start(&mut self, launch: &Launch) -> Result<Observation, SupervisorError> {
-        check(self.fence, launch.fence)?;
-        if let Some(Service { launch: old, run: Ok(_), .. }) = &self.service {
-            if (old.fence, &old.release) == (launch.fence, &launch.release) {
-                return Ok(self.observation());
-            }
-            return Err(occupied(&old.release, old.fence));
-        }
-        self.fence = Some(launch.fence);
-        self.service = None;
-        let run = self.run(launch, false);
-        self.turn();
-        let run = run?;
-        self.started.push(launch.clone());
-        self.service = Some(Service::new(launch.clone(), false, 0, run));
-        Ok(self.observation())
-    }
-
-    fn migrate(&mut self, launch: &Launch) -> Result<Observation, SupervisorError> {
-        check(self.migration_fence, launch.fence)?;
-        if let Some((old, run)) = self.migrations.last() {
-            if (old.fence, &old.release) == (launch.fence, &launch.release) {
-                return Ok(self.observation());
-            }
-            if old.fence == launch.fence || matches!(run, MigrationRun::Running { .. }) {
-                return Err(occupied(&old.release, old.fence));
-            }
-        }
-        self.migration_fence = Some(launch.fence);
-        let run = match self.run(launch, true)? {
-            Ok(pid) => MigrationRun::Running { fence: launch.fence, pid },
-            Err(exit) => MigrationRun::Ended { fence: launch.fence, exit },
-        };
-        self.migrated.push(launch.clone());
-        self.migrations.push((launch.clone(), run));
-        self.turn();
-        Ok(self.observation())
-    }
-
-    fn end_migration(&mut self, exit: Exit) {
-        if let Some((launch, run @ MigrationRun::Running { .. })) = self.migrations.last_mut() {
-            *run = MigrationRun::Ended { fence: launch.fence, exit };
-            self.turn();
-        }
-    }
-}
-
-fn occupied(release: &ReleaseId, fence: Fence) -> SupervisorError {
-    SupervisorError::Occupied { release: release.clone(), fence }
 }
 
 /// At most `limit` bytes of the end, from the start of a line.
@@ -367,7 +205,7 @@ impl Supervisor for FakeSupervisor {
         self.call("stop", |state| {
             accept(&mut state.fence, fence)?;
             if state.service.take().is_some() {
-                state.turn();
+                state.notify_change();
             }
             Ok(state.observation())
         })
@@ -392,7 +230,7 @@ impl Supervisor for FakeSupervisor {
     }
 }
 
-/// A launch of `program` with an empty environment in `/`, for tests that care for nothing else.
+/// A launch of `program` in `/` with an empty environment, for tests that need no other options.
 #[must_use]
 pub fn launch(fence: Fence, release: ReleaseId, program: &Path) -> Launch {
     Launch {

@@ -1,84 +1,85 @@
-//! How a program is started, and as whom.
+//! The description of a program to start: its environment, account and limits.
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
 use model::{Fence, ReleaseId};
 use serde::{Deserialize, Serialize};
 
-/// How a program is run.
+/// A request to run a program.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Launch {
-    /// The grant under which it is done. Older ones than the newest seen are refused.
+    /// The grant that authorises the launch. A fence older than the newest seen is refused.
     pub fence: Fence,
     /// The release it belongs to.
     pub release: ReleaseId,
     /// The program: `ROOT/bin/serve` or `ROOT/bin/migrate`.
     pub program: PathBuf,
-    /// Its whole environment; nothing is inherited but what stands here and in the manner's files.
+    /// The environment. Only the files in [`ExecOptions::environment_files`] add to it; nothing is inherited.
     pub environment: BTreeMap<String, String>,
-    /// Where it runs.
+    /// The working directory.
     pub working_directory: PathBuf,
-    /// How it is run, beyond that.
+    /// Further options.
     #[serde(default)]
     pub manner: ExecOptions,
 }
 
-/// How a program is run. A keeper that does not know one of these refuses the launch, rather than run it otherwise.
+/// Options for running a program. A keeper refuses a launch with an option that it does not know, rather than ignore the option.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ExecOptions {
     /// When it counts as ready. Services only.
     #[serde(default)]
     pub readiness: Readiness,
-    /// As whom it runs; none: as the supervisor itself.
+    /// The account to run as. `None` is the supervisor's own.
     #[serde(default)]
     pub account: Option<Account>,
-    /// Files that add to its environment, a later one over an earlier one. Read at each start.
+    /// Files that add to the environment. Later files override earlier ones. They are read at every start.
     #[serde(default)]
     pub environment_files: Vec<EnvironmentFile>,
-    /// What tells it to stop.
+    /// The signal that asks the program to stop.
     #[serde(default)]
     pub stop_signal: StopSignal,
-    /// Which of its processes that signal goes to. Services only. Not written where it says nothing: a supervisor from before it
-    /// refuses a manner with a name that it does not know.
+    /// Which processes get that signal. Services only. The default is not serialised, because an older keeper refuses
+    /// an unknown option.
     #[serde(default, skip_serializing_if = "KillMode::is_default")]
     pub kill_mode: KillMode,
-    /// Where the supervisor listens for it, from one start to the next. Services only.
+    /// The address of a socket that the supervisor keeps open across restarts. Services only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub socket: Option<SocketAddr>,
-    /// What it may use at most.
+    /// Resource limits.
     #[serde(default)]
     pub limits: Limits,
-    /// The cgroup below which it gets one of its own; none where there are none to be had.
+    /// The parent of the program's own cgroup. `None` if cgroups are unavailable.
     #[serde(default)]
     pub cgroup: Option<PathBuf>,
 }
 
 impl ExecOptions {
-    /// Whether a keeper that has never heard of manners does all the same with it. A cgroup without limits only helps to find processes.
+    /// Whether a keeper that predates these options would run the program in the same way. A cgroup without limits only
+    /// helps to find processes.
     #[must_use]
     pub fn is_plain(&self) -> bool {
         *self == Self { cgroup: self.cgroup.clone(), ..Self::default() }
     }
 }
 
-/// What a program, with all that it starts, may use at most. What is not given is as it is for the supervisor.
+/// Resource limits for a program and its descendants. An unset limit is inherited from the supervisor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Limits {
-    /// Files that one process may have open (`RLIMIT_NOFILE`).
+    /// Open files per process (`RLIMIT_NOFILE`).
     #[serde(default)]
     pub open_files: Option<u64>,
-    /// Longest core file, in bytes (`RLIMIT_CORE`); 0: none is written.
+    /// The largest core file, in bytes (`RLIMIT_CORE`). 0 disables core files.
     #[serde(default)]
     pub core_bytes: Option<u64>,
-    /// Processes and threads: of the program, where it has a cgroup, and otherwise of its user (`RLIMIT_NPROC`).
+    /// Processes and threads: of the program if it has a cgroup, otherwise of its user (`RLIMIT_NPROC`).
     #[serde(default)]
     pub processes: Option<u64>,
-    /// Memory, in bytes. Only with a cgroup.
+    /// Memory, in bytes. Requires a cgroup.
     #[serde(default)]
     pub memory_bytes: Option<u64>,
-    /// Its share of the processors when they are short; 100 is everybody's. Only with a cgroup.
+    /// The relative share of CPU time under contention, where 100 is the default. Requires a cgroup.
     #[serde(default)]
     pub cpu_weight: Option<u64>,
 }
@@ -90,46 +91,46 @@ pub enum Readiness {
     /// As soon as it runs.
     #[default]
     Up,
-    /// When it has said `READY=1` to the socket that `NOTIFY_SOCKET` names, as `sd_notify` does.
+    /// When it has sent `READY=1` to `NOTIFY_SOCKET`, as `sd_notify` does.
     Notify,
 }
 
-/// As whom a program runs. It is in no other groups.
+/// The account that a program runs as. It has no supplementary groups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Account {
-    /// Its name, for people.
+    /// The user name, for messages.
     pub user: String,
-    /// The user's number.
+    /// The user id.
     pub uid: u32,
-    /// The group's number.
+    /// The group id.
     pub gid: u32,
 }
 
 /// A file of `NAME=VALUE` lines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnvironmentFile {
-    /// Where it is. Absolute.
+    /// The absolute path.
     pub path: PathBuf,
-    /// It need not be there.
+    /// Whether the file may be missing.
     pub optional: bool,
 }
 
-/// Which processes of a service the stop signal goes to. SIGKILL goes to all that are left at the end of the grace.
+/// Which processes of a service get the stop signal. All that remain after the grace period get SIGKILL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum KillMode {
-    /// To all of them at once.
+    /// All processes at once.
     #[default]
     ControlGroup,
-    /// To the first process alone, and to those that it leaves behind once it has ended.
+    /// The main process first, and the remaining ones after it has exited.
     Mixed,
 }
 
 impl KillMode {
-    /// All there are, by the names that systemd has for them.
+    /// All modes, by their systemd names.
     pub const ALL: [(&str, Self); 2] = [("control-group", Self::ControlGroup), ("mixed", Self::Mixed)];
 
-    /// By reference, as serde asks for it.
+    /// Takes a reference, as serde requires.
     fn is_default(&self) -> bool {
         *self == Self::default()
     }
@@ -151,7 +152,7 @@ pub enum StopSignal {
 }
 
 impl StopSignal {
-    /// All there are, by name.
+    /// All signals, by name.
     pub const ALL: [(&str, Self); 7] = [
         ("SIGTERM", Self::Term),
         ("SIGINT", Self::Int),
