@@ -1,4 +1,4 @@
-//! The boot-time clock: it counts while the machine sleeps, and nobody can set it.
+//! Clocks and timers. Durations use the boot-time clock, which counts during suspend and cannot be set.
 
 use std::{
     sync::LazyLock,
@@ -10,7 +10,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The time now, of this machine's boot-time clock.
+/// The current time of this machine's boot-time clock.
 #[must_use]
 pub fn now() -> Timestamp {
     let time = clock_gettime(ClockId::Boottime);
@@ -18,19 +18,21 @@ pub fn now() -> Timestamp {
     Timestamp(seconds.unwrap_or_default() * 1000 + nanos.unwrap_or_default() / 1_000_000)
 }
 
-/// The time of day: for people, and for the end of signed calls.
+/// The wall-clock time, for display and for the expiry of signed calls.
 #[must_use]
 pub fn wall() -> WallTime {
-    WallTime(u64::try_from(since_epoch().as_millis()).unwrap_or(u64::MAX).saturating_add_signed(wrong_by()))
+    WallTime(
+        u64::try_from(since_epoch().as_millis()).unwrap_or(u64::MAX).saturating_add_signed(test_skew_ms()),
+    )
 }
 
-/// By how much a test wants this host's clock to be wrong, in milliseconds: no system has one for each process. Not in a release build.
-fn wrong_by() -> i64 {
+/// The clock skew that a test asks for, in milliseconds, since the system has no per-process wall clock. Always 0 in a release build.
+fn test_skew_ms() -> i64 {
     let asked = cfg!(debug_assertions).then(|| std::env::var("DEPLOYINATOR_WRONG_CLOCK_MS").ok()).flatten();
     asked.and_then(|ms| ms.parse().ok()).unwrap_or_default()
 }
 
-/// Returns when the moment has come; never, when there is none.
+/// Sleeps until `moment`, or forever if it is `None`.
 pub async fn sleep_until(moment: Option<Timestamp>) {
     let Some(moment) = moment else { return std::future::pending().await };
     loop {
@@ -38,7 +40,7 @@ pub async fn sleep_until(moment: Option<Timestamp>) {
         if left.is_zero() {
             return;
         }
-        // Timers do not count a sleep of the machine, so that long waits look at the clock again.
+        // Timers stop during suspend, so a long wait rereads the clock.
         tokio::time::sleep(left.min(SECOND)).await;
     }
 }
@@ -47,10 +49,10 @@ pub async fn sleep_until(moment: Option<Timestamp>) {
 /// start together would all call the leader at the same moment.
 pub async fn tick(period: Duration) {
     static OFFSET: LazyLock<Duration> = LazyLock::new(|| Duration::from_millis(rand::random::<u32>().into()));
-    tokio::time::sleep(rest_of(period, Duration::from_millis(now().0) + *OFFSET)).await;
+    tokio::time::sleep(until_next_tick(period, Duration::from_millis(now().0) + *OFFSET)).await;
 }
 
-fn rest_of(period: Duration, since: Duration) -> Duration {
+fn until_next_tick(period: Duration, since: Duration) -> Duration {
     period - Duration::from_nanos_u128(since.as_nanos() % period.as_nanos().max(1))
 }
 
@@ -64,7 +66,8 @@ mod tests {
 
     #[test]
     fn ticks_fall_on_multiples_of_their_period_and_are_never_now() {
-        let rest = |period, since| rest_of(Duration::from_millis(period), Duration::from_millis(since));
+        let rest =
+            |period, since| until_next_tick(Duration::from_millis(period), Duration::from_millis(since));
         let rests = [rest(500, 7_300), rest(1_000, 7_300), rest(2_000, 7_300), rest(500, 7_500)];
         assert_eq!(rests, [200, 700, 700, 500].map(Duration::from_millis));
     }

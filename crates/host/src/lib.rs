@@ -1,9 +1,9 @@
-//! Everything that changes a service on one host: stages, verifies, starts, probes and stops it.
+//! Stages, verifies, starts, probes and stops the services of one host.
 //!
-//! [`driver`] runs the host machine of `model`, and carries out its effects through the ports that [`wiring`] puts together.
+//! [`driver`] runs the host machine of `model`, and performs its effects through the ports that [`wiring`] assembles.
 //!
-//! Absent on purpose: the network between agents, and decisions. Assignments come in through a channel, reports leave through
-//! [`driver::Reporter`], and `model` chooses each step.
+//! This crate has no networking between agents and makes no decisions. Assignments arrive through a channel, reports
+//! leave through [`driver::Reporter`], and `model` chooses each step.
 
 pub mod checks;
 pub mod clock;

@@ -1,6 +1,7 @@
 //! Masks the values of secrets and environment files in program output, before it leaves the host.
 //!
-//! Old output may contain a value that was rotated since, so values are remembered while the agent runs. They are never written down.
+//! Old output may contain a value that has since been rotated, so values are remembered while the agent runs. They are
+//! never written to disk.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -13,12 +14,12 @@ use ports::supervisor::EnvironmentFile;
 
 const MASK: &str = "[secret]";
 /// Shorter values, such as `true` or a port, would match everywhere.
-const SHORTEST_BYTES: usize = 8;
+const MIN_VALUE_BYTES: usize = 8;
 /// The shortest part of a value that is masked at the edge of cut text.
 const EDGE_BYTES: usize = 4;
-/// No excerpt is cut to less than this.
+/// Shorter excerpts cannot have been truncated.
 const UNCUT_BYTES: usize = 200;
-const REMEMBERED: usize = 4096;
+const MAX_VALUES: usize = 4096;
 
 /// The masks of each service. They are kept apart: a program could guess another service's secret from what is masked in its own output.
 #[derive(Default)]
@@ -35,7 +36,7 @@ impl ServiceMasks {
 #[derive(Clone, Default)]
 pub struct Masks(Arc<Mutex<Arc<Mask>>>);
 
-/// The values that are known at one moment, oldest first.
+/// A snapshot of the known values, oldest first.
 #[derive(Clone, Default)]
 pub struct Mask(VecDeque<String>);
 
@@ -45,7 +46,7 @@ impl Masks {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// The same, with those that these files have now.
+    /// Adds the current values of these files, and returns all values seen so far.
     pub fn with(&self, files: &[EnvironmentFile]) -> Arc<Mask> {
         // One by one: a value that a later file overrides is secret too, and a broken file must not hide the others.
         let read = files.chunks(1).filter_map(|file| supervisor::environment::read(file).ok());
@@ -55,7 +56,7 @@ impl Masks {
             if !known.0.iter().any(|old| old == part) {
                 let Mask(remembered) = Arc::make_mut(&mut known);
                 remembered.push_back(part.to_owned());
-                remembered.drain(..remembered.len().saturating_sub(REMEMBERED));
+                remembered.drain(..remembered.len().saturating_sub(MAX_VALUES));
             }
         }
         known.clone()
@@ -68,18 +69,18 @@ impl std::fmt::Debug for Masks {
     }
 }
 
-/// The value, each of its lines, and the password if it is an address.
+/// The value, each of its lines, and the password if it is a URL.
 fn parts(value: &str) -> impl Iterator<Item = &str> {
     let password = || Some(value.split_once("://")?.1.rsplit_once('@')?.0.split_once(':')?.1);
     [value]
         .into_iter()
         .chain(value.lines().map(str::trim))
         .chain(password())
-        .filter(|part| SHORTEST_BYTES <= part.len())
+        .filter(|part| MIN_VALUE_BYTES <= part.len())
 }
 
 impl Mask {
-    /// Masks text whose length may have been limited.
+    /// Masks text that may have been truncated.
     pub fn excerpt(&self, text: &str) -> String {
         self.apply(text, UNCUT_BYTES <= text.len())
     }
@@ -105,7 +106,7 @@ impl Mask {
     }
 }
 
-/// Where `text` begins with the end of `value`, and ends with its beginning.
+/// The ranges where `text` begins with a suffix of `value`, or ends with a prefix of it.
 fn edges(text: &str, value: &str) -> impl Iterator<Item = Range<usize>> {
     let lengths = || (EDGE_BYTES..value.len().min(text.len() + 1)).rev();
     let head =

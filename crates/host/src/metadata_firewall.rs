@@ -1,6 +1,7 @@
-//! Keeps a service's user from EC2's metadata service, and so from the instance's credentials, by a rule of nftables.
+//! Blocks a service's user from EC2's metadata service, and so from the instance's credentials, with an nftables rule.
 //!
-//! The rule is in a table of its own, which other firewalls leave alone unless they flush everything. For that case it is installed again regularly.
+//! The rule has its own table, which other firewalls leave alone unless they flush everything. It is reinstalled
+//! periodically for that case.
 
 use std::{
     fs, io,
@@ -18,7 +19,7 @@ use tokio::{process::Command, sync::Mutex, time::timeout};
 /// How long the rule may be missing after a firewall has flushed it.
 pub(crate) const RENEW_INTERVAL: Duration = Duration::from_secs(30);
 const NFT_TIMEOUT: Duration = Duration::from_secs(10);
-/// In the service's directory. It also records that a rule has to be removed when the setting changes.
+/// A copy of the rule in the service's directory. Its presence shows that a rule must be removed when the setting changes.
 const SCRIPT: &str = "metadata.nft";
 
 /// The rule of one service.
@@ -26,13 +27,13 @@ const SCRIPT: &str = "metadata.nft";
 pub struct MetadataRule {
     table: String,
     script: PathBuf,
-    /// The user to block; none if a rule is only to be removed.
+    /// The user to block. `None` if the rule only has to be removed.
     user: Option<String>,
     installed: Mutex<Option<Instant>>,
 }
 
 impl MetadataRule {
-    /// None if the service has no rule and needs none.
+    /// Returns `None` if the service has no rule and needs none.
     pub(crate) fn of(service: &ServiceName, programs: &config::Programs, dir: &Path) -> Option<Self> {
         let user = programs.user.clone().filter(|_| programs.metadata == Some(false));
         let (table, script) = (format!("inet deployinator-{service}"), dir.join(SCRIPT));
@@ -44,7 +45,7 @@ impl MetadataRule {
         loop {
             tokio::time::sleep(RENEW_INTERVAL).await;
             if let Err(fault) = self.renew(Duration::ZERO).await {
-                tracing::error!(error = %Chain(&fault), "the metadata service may be reachable");
+                tracing::error!(error = %Chain(&fault), "cannot renew the firewall rule: the metadata service may be reachable");
             }
         }
     }
@@ -57,7 +58,7 @@ impl MetadataRule {
         }
         let table = &self.table;
         let Some(user) = self.user.clone() else {
-            // A rule that stays is no reason to keep the service down.
+            // A leftover rule must not keep the service down.
             if self.script.exists() && nft(&format!("add table {table}; delete table {table}")).await.is_ok()
             {
                 let _ = fs::remove_file(&self.script);
@@ -66,8 +67,8 @@ impl MetadataRule {
             return Ok(());
         };
         self.install(user).await.map_err(|error| {
-            let why = format!("{error}; it needs root and the program nft, of the package nftables");
-            Fault::new(FaultKind::Permanent, "block the metadata service, as metadata = false asks", why)
+            let why = format!("{error}; this requires root and the nft program from the nftables package");
+            Fault::new(FaultKind::Permanent, "block the metadata service, as metadata = false requires", why)
         })?;
         *installed = Some(Instant::now());
         Ok(())
@@ -77,10 +78,10 @@ impl MetadataRule {
         let login = tokio::task::spawn_blocking(move || account::resolve(Some(&user), None)).await?;
         let uid = login.map_err(io::Error::other)?.map_or(0, |login| login.account.uid);
         if uid == 0 {
-            return Err(io::Error::other("the service's user is root, and the agent would be blocked too"));
+            return Err(io::Error::other("the service runs as root, so the rule would block the agent too"));
         }
         let table = &self.table;
-        // The set only grows: after a change of `user`, the old process runs on under the old one.
+        // The set only grows: after `user` changes, the old process still runs as the old user.
         let script = format!(
             "add table {table}\n\
              add set {table} users {{ type uid; }}\n\
@@ -104,10 +105,10 @@ async fn nft(commands: &str) -> io::Result<()> {
     let output = Command::new("nft").arg(commands).stdin(Stdio::null()).kill_on_drop(true).output();
     let output =
         timeout(NFT_TIMEOUT, output).await?.map_err(|error| io::Error::other(format!("run nft: {error}")))?;
-    let said = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     if output.status.success() {
         Ok(())
     } else {
-        Err(io::Error::other(format!("nft: {}", said.lines().next().unwrap_or_default())))
+        Err(io::Error::other(format!("nft: {}", stderr.lines().next().unwrap_or_default())))
     }
 }

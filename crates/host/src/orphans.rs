@@ -4,18 +4,18 @@ use std::{fs, path::Path};
 
 use config::Settings;
 
-/// Keepers lie at most so deep in a service's directory: those of further instances on the second side.
-const DEPTH: usize = 4;
+/// The deepest keeper directories below a service's directory are those of additional instances on side B.
+const MAX_DEPTH: usize = 4;
 
-/// A sentence for each, with the way out.
+/// One message for each such service, with the fix.
 pub fn notices(settings: &Settings) -> Vec<String> {
     let entries = fs::read_dir(settings.agent.state_dir.join("services")).into_iter().flatten().flatten();
     let notice = |entry: fs::DirEntry| {
         let name = entry.file_name().into_string().ok()?;
         let is_configured = settings.services.keys().any(|known| known.as_str() == name);
-        let pid = (!is_configured).then(|| running(&entry.path(), DEPTH))??;
+        let pid = (!is_configured).then(|| running(&entry.path(), MAX_DEPTH))??;
         Some(format!(
-            "still runs service {name} (pid {pid}), which is not in its configuration: put it back, reload, and \
+            "still runs service {name} (pid {pid}), which is not in its configuration: add it again and reload, then run \
              `deployinator stop {name} --reason WHY` or drain the host before you remove it"
         ))
     };

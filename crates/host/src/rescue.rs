@@ -1,6 +1,6 @@
-//! Brings services back when the agent itself cannot run: after a reboot with a full disk, say, or with unusable TLS files.
+//! Restarts services when the agent itself cannot run, such as after a reboot with a full disk or with unusable TLS files.
 //!
-//! Promise: only the release that last served is started, and only where nothing runs. No fleet is asked, and nothing has to be written.
+//! Only the release that last served is started, and only if nothing is running. This needs neither the fleet nor a writable disk.
 
 use std::{fs, path::Path};
 
@@ -16,14 +16,14 @@ use tracing::{error, warn};
 use crate::checks::service as checks;
 use crate::wiring::{self, HostContext, Wiring};
 
-/// Starts each service that served and does not run.
+/// Starts each service that has served and is not running.
 pub async fn start_stopped(host_context: &HostContext<'_>) {
     let mut services: Vec<_> = host_context.settings.services.iter().collect();
-    // Nothing waits here: one that starts too early is restarted by its keeper.
-    services.sort_by_key(|(_, mine)| mine.after.len());
-    for (service, mine) in services {
-        if let Err(why) = rescue_one(host_context, service, mine).await {
-            error!(%service, why, "it is not started");
+    // There is no wait for dependencies: a service that starts too early is restarted by its keeper.
+    services.sort_by_key(|(_, configured)| configured.after.len());
+    for (service, configured) in services {
+        if let Err(why) = rescue_one(host_context, service, configured).await {
+            error!(%service, why, "cannot start the service");
         }
     }
 }
@@ -31,37 +31,37 @@ pub async fn start_stopped(host_context: &HostContext<'_>) {
 async fn rescue_one(
     host_context: &HostContext<'_>,
     service: &ServiceName,
-    mine: &config::Service,
+    configured: &config::Service,
 ) -> Result<(), String> {
-    let words = |error: &dyn std::error::Error| Chain(error).to_string();
+    let message = |error: &dyn std::error::Error| Chain(error).to_string();
     let dir = ledger::service_dir(&host_context.settings.agent.state_dir, service);
-    let ledger = ledger::load(&dir).map_err(|error| words(&error))?;
+    let ledger = ledger::load(&dir).map_err(|error| message(&error))?;
     let Some(release) = ledger.last_served() else { return Ok(()) };
     let wiring = Wiring { balancer: None, assignments: watch::channel(Default::default()).1 };
     // No guard: a host needs no signatures for the release that it serves.
-    let (worlds, _) = wiring::build(host_context, (service, mine), (&dir, &ledger), None, &wiring)
-        .map_err(|it| words(&it))?;
+    let (worlds, _) = wiring::build(host_context, (service, configured), (&dir, &ledger), None, &wiring)
+        .map_err(|it| message(&it))?;
     let world = worlds.second.as_ref().filter(|_| ledger.front() == Side::B).unwrap_or(&worlds.first);
-    let observed = world.supervisor.observe().await.map_err(|error| words(&error))?;
+    let observed = world.supervisor.observe().await.map_err(|error| message(&error))?;
     let observed = observed.of(ledger.front());
-    let releases = checks::places(host_context.settings).releases;
+    let releases = checks::directories(host_context.settings).releases;
     let folder =
-        mine.programs.working_directory.clone().unwrap_or_else(|| releases.join(release.id.as_str()));
+        configured.programs.working_directory.clone().unwrap_or_else(|| releases.join(release.id.as_str()));
     if !observed.nothing_runs() || runs_unrecorded(service, &folder) {
         return Ok(());
     }
-    let never = Fence { incarnation: Incarnation::default(), revision: Revision(0) };
-    let fence = observed.fence.max(ledger.fence).unwrap_or(never);
+    let lowest = Fence { incarnation: Incarnation::default(), revision: Revision(0) };
+    let fence = observed.fence.max(ledger.fence).unwrap_or(lowest);
     world.rescue(fence, release).await.map_err(|denied| match denied {
         Denied::Fault(fault) => fault.text,
         Denied::Exec { text } | Denied::Occupied { text } => text,
-        Denied::Stale { newest } => format!("its keeper has seen fence {newest}"),
+        Denied::Stale { newest } => format!("its keeper has seen a newer fence, {newest}"),
     })?;
-    warn!(%service, release = %release.id, "the release that last served was started, though the agent cannot run");
+    warn!(%service, release = %release.id, "started the release that last served, although the agent cannot run");
     Ok(())
 }
 
-/// A keeper that was killed before it could write its record has left a process that the next keeper does not know.
+/// Detects a process whose keeper was killed before it could write its record, so that the next keeper does not know of it.
 fn runs_unrecorded(service: &ServiceName, folder: &Path) -> bool {
     let (variable, folder) = (format!("DEPLOYINATOR_SERVICE={service}"), folder.canonicalize().ok());
     fs::read_dir("/proc").into_iter().flatten().flatten().map(|process| process.path()).any(|process| {

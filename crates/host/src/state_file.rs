@@ -1,4 +1,4 @@
-//! Small files that are replaced whole: either the old content is there after a crash, or the new one.
+//! Small JSON files that are replaced atomically: after a crash they have either the old or the new content.
 
 use std::{
     fs, io,
@@ -15,7 +15,7 @@ pub enum FileError {
     Read {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
     /// Writing failed.
@@ -23,25 +23,25 @@ pub enum FileError {
     Write {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
-    /// Its content is torn, or not ours. It is never guessed at.
+    /// The content is truncated or in an unknown format. No repair is attempted.
     #[error(
-        "{path} is damaged and is not guessed at; remove the host from the fleet, empty its state directory, and start it again"
+        "{path} is damaged and cannot be repaired automatically; remove the host from the fleet, empty its state directory, and start it again"
     )]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// The parse error.
         source: serde_json::Error,
     },
 }
 
-/// Reads a file; `None` when there is none.
+/// Reads a file. Returns `None` if it does not exist.
 ///
 /// # Errors
-/// It cannot be read, or is damaged.
+/// The file is damaged or unreadable.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, FileError> {
     let text = match fs::read(path) {
         Ok(text) => text,
@@ -53,10 +53,10 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, FileError> {
     Ok(Some(value))
 }
 
-/// Replaces a file, durably. Other tasks run on while the disk works.
+/// Replaces a file durably, without blocking other tasks.
 ///
 /// # Errors
-/// It cannot be written. The old content is still there then.
+/// The file cannot be written. The old content then remains.
 pub fn write<T: Serialize>(path: &Path, value: &T) -> Result<(), FileError> {
     let fail = |source| FileError::Write { path: path.to_owned(), source };
     let text = serde_json::to_vec_pretty(value).map_err(|error| fail(io::Error::other(error)))?;

@@ -1,4 +1,4 @@
-//! Puts the adapters of one service together.
+//! Assembles the adapters of one service.
 
 use std::{
     collections::BTreeMap,
@@ -44,7 +44,7 @@ pub struct HostContext<'a> {
     pub store: &'a Arc<HostStore>,
     /// Present if any service has secrets.
     pub secrets: Option<Arc<dyn SecretSource>>,
-    /// Where cgroups are made, or why there are none.
+    /// Where cgroups are created, or why they are unavailable.
     pub cgroups: &'a Result<Delegation, NoCgroups>,
     /// The limit of open files for keepers, if the agent has raised its own.
     pub open_files: Option<u64>,
@@ -63,15 +63,15 @@ pub struct Wiring<'a> {
     pub assignments: watch::Receiver<Arc<Assignment>>,
 }
 
-/// Why a service's adapters cannot be put together.
+/// Why a service's adapters cannot be assembled.
 #[derive(Debug, thiserror::Error)]
 pub enum WiringError {
     /// A file in the service's directory is damaged or unreadable.
     #[error(transparent)]
     File(#[from] FileError),
-    /// Both sides would have one target, and the side that leaves would deregister the one that serves.
+    /// Both sides would share a target, so the draining side would deregister the serving one.
     #[error(
-        "service.{service} is still using its second port, {port}, which its new `port` and `instances` overlap: set the old values again, and change them when this host runs one release, at its first port. `deployinator restart --service {service}` takes it there"
+        "service.{service} is still using its second port, {port}, which overlaps its new `port` and `instances`: restore the old values, and change them when this host runs a single release on its first port. `deployinator restart --service {service}` moves it there"
     )]
     SharedPort {
         /// The service.
@@ -81,48 +81,48 @@ pub enum WiringError {
     },
 }
 
-/// The adapters of a service whose directory is `dir`, and the setup of its host machine.
+/// Builds the adapters and the host machine's setup for the service whose directory is `dir`.
 pub fn build(
     host_context: &HostContext,
-    (service, mine): (&ServiceName, &config::Service),
+    (service, configured): (&ServiceName, &config::Service),
     (dir, ledger): (&Path, &Ledger),
     guard: Option<Guard>,
     wiring: &Wiring,
 ) -> Result<(Worlds, Setup), WiringError> {
-    let first = SideSettings::open(Side::A, mine.clone(), dir.to_owned())?;
-    let port = second_port(service, mine, ledger);
+    let first = SideSettings::open(Side::A, configured.clone(), dir.to_owned())?;
+    let port = second_port(service, configured, ledger);
     if let Some(port) = port
-        && port.abs_diff(mine.address.port()) < mine.instances
-        && (ledger.other().is_some() || mine.beside.is_some())
+        && port.abs_diff(configured.address.port()) < configured.instances
+        && (ledger.other().is_some() || configured.beside.is_some())
     {
         return Err(WiringError::SharedPort { service: service.clone(), port });
     }
     let second =
-        port.map(|port| SideSettings::open(Side::B, at_port(mine, port), instances::beside_dir(dir)));
+        port.map(|port| SideSettings::open(Side::B, at_port(configured, port), instances::beside_dir(dir)));
     let worlds = worlds(host_context, service, &first, second.transpose()?.as_ref(), (guard, ledger), wiring);
     let setup = Setup {
         headful: worlds.first.balancer.is_some(),
         probe: worlds.first.is_probed(),
         asks_ready: worlds.first.readiness == Readiness::Notify,
-        instances: u32::from(mine.instances),
-        beside: mine.beside.and(port),
+        instances: u32::from(configured.instances),
+        beside: configured.beside.and(port),
         seed: rand::random(),
     };
     Ok((worlds, setup))
 }
 
-/// The first port of side B, if the service has one. What runs there keeps its port, whatever the configuration says by now.
-fn second_port(service: &ServiceName, mine: &config::Service, remembered: &Ledger) -> Option<u16> {
-    let used = remembered.sides.as_ref().map(|sides| sides.port);
-    if let Some((used, wanted)) = used.zip(mine.beside).filter(|(used, wanted)| used != wanted) {
-        tracing::warn!(%service, "beside = {wanted} has to wait, as port {used} is in use: restart the agent when the service is at its first port");
+/// The first port of side B, if the service has one. A running process keeps its port, even if the configuration has changed.
+fn second_port(service: &ServiceName, configured: &config::Service, ledger: &Ledger) -> Option<u16> {
+    let used = ledger.sides.as_ref().map(|sides| sides.port);
+    if let Some((used, wanted)) = used.zip(configured.beside).filter(|(used, wanted)| used != wanted) {
+        tracing::warn!(%service, "beside = {wanted} is not applied yet, because port {used} is in use: restart the agent when the service is on its first port");
     }
-    used.or(mine.beside)
+    used.or(configured.beside)
 }
 
 /// The same service at another port.
-fn at_port(mine: &config::Service, port: u16) -> config::Service {
-    let mut moved = mine.clone();
+fn at_port(configured: &config::Service, port: u16) -> config::Service {
+    let mut moved = configured.clone();
     moved.address.set_port(port);
     if let Some(config::Balancer::Aws { groups }) = &mut moved.balancer {
         groups.iter_mut().for_each(|group| group.port = port);
@@ -130,23 +130,23 @@ fn at_port(mine: &config::Service, port: u16) -> config::Service {
     moved
 }
 
-/// The parts of one side.
+/// The settings of one side.
 struct SideSettings {
     side: Side,
-    mine: config::Service,
+    configured: config::Service,
     dir: PathBuf,
     count: Arc<Count>,
 }
 
 impl SideSettings {
-    /// All that it may register or deregister.
+    /// Every port that the side may register or deregister.
     fn ports(&self) -> std::ops::Range<usize> {
-        let first = usize::from(self.mine.address.port());
+        let first = usize::from(self.configured.address.port());
         first..first + self.count.reach()
     }
 
-    fn open(side: Side, mine: config::Service, dir: PathBuf) -> Result<Self, FileError> {
-        Ok(Self { count: Count::open(&dir, usize::from(mine.instances))?, side, mine, dir })
+    fn open(side: Side, configured: config::Service, dir: PathBuf) -> Result<Self, FileError> {
+        Ok(Self { count: Count::open(&dir, usize::from(configured.instances))?, side, configured, dir })
     }
 }
 
@@ -158,83 +158,91 @@ fn worlds(
     (guard, ledger): (Option<Guard>, &Ledger),
     wiring: &Wiring,
 ) -> Worlds {
-    let (host, mine) = (&host_context.settings.agent.host, &first.mine);
-    let secrets = (!mine.secrets.is_empty()).then(|| {
+    let (host, configured) = (&host_context.settings.agent.host, &first.configured);
+    let secrets = (!configured.secrets.is_empty()).then(|| {
         let source = host_context.secrets.clone().expect("a service has secrets");
-        Arc::new(Secrets::new(mine.secrets.clone(), source, &host_context.settings.agent.state_dir, service))
+        Arc::new(Secrets::new(
+            configured.secrets.clone(),
+            source,
+            &host_context.settings.agent.state_dir,
+            service,
+        ))
     });
-    let environment_files = secrets::environment_files(&host_context.settings.agent.state_dir, service, mine);
+    let environment_files =
+        secrets::environment_files(&host_context.settings.agent.state_dir, service, configured);
     let masks = host_context.masks.of(service);
     masks.with(&environment_files);
-    let programs = config::Programs { environment_files, ..mine.programs.clone() };
+    let programs = config::Programs { environment_files, ..configured.programs.clone() };
     let metadata = MetadataRule::of(service, &programs, &first.dir).map(Arc::new);
-    let store = host_context.store.used_by(service, mine, ledger, wiring.assignments.clone());
+    let store = host_context.store.used_by(service, configured, ledger, wiring.assignments.clone());
     let store = Arc::new(Guarded { store, guard });
-    let keepers = |SideSettings { mine, dir, count, .. }: &SideSettings| {
+    let keepers = |SideSettings { configured, dir, count, .. }: &SideSettings| {
         let keeper =
-            |instance| keeper(service, mine, instances::dir_of(dir, instance), host_context.open_files);
-        Supervisors::new(keeper, count.clone(), mine.address.port())
+            |instance| keeper(service, configured, instances::dir_of(dir, instance), host_context.open_files);
+        Supervisors::new(keeper, count.clone(), configured.address.port())
     };
     let supervisor = OnSide::new(keepers(first), second.map(keepers));
-    let world = |SideSettings { side, mine, dir, count }: &SideSettings| {
-        let balancer = mine.balancer.as_ref().zip(wiring.balancer).map(|(settings, make)| {
+    let world = |SideSettings { side, configured, dir, count }: &SideSettings| {
+        let balancer = configured.balancer.as_ref().zip(wiring.balancer).map(|(settings, make)| {
             let all: Arc<dyn Balancer> =
-                Arc::new(Balancers::new(make(settings, mine.address.port(), dir), count.clone()));
-            (all, Target { host: host.clone(), address: mine.address })
+                Arc::new(Balancers::new(make(settings, configured.address.port(), dir), count.clone()));
+            (all, Target { host: host.clone(), address: configured.address })
         });
-        let mut environment = environment::of(host, service, mine);
+        let mut environment = environment::of(host, service, configured);
         if second.is_some() {
             environment.insert("DEPLOYINATOR_SIDE".into(), if *side == Side::A { "a" } else { "b" }.into());
         }
-        let probers = Probers::new(|instance| prober(mine, instance, &environment, &programs), count.clone());
-        let places = checks::places(host_context.settings);
-        let mut site = Site::new(places.releases, places.state, checks::addresses(mine));
-        (site.side, site.keepers) = (*side, mine.programs.holds_socket.then(|| dir.clone()));
+        let probers =
+            Probers::new(|instance| prober(configured, instance, &environment, &programs), count.clone());
+        let directories = checks::directories(host_context.settings);
+        let mut site = Site::new(directories.releases, directories.state, checks::addresses(configured));
+        (site.side, site.keepers) = (*side, configured.programs.holds_socket.then(|| dir.clone()));
         Arc::new(World {
-            address: mine.address,
+            address: configured.address,
             balancer,
             store: store.clone(),
             supervisor: Box::new(supervisor.on(*side)),
-            prober: mine.probe.clone().map(|spec| (Box::new(probers) as _, spec)),
+            prober: configured.probe.clone().map(|spec| (Box::new(probers) as _, spec)),
             environment,
-            readiness: mine.readiness,
+            readiness: configured.readiness,
             secrets: secrets.clone(),
             masks: masks.clone(),
             metadata: metadata.clone(),
             programs: programs.clone(),
-            stages: StagingProgress::default(),
-            ahead: PreVerification::default(),
+            staging: StagingProgress::default(),
+            preverification: PreVerification::default(),
             site,
             cgroups: host_context.cgroups.clone(),
         })
     };
     let collides = second.is_some_and(|second| first.ports().any(|port| second.ports().contains(&port)));
-    Worlds::new(world(first), second.map(world), mine.beside.is_none(), collides)
+    Worlds::new(world(first), second.map(world), configured.beside.is_none(), collides)
 }
 
 /// The prober of one instance.
 fn prober(
-    mine: &config::Service,
+    configured: &config::Service,
     instance: usize,
     environment: &BTreeMap<String, String>,
     programs: &config::Programs,
 ) -> probe::ServiceProber {
     let (mut environment, programs) = (environment.clone(), programs.clone());
-    if mine.port().is_some() {
-        environment.insert("PORT".into(), instances::address_of(mine.address, instance).port().to_string());
+    if configured.port().is_some() {
+        environment
+            .insert("PORT".into(), instances::address_of(configured.address, instance).port().to_string());
     }
     environment.insert(instances::INSTANCE_VARIABLE.into(), instance.to_string());
-    probe::ServiceProber::new(move || driver::surroundings(&environment, &programs))
+    probe::ServiceProber::new(move || driver::probe_context(&environment, &programs))
 }
 
 /// The keeper of one instance.
 fn keeper(
     service: &ServiceName,
-    mine: &config::Service,
+    configured: &config::Service,
     dir: PathBuf,
     open_files: Option<u64>,
 ) -> KeeperClient {
-    // The small program where it is installed beside this one; this one can do the same.
+    // Prefer the small keeper program if it is installed. The agent's own program can also act as a keeper.
     let program = own_program::beside(KEEPER).unwrap_or_else(own_program::this);
     let command =
         [program.clone().into_os_string(), "keeper".into(), "--dir".into(), dir.clone().into_os_string()];
@@ -244,7 +252,7 @@ fn keeper(
         otherwise: Some(own_program::RUNNING.into()),
         program: Some(program),
         service: service.clone(),
-        log_limit_bytes: mine.log_limit_bytes,
+        log_limit_bytes: configured.log_limit_bytes,
         open_files,
     })
 }

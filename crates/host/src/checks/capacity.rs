@@ -1,16 +1,18 @@
-//! Whether a second copy of a service fits beside the one that runs: its ports, and as much memory again.
+//! Checks that a second copy of a service fits beside the running one: its ports are free, and there is enough memory.
 
 use std::{collections::BTreeSet, fs, net::SocketAddr, ops::RangeInclusive, path::Path};
 
-use super::listeners::{is_taken, of_ports, owned};
+use super::listeners::{is_taken, listeners_at, with_owner};
 
-/// What keeps a copy of these processes from starting at these addresses.
-pub(crate) fn for_room(addresses: &[SocketAddr], pids: BTreeSet<u32>) -> Option<String> {
+/// Why a copy of these processes cannot start at these addresses, if it cannot.
+pub(crate) fn second_copy_obstacle(addresses: &[SocketAddr], pids: BTreeSet<u32>) -> Option<String> {
     let Some(taken) = addresses.iter().find(|address| is_taken(**address)) else {
         return lacks_memory(Path::new("/proc"), pids);
     };
-    let by = of_ports(&[*taken]).pop().map_or_else(|| "a connection".to_owned(), |by| owned(by).to_string());
-    Some(format!("port {} is taken by {by}: free it", taken.port()))
+    let by = listeners_at(&[*taken])
+        .pop()
+        .map_or_else(|| "a connection".to_owned(), |by| with_owner(by).to_string());
+    Some(format!("port {} is taken by {by}: free the port", taken.port()))
 }
 
 /// The ports that the kernel picks from for outgoing connections.
@@ -20,19 +22,20 @@ pub(crate) fn outgoing_ports() -> Option<RangeInclusive<u16>> {
     Some(ends.next()??..=ends.next()??)
 }
 
-/// Files that are mapped are left out: the kernel can drop them, and counts them as available.
+/// Mapped files are ignored: the kernel can drop them, and counts them as available.
 fn lacks_memory(proc: &Path, pids: BTreeSet<u32>) -> Option<String> {
     let free = number(&proc.join("meminfo"), "MemAvailable:")?;
-    // All programs of the host would fit once more.
+    // A second copy of every process on the host would fit.
     if number(&proc.join("meminfo"), "AnonPages:")? <= free {
         return None;
     }
-    // By shares, as forked workers have pages in common.
+    // Proportional sizes, because forked workers share pages.
     let of = |pid: &u32| number(&proc.join(format!("{pid}/smaps_rollup")), "Pss_Anon:");
     let used: u64 = with_descendants(proc, pids).iter().filter_map(of).sum();
-    // Without the figures of the moment: each new reason is an entry of the log.
-    (free < used)
-        .then(|| "the service uses more memory than is available for a second copy: free some".to_owned())
+    // The message has no figures, because every distinct reason adds an entry to the log.
+    (free < used).then(|| {
+        "the service uses more memory than is available for a second copy: free some memory".to_owned()
+    })
 }
 
 fn with_descendants(proc: &Path, mut pids: BTreeSet<u32>) -> BTreeSet<u32> {

@@ -1,4 +1,4 @@
-//! Whether there is room for what a start writes: the keeper's record, the ledger, a log.
+//! Checks that there is disk space for the files that a start writes: the keeper's record, the ledger and a log.
 
 use std::path::Path;
 
@@ -7,44 +7,43 @@ use rustix::{
     io::Errno,
 };
 
-use super::{Found, nearest};
+use super::{Findings, nearest_existing};
 
-/// What is less is told. A file system may keep this much to itself, so below it only a try tells.
-const LOW: u64 = 64 << 20;
-/// Files that can still be made; what is less is told.
-const LOW_FILES: u64 = 64;
-/// The least that any file takes.
+/// Less free space is reported. A file system may reserve this much, so below it only a test write is conclusive.
+const LOW_BYTES: u64 = 64 << 20;
+/// Fewer free inodes are reported.
+const LOW_INODES: u64 = 64;
+/// The smallest allocation of a file.
 const BLOCK: [u8; 4096] = [0; 4096];
 
-/// Looks whether there is room in this directory.
-pub(crate) fn room(directory: &Path) -> Found {
-    let there = nearest(directory);
-    let Ok(about) = rustix::fs::statvfs(there) else { return Found::default() };
-    let free = about.f_bavail.saturating_mul(about.f_frsize);
-    let files = if about.f_files == 0 { u64::MAX } else { about.f_favail };
-    if LOW <= free && LOW_FILES <= files {
-        return Found::default();
+pub(crate) fn check_space(directory: &Path) -> Findings {
+    let existing = nearest_existing(directory);
+    let Ok(stats) = rustix::fs::statvfs(existing) else { return Findings::default() };
+    let free = stats.f_bavail.saturating_mul(stats.f_frsize);
+    let inodes = if stats.f_files == 0 { u64::MAX } else { stats.f_favail };
+    if LOW_BYTES <= free && LOW_INODES <= inodes {
+        return Findings::default();
     }
     full(directory).map_or_else(
         || {
             let (free, path) = (free >> 20, directory.display());
-            Found::doubt(format!(
-                "the disk that holds {path} is nearly full: {free} MiB and {files} files are left"
+            Findings::warning(format!(
+                "the disk that holds {path} is nearly full: {free} MiB and {inodes} inodes are left"
             ))
         },
-        Found::obstacle,
+        Findings::obstacle,
     )
 }
 
-/// Says so if nothing can be written in this directory for lack of room. The file that is tried has no name, and is gone at once.
+/// Returns a message if the directory's disk is too full to write to. The test file is unnamed, so it leaves no trace.
 pub fn full(directory: &Path) -> Option<String> {
     let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
-    let written = rustix::fs::openat(CWD, nearest(directory), flags, Mode::RUSR | Mode::WUSR)
+    let written = rustix::fs::openat(CWD, nearest_existing(directory), flags, Mode::RUSR | Mode::WUSR)
         .and_then(|file| rustix::io::write(file, &BLOCK));
     let why = match written {
         Err(Errno::NOSPC) => "is full",
-        Err(Errno::DQUOT) => "has no room left for this user (quota)",
+        Err(Errno::DQUOT) => "has reached this user's quota",
         Ok(_) | Err(_) => return None,
     };
-    Some(format!("the disk that holds {} {why}; make room on it", directory.display()))
+    Some(format!("the disk that holds {} {why}; free some space", directory.display()))
 }

@@ -1,4 +1,4 @@
-//! Whether the kernel would run a file: its first bytes say what it needs.
+//! Predicts from a file's first bytes whether the kernel can execute it.
 
 use std::{
     fs::{self, File},
@@ -10,13 +10,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::Found;
+use super::Findings;
 
-/// So much of a file the kernel looks at.
-const HEAD: usize = 256;
-/// Interpreters that are scripts themselves, one after the other, at the most.
-const SCRIPTS: usize = 4;
-/// The machine that this program was built for, as ELF names it, and one whose programs its kernel may run as well.
+/// The kernel reads this many bytes to identify a file.
+const HEAD_BYTES: usize = 256;
+/// The longest chain of interpreters that are scripts themselves.
+const MAX_SCRIPT_DEPTH: usize = 4;
+/// The ELF machine type of this build, and a second type that the same kernel may also run.
 const MACHINE: Option<(u16, u16)> = if cfg!(target_arch = "x86_64") {
     Some((62, 3))
 } else if cfg!(target_arch = "aarch64") {
@@ -25,64 +25,67 @@ const MACHINE: Option<(u16, u16)> = if cfg!(target_arch = "x86_64") {
     None
 };
 
-/// What a program finds when it is started.
+/// The context in which a program starts.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Surroundings<'a> {
-    /// Where it is started.
+pub(super) struct ExecContext<'a> {
+    /// The working directory.
     pub(super) directory: &'a Path,
-    /// Its `PATH`.
+    /// The value of `PATH`.
     pub(super) path: &'a str,
 }
 
-/// Looks at a program that people know by `name`.
-pub(super) fn look(file: &Path, name: &str, around: &Surroundings<'_>) -> Found {
-    runs(file, name, around, SCRIPTS)
+/// Checks a program. `name` identifies it in messages.
+pub(super) fn check(file: &Path, name: &str, context: &ExecContext<'_>) -> Findings {
+    check_file(file, name, context, MAX_SCRIPT_DEPTH)
 }
 
-fn runs(file: &Path, name: &str, around: &Surroundings<'_>, scripts: usize) -> Found {
-    // The store puts back what was changed in a staged release, before it is run. Nobody does that for an interpreter.
-    let unfit = if scripts == SCRIPTS { Found::doubt::<String> } else { Found::obstacle::<String> };
+fn check_file(file: &Path, name: &str, context: &ExecContext<'_>, scripts: usize) -> Findings {
+    // The store repairs a modified release before it runs, but nothing repairs an interpreter.
+    let problem =
+        if scripts == MAX_SCRIPT_DEPTH { Findings::warning::<String> } else { Findings::obstacle::<String> };
     match fs::metadata(file) {
-        Err(error) if is_missing(&error) => return unfit(format!("{name} is not there")),
-        Err(error) => return Found::doubt(format!("{name} cannot be looked at: {error}")),
-        Ok(about) if !about.is_file() => return unfit(format!("{name} is not a file")),
-        Ok(about) if about.permissions().mode() & 0o111 == 0 => {
-            return unfit(format!("{name} is not executable: chmod +x"));
+        Err(error) if is_missing(&error) => return problem(format!("{name} does not exist")),
+        Err(error) => return Findings::warning(format!("{name} cannot be inspected: {error}")),
+        Ok(metadata) if !metadata.is_file() => return problem(format!("{name} is not a file")),
+        Ok(metadata) if metadata.permissions().mode() & 0o111 == 0 => {
+            return problem(format!("{name} is not executable: chmod +x"));
         }
         Ok(_) => (),
     }
-    // Who may run it may not be allowed to read it.
-    let Ok(opened) = File::open(file) else { return Found::default() };
-    let mut head = Vec::with_capacity(HEAD);
-    if (&opened).take(HEAD as u64).read_to_end(&mut head).is_err() {
-        return Found::default();
+    // A file can be executable without being readable.
+    let Ok(opened) = File::open(file) else { return Findings::default() };
+    let mut head = Vec::with_capacity(HEAD_BYTES);
+    if (&opened).take(HEAD_BYTES as u64).read_to_end(&mut head).is_err() {
+        return Findings::default();
     }
     if head.is_empty() {
-        return Found::obstacle(format!("{name} is empty"));
+        return Findings::obstacle(format!("{name} is empty"));
     }
     if let Some(line) = head.strip_prefix(b"#!") {
-        return of_script(line, name, around, scripts);
+        return check_script(line, name, context, scripts);
     }
     if head.starts_with(b"\x7fELF") {
-        return of_elf(&opened, &head, name);
+        return check_elf(&opened, &head, name);
     }
     if head.starts_with(b"\xef\xbb\xbf#!") {
-        return Found::doubt(format!(
-            "{name} begins with a byte-order mark, so the system does not see its #!; save it without one"
+        return Findings::warning(format!(
+            "{name} begins with a byte-order mark, which hides its #! from the kernel; save it without one"
         ));
     }
-    // Some systems are taught other formats, and some callers hand such a file to a shell.
-    Found::doubt(format!("{name} is neither a program nor a script that begins with #! and its interpreter"))
+    // Some systems register other formats, and some callers pass such a file to a shell.
+    Findings::warning(format!(
+        "{name} is neither a program nor a script that begins with #! and its interpreter"
+    ))
 }
 
 fn is_missing(error: &std::io::Error) -> bool {
     matches!(error.kind(), std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory)
 }
 
-/// `line` is what follows `#!`, and more.
-fn of_script(line: &[u8], name: &str, around: &Surroundings<'_>, scripts: usize) -> Found {
+/// `line` is the rest of the file's head after `#!`.
+fn check_script(line: &[u8], name: &str, context: &ExecContext<'_>, scripts: usize) -> Findings {
     let Some(end) = line.iter().position(|byte| *byte == b'\n') else {
-        return Found::doubt(format!("the first line of {name} is longer than the system reads"));
+        return Findings::warning(format!("the first line of {name} is longer than the kernel reads"));
     };
     let is_space = |byte: &u8| matches!(byte, b' ' | b'\t');
     let line = &line[..end];
@@ -91,51 +94,53 @@ fn of_script(line: &[u8], name: &str, around: &Surroundings<'_>, scripts: usize)
     let end = line.iter().position(is_space).unwrap_or(line.len());
     let (interpreter, rest) = line.split_at(end);
     if interpreter.is_empty() {
-        return Found::obstacle(format!("the first line of {name} names no interpreter after #!"));
+        return Findings::obstacle(format!("the first line of {name} names no interpreter after #!"));
     }
-    let path = around.directory.join(std::ffi::OsStr::from_bytes(interpreter));
-    let said = String::from_utf8_lossy(interpreter).into_owned();
+    let path = context.directory.join(std::ffi::OsStr::from_bytes(interpreter));
+    let interpreter_name = String::from_utf8_lossy(interpreter).into_owned();
     if fs::metadata(&path).is_err_and(|error| is_missing(&error)) {
-        return Found::obstacle(missing(name, &said));
+        return Findings::obstacle(missing_interpreter(name, &interpreter_name));
     }
     if path.file_name().is_some_and(|file| file == "env")
-        && let Some(command) = sought(&String::from_utf8_lossy(rest))
-        && !is_found(&command, around.path)
+        && let Some(command) = env_command(&String::from_utf8_lossy(rest))
+        && !is_on_path(&command, context.path)
     {
         let path =
-            if command.ends_with('\r') { String::new() } else { format!(", as PATH is {}", around.path) };
-        return Found::obstacle(missing(name, &command) + &path);
+            if command.ends_with('\r') { String::new() } else { format!(" in PATH ({})", context.path) };
+        return Findings::obstacle(missing_interpreter(name, &command) + &path);
     }
     if rest.ends_with(b"\r") {
         let text = format!(
-            "the first line of {name} ends with CR LF, as Windows saves it, so {said} gets an option that ends with CR; save it with LF alone"
+            "the first line of {name} ends with CR LF (a Windows line ending), so {interpreter_name} gets an option that ends with CR; save it with LF line endings"
         );
-        return if refuses_cr(&path) { Found::obstacle(text) } else { Found::doubt(text) };
+        return if refuses_cr(&path) { Findings::obstacle(text) } else { Findings::warning(text) };
     }
     match scripts.checked_sub(1) {
-        Some(left) => runs(&path, &format!("{said}, the interpreter of {name},"), around, left),
-        None => Found::default(),
+        Some(left) => {
+            check_file(&path, &format!("{interpreter_name}, the interpreter of {name},"), context, left)
+        }
+        None => Findings::default(),
     }
 }
 
-fn missing(name: &str, interpreter: &str) -> String {
+fn missing_interpreter(name: &str, interpreter: &str) -> String {
     match interpreter.strip_suffix('\r') {
         Some(meant) => format!(
-            "the first line of {name} ends with CR LF, as Windows saves it, so the interpreter {meant:?} is looked for by a name that ends \
-             with CR, and is not there; save it with LF alone"
+            "the first line of {name} ends with CR LF (a Windows line ending), so the CR becomes part of the name of the interpreter \
+             {meant:?}, which is then not found; save it with LF line endings"
         ),
-        None => format!("{interpreter}, the interpreter that the first line of {name} names, is not there"),
+        None => format!("{interpreter}, the interpreter in the first line of {name}, was not found"),
     }
 }
 
-/// Whether an interpreter is known to end at an option that it does not know.
+/// Whether the interpreter is known to exit on an unknown option.
 fn refuses_cr(interpreter: &Path) -> bool {
     let name = interpreter.file_name().unwrap_or_default().to_string_lossy();
     ["sh", "bash", "dash"].contains(&&*name) || name.starts_with("python")
 }
 
-/// The program that `env` looks for; none where that is not plain to see.
-fn sought(arguments: &str) -> Option<String> {
+/// The program that `env` searches for, or `None` if the arguments are too complex to tell.
+fn env_command(arguments: &str) -> Option<String> {
     let arguments = arguments.trim_matches([' ', '\t']);
     let word = match arguments.strip_prefix("-S") {
         Some(split) => split.split_ascii_whitespace().next()?,
@@ -146,39 +151,37 @@ fn sought(arguments: &str) -> Option<String> {
     is_plain.then(|| word.to_owned())
 }
 
-fn is_found(command: &str, path: &str) -> bool {
-    let mut places = path.split(':').map(Path::new);
-    // Where it depends on the directory, or on what a shell makes of no PATH at all, nobody knows.
-    places.any(|place| !place.is_absolute() || place.join(command).exists())
+fn is_on_path(command: &str, path: &str) -> bool {
+    let mut entries = path.split(':').map(Path::new);
+    // A relative or empty entry depends on the working directory or the shell, so assume a match.
+    entries.any(|entry| !entry.is_absolute() || entry.join(command).exists())
 }
 
-fn of_elf(file: &File, head: &[u8], name: &str) -> Found {
+fn check_elf(file: &File, head: &[u8], name: &str) -> Findings {
     let number = |at: usize| Some(u16::from_le_bytes(head.get(at..at + 2)?.try_into().ok()?));
-    // 64 bits, the lowest first: everything else is rare, and left to the start.
+    // 64-bit little-endian. Other formats are rare, and are left for the start to check.
     let is_known = head.get(4..6) == Some(&[2, 1]);
     if let (Some(machine), Some((own, other))) = (number(18), MACHINE)
         && machine != own
         && machine != other
     {
-        let text = format!(
-            "{name} was built for another kind of processor than this host's, which is {}",
-            std::env::consts::ARCH
-        );
-        return if emulates() { Found::doubt(text) } else { Found::obstacle(text) };
+        let text =
+            format!("{name} was built for another CPU architecture; this host is {}", std::env::consts::ARCH);
+        return if may_emulate() { Findings::warning(text) } else { Findings::obstacle(text) };
     }
     match loader(file, head).filter(|_| is_known) {
         Some(loader) if fs::metadata(&loader).is_err_and(|error| is_missing(&error)) => {
             let loader = loader.display();
-            Found::obstacle(format!(
-                "{name} needs the loader {loader}, which is not there: it was built for another system; link it statically, or build it for \
-                 this one"
+            Findings::obstacle(format!(
+                "{name} needs the loader {loader}, which does not exist: it was built for another system; link it statically, or build it for \
+                 this system"
             ))
         }
-        _ => Found::default(),
+        _ => Findings::default(),
     }
 }
 
-/// The loader of a program of 64 bits (`PT_INTERP`).
+/// The dynamic loader (`PT_INTERP`) of a 64-bit program.
 fn loader(file: &File, head: &[u8]) -> Option<PathBuf> {
     let long = |from: &[u8], at: usize| Some(u64::from_le_bytes(from.get(at..at + 8)?.try_into().ok()?));
     let short = |at: usize| Some(u16::from_le_bytes(head.get(at..at + 2)?.try_into().ok()?));
@@ -197,12 +200,12 @@ fn loader(file: &File, head: &[u8]) -> Option<PathBuf> {
     })
 }
 
-/// Whether this system runs formats that it was taught, or may: where their list is not mounted, as in most containers, it cannot be seen.
-fn emulates() -> bool {
+/// Whether the system may run foreign formats through `binfmt_misc`. Assumes so if that is not mounted, as in most containers.
+fn may_emulate() -> bool {
     let folder = Path::new("/proc/sys/fs/binfmt_misc");
-    let Ok(mut taught) = fs::read_dir(folder) else { return false };
+    let Ok(mut formats) = fs::read_dir(folder) else { return false };
     !folder.join("status").exists()
-        || taught.any(|entry| {
+        || formats.any(|entry| {
             entry.is_ok_and(|entry| !matches!(entry.file_name().to_str(), Some("register" | "status")))
         })
 }

@@ -1,4 +1,4 @@
-//! Who listens on a service's ports, as `/proc` tells.
+//! Finds the listeners on a service's ports in `/proc`.
 
 use std::{
     fmt, fs, io,
@@ -11,17 +11,16 @@ use tokio::net::TcpSocket;
 /// A socket that accepts connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Listener {
-    /// Where.
     pub(crate) address: SocketAddr,
-    /// The socket's number: another one is another listener.
+    /// The socket's inode, which identifies the listener.
     pub(crate) socket: u64,
-    /// Whose it is; none where this process may not see it.
+    /// `None` if this process is not allowed to see the owner.
     pub(crate) owner: Option<Owner>,
-    /// Whether root made it.
+    /// Whether root created the socket.
     by_root: bool,
 }
 
-/// A process that has a socket.
+/// A process that has the socket open.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Owner {
     pub(crate) pid: u32,
@@ -38,9 +37,9 @@ impl fmt::Display for Listener {
 }
 
 impl Listener {
-    /// Whether it is handed on to the service when that starts, or may be: by one of the `keepers` below this directory if they hold its
-    /// sockets, otherwise by `systemd`. Only root sees what belongs to these.
-    pub(crate) fn is_handed_on(&self, keepers: Option<&Path>) -> bool {
+    /// Whether the socket may be passed to the service when it starts: by a keeper below the directory `keepers` if the
+    /// service has a held socket, otherwise by systemd. Only root can see the sockets of those processes.
+    pub(crate) fn is_passed_to_service(&self, keepers: Option<&Path>) -> bool {
         match (&self.owner, keepers) {
             (None, _) => self.by_root,
             (Some(owner), None) => owner.pid == 1,
@@ -53,27 +52,27 @@ impl Listener {
     }
 }
 
-/// Who keeps a service from listening at one of these addresses: there, or at all addresses of the host. Owners are not looked for.
-pub(crate) fn of_ports(addresses: &[SocketAddr]) -> Vec<Listener> {
+/// The listeners that block one of these addresses, including wildcard listeners. Does not look up their owners.
+pub(crate) fn listeners_at(addresses: &[SocketAddr]) -> Vec<Listener> {
     if addresses.is_empty() {
-        // The system may go through its whole table of connections for this: 30 ms on a host with 24 GiB.
+        // Skip the read: the kernel may scan its whole connection table, which takes 30 ms on a host with 24 GiB.
         return Vec::new();
     }
     let tables = ["tcp", "tcp6"].map(|name| fs::File::open(format!("/proc/self/net/{name}")));
     let all = tables.into_iter().flatten().flat_map(|table| listeners(io::BufReader::new(table)));
-    let in_the_way = |found: &Listener| {
+    let conflicts = |found: &Listener| {
         addresses.iter().filter(|address| found.address.port() == address.port()).any(|address| {
             let (here, there) = (found.address.ip(), address.ip().to_canonical());
-            // Who listens at all addresses of IPv6 may have those of IPv4 as well: only the system knows.
+            // An IPv6 wildcard listener may cover IPv4 too. Only a test bind can tell.
             let is_same_kind = here.is_ipv4() == there.is_ipv4();
             here == there
                 || here.is_unspecified() && (is_same_kind || is_taken(SocketAddr::new(there, address.port())))
         })
     };
-    all.filter(in_the_way).collect()
+    all.filter(conflicts).collect()
 }
 
-/// Whether the system gives this address to nobody else. Nothing listens there meanwhile.
+/// Whether binding the address fails because it is in use. The test socket never listens.
 pub(super) fn is_taken(address: SocketAddr) -> bool {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
     let bound = socket.and_then(|socket| {
@@ -83,12 +82,13 @@ pub(super) fn is_taken(address: SocketAddr) -> bool {
     bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
 }
 
-/// The listeners of `/proc/net/tcp` or `tcp6`. They come before the connections, of which a busy host has megabytes.
+/// The listeners in `/proc/net/tcp` or `tcp6`. Stops at the first connection: listeners come first, and a busy host has
+/// megabytes of connections.
 pub(super) fn listeners(table: impl io::BufRead) -> impl Iterator<Item = Listener> {
     table.lines().skip(1).map_while(|line| parse(&line.ok()?))
 }
 
-/// One line of such a table, if that socket listens.
+/// Parses one line of the table. Returns `None` unless the socket is listening.
 fn parse(line: &str) -> Option<Listener> {
     let fields: Vec<&str> = line.split_ascii_whitespace().collect();
     if *fields.get(3)? != "0A" {
@@ -98,7 +98,7 @@ fn parse(line: &str) -> Option<Listener> {
     Some(Listener { address: address(fields.get(1)?)?, socket, owner: None, by_root })
 }
 
-/// The user who owns the socket of this machine that is connected `from` one address `to` another.
+/// The uid that owns the local socket connected `from` one address `to` another.
 pub fn owner_of(from: SocketAddr, to: SocketAddr) -> Option<u32> {
     let wanted = [from, to].map(|end| Some(SocketAddr::new(end.ip().to_canonical(), end.port())));
     let tables =
@@ -107,9 +107,9 @@ pub fn owner_of(from: SocketAddr, to: SocketAddr) -> Option<u32> {
         |line| {
             let fields: Vec<&str> = line.split_ascii_whitespace().collect();
             // A socket that its process has closed has inode 0, and is listed as root's.
-            let is_it =
+            let is_match =
                 [address(fields.get(1)?), address(fields.get(2)?)] == wanted && *fields.get(9)? != "0";
-            fields.get(7).filter(|_| is_it)?.parse().ok()
+            fields.get(7).filter(|_| is_match)?.parse().ok()
         },
     )
 }
@@ -128,18 +128,18 @@ fn address(field: &str) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
 }
 
-/// The same with its owner, as far as this process may see it.
-pub(crate) fn owned(mut listener: Listener) -> Listener {
+/// Fills in the listener's owner, if this process is allowed to see it.
+pub(crate) fn with_owner(mut listener: Listener) -> Listener {
     let wanted = format!("socket:[{}]", listener.socket);
-    let has_it = |pid: &u32| {
+    let has_socket = |pid: &u32| {
         let mut files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
         files.any(|file| fs::read_link(file.path()).is_ok_and(|to| to.as_os_str() == wanted.as_str()))
     };
     let all = fs::read_dir("/proc").into_iter().flatten().flatten();
     let mut pids: Vec<u32> = all.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     pids.sort_unstable();
-    // Several may have it: what systemd listens for is its own and its service's.
-    listener.owner = pids.into_iter().find(has_it).map(|pid| {
+    // Several processes can share a socket, such as systemd and the service that it activated.
+    listener.owner = pids.into_iter().find(has_socket).map(|pid| {
         let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
         Owner { pid, name: name.trim_end().to_owned() }
     });

@@ -1,8 +1,8 @@
-//! What can be known before a program of a service is started. `deployinatord check`, a dry run, staging and the last moment before a host leaves
-//! service ask the same questions, and get the same words.
+//! Checks that run before a service's program starts. `deployinatord check`, dry runs, staging and the last check
+//! before a host leaves service all use them, and so report the same messages.
 //!
-//! Promise: an obstacle makes the start fail for certain; whatever may go well all the same is a doubt. Looks, and changes nothing. Absent on
-//! purpose: what follows from it, which is the host machine's.
+//! An obstacle is certain to make the start fail; anything less certain is a warning. The checks change nothing, and
+//! the host machine decides what to do with the result.
 
 mod capacity;
 mod disk;
@@ -26,152 +26,151 @@ use supervisor::{
 };
 
 pub(crate) use self::{
-    capacity::{for_room, outgoing_ports},
-    listeners::{Listener, of_ports, owned},
+    capacity::{outgoing_ports, second_copy_obstacle},
+    listeners::{Listener, listeners_at, with_owner},
 };
 pub use self::{disk::full, listeners::owner_of};
 
-/// What was found.
+/// The result of one or more checks.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub(crate) struct Found {
-    /// Each makes the start fail for certain.
+pub(crate) struct Findings {
+    /// Problems that are certain to make the start fail.
     pub(crate) obstacles: Vec<String>,
-    /// Each may.
-    pub(crate) doubts: Vec<String>,
+    /// Problems that may make it fail.
+    pub(crate) warnings: Vec<String>,
 }
 
-impl Found {
+impl Findings {
     pub(crate) fn obstacle<T: Into<String>>(text: T) -> Self {
-        Self { obstacles: vec![text.into()], doubts: Vec::new() }
+        Self { obstacles: vec![text.into()], warnings: Vec::new() }
     }
 
-    pub(crate) fn doubt<T: Into<String>>(text: T) -> Self {
-        Self { obstacles: Vec::new(), doubts: vec![text.into()] }
+    pub(crate) fn warning<T: Into<String>>(text: T) -> Self {
+        Self { obstacles: Vec::new(), warnings: vec![text.into()] }
     }
 
-    /// With what else was found.
     pub(crate) fn and(mut self, other: Self) -> Self {
         self.obstacles.extend(other.obstacles);
-        self.doubts.extend(other.doubts);
+        self.warnings.extend(other.warnings);
         self
     }
 
-    /// All of it, the worst first.
+    /// All messages, obstacles first.
     pub(crate) fn all(self) -> impl Iterator<Item = String> {
-        self.obstacles.into_iter().chain(self.doubts)
+        self.obstacles.into_iter().chain(self.warnings)
     }
 }
 
-/// Where a service's programs come from and go to.
+/// The host directories that a start depends on.
 #[derive(Debug, Clone)]
-pub(crate) struct Places {
-    /// Staged releases are below it, each by its id.
+pub(crate) struct Directories {
+    /// Contains the staged releases, each under its id.
     pub(crate) releases: PathBuf,
-    /// The agent and the keeper write there at each start.
+    /// The agent and the keeper write here at every start.
     pub(crate) state: PathBuf,
 }
 
-/// Looks at all that a start needs, whatever the release.
-pub(crate) fn at_host(programs: &Programs, places: &Places) -> Found {
+/// Checks the requirements that do not depend on the release.
+pub(crate) fn check_host(programs: &Programs, directories: &Directories) -> Findings {
     let mut found = match account::resolve(programs.user.as_deref(), programs.group.as_deref()) {
         Ok(login) => {
             let account = login.map(|login| login.account);
-            let limits = limits::obstacle(&programs.limits, account.as_ref()).map(Found::doubt);
-            of_way(account.as_ref(), nearest(&places.releases), "releases are below it")
+            let limits = limits::obstacle(&programs.limits, account.as_ref()).map(Findings::warning);
+            check_access(account.as_ref(), nearest_existing(&directories.releases), "releases are below it")
                 .and(limits.unwrap_or_default())
         }
-        // The list of users may be back at the next try.
-        Err(error @ AccountError::LookUp { .. }) => Found::doubt(Chain(&error).to_string()),
-        Err(error) => Found::obstacle(Chain(&error).to_string()),
+        // The user database may be available again at the next attempt.
+        Err(error @ AccountError::LookUp { .. }) => Findings::warning(Chain(&error).to_string()),
+        Err(error) => Findings::obstacle(Chain(&error).to_string()),
     };
     if let Some(path) = programs.working_directory.as_ref().filter(|path| !path.is_dir()) {
         let path = path.display();
         let text = format!(
-            "working_directory {path} is not there; make it, or change service.NAME.working_directory"
+            "working_directory {path} does not exist; create it, or change service.NAME.working_directory"
         );
-        found = found.and(Found::obstacle(text));
+        found = found.and(Findings::obstacle(text));
     }
     if let Err(error) = environment::read(&programs.environment_files) {
-        let text = format!("{}; put it right, or change service.NAME.environment_files", Chain(&error));
-        found = found.and(Found::obstacle(text));
+        let text = format!("{}; fix the file, or change service.NAME.environment_files", Chain(&error));
+        found = found.and(Findings::obstacle(text));
     }
     found
 }
 
-/// Looks at what all services of a host share: where programs are run from, and what a start writes to.
-pub(crate) fn at_places(places: &Places) -> Found {
-    may_run_from(&places.releases).and(disk::room(&places.state))
+/// Checks the directories that all services share: releases must be executable, and the state directory needs free space.
+pub(crate) fn check_directories(directories: &Directories) -> Findings {
+    check_exec_mount(&directories.releases).and(disk::check_space(&directories.state))
 }
 
-/// Says that a port is taken, and by whom.
+/// The message for a port that another program listens on.
 pub(crate) fn taken(by: &Listener) -> String {
     let port = by.address.port();
     format!(
-        "port {port} is taken by {by}, which is no part of this service; stop it, or change service.NAME.port"
+        "port {port} is taken by {by}, which is not part of this service; stop it, or change service.NAME.port"
     )
 }
 
-/// Looks at the programs of one release, which is in `root`. Who may run them is not looked at: the store sees to that before a start.
-pub(crate) fn at_release(
+/// Checks the programs of the release in `root`. Ignores which users may run them: the store sets that before a start.
+pub(crate) fn check_release(
     programs: &Programs,
     variables: &BTreeMap<String, String>,
     root: &Path,
     migrates: bool,
-) -> Found {
+) -> Findings {
     if !root.is_dir() {
-        return Found::default();
+        return Findings::default();
     }
     let read = environment::read(&programs.environment_files).unwrap_or_default();
     let path = read.get("PATH").or_else(|| variables.get("PATH"));
-    let surroundings = executable::Surroundings {
+    let context = executable::ExecContext {
         directory: programs.working_directory.as_deref().unwrap_or(root),
         path: path.map_or("", String::as_str),
     };
     let names = ["serve"].into_iter().chain(migrates.then_some("migrate"));
-    names.fold(Found::default(), |found, name| {
+    names.fold(Findings::default(), |found, name| {
         let file = root.join("bin").join(name);
-        found.and(executable::look(&file, &format!("bin/{name}"), &surroundings))
+        found.and(executable::check(&file, &format!("bin/{name}"), &context))
     })
 }
 
-/// Whether the account can reach a path at all. Groups and access lists may help it where the mode bits of others do not.
-fn of_way(account: Option<&Account>, path: &Path, why: &str) -> Found {
-    let Some(account) = account else { return Found::default() };
-    let Some(barrier) = account::barrier(account, path) else { return Found::default() };
-    let text = format!("{barrier}; {why}, so let others enter it: chmod o+x");
-    if is_closed(account, path) { Found::obstacle(text) } else { Found::doubt(text) }
+/// Checks that the account can reach a path. A group or an ACL may grant access that the mode bits for others deny.
+fn check_access(account: Option<&Account>, path: &Path, why: &str) -> Findings {
+    let Some(account) = account else { return Findings::default() };
+    let Some(barrier) = account::barrier(account, path) else { return Findings::default() };
+    let text = format!("{barrier}; {why}, so make it accessible to other users: chmod o+x");
+    if is_closed(account, path) { Findings::obstacle(text) } else { Findings::warning(text) }
 }
 
-/// Whether one of the directories of a path lets nobody in but its owner, who is somebody else.
+/// Whether a directory on the path is accessible only to its owner, and the account is not that owner.
 fn is_closed(account: &Account, path: &Path) -> bool {
     let Ok(path) = fs::canonicalize(path) else { return false };
-    let has_list = |path: &Path| {
+    let has_acl = |path: &Path| {
         let lists = ["system.posix_acl_access", "system.nfs4_acl"];
         lists
             .iter()
             .any(|list| rustix::fs::getxattr(path, *list, &mut [0_u8; 0][..]).is_ok_and(|size| 0 < size))
     };
     let closed = |step: &Path| {
-        fs::metadata(step).is_ok_and(|about| about.uid() != account.uid && about.mode() & 0o011 == 0)
+        fs::metadata(step).is_ok_and(|stats| stats.uid() != account.uid && stats.mode() & 0o011 == 0)
     };
-    account.uid != 0 && path.ancestors().any(|step| closed(step) && !has_list(step))
+    account.uid != 0 && path.ancestors().any(|step| closed(step) && !has_acl(step))
 }
 
-/// Whether the file system of releases lets programs be run from it.
-fn may_run_from(releases: &Path) -> Found {
-    let there = nearest(releases);
-    match rustix::fs::statvfs(there) {
-        Ok(about) if about.f_flag.contains(StatVfsMountFlags::NOEXEC) => Found::obstacle(format!(
-            "releases are kept in {}, on a file system that is mounted noexec, so no program can be run from there; mount it with \
+/// Checks that the file system of the releases is not mounted `noexec`.
+fn check_exec_mount(releases: &Path) -> Findings {
+    let existing = nearest_existing(releases);
+    match rustix::fs::statvfs(existing) {
+        Ok(stats) if stats.f_flag.contains(StatVfsMountFlags::NOEXEC) => Findings::obstacle(format!(
+            "releases are stored in {}, on a file system that is mounted noexec, so they cannot be run; mount it with \
              exec, or move agent.state_dir",
             releases.display()
         )),
-        _ => Found::default(),
+        _ => Findings::default(),
     }
 }
 
-/// The path itself, or else the nearest directory above it that is there: what is not made yet will be made in it.
-pub(crate) fn nearest(path: &Path) -> &Path {
+/// The path, or its nearest existing ancestor, in which the missing part will be created.
+pub(crate) fn nearest_existing(path: &Path) -> &Path {
     path.ancestors().find(|path| path.exists()).unwrap_or(Path::new("/"))
 }
 

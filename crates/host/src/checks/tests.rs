@@ -1,4 +1,4 @@
-//! Whatever is called an obstacle makes the start itself fail; whatever starts is none.
+//! Every obstacle must make a real start fail, and a program that starts must have no obstacle.
 
 use std::{
     io,
@@ -15,7 +15,7 @@ use super::*;
 struct Release(tempfile::TempDir);
 
 impl Release {
-    /// With this as its `bin/serve`.
+    /// A release with this content as its `bin/serve`.
     fn new(serve: &[u8]) -> Self {
         let release = Self(tempfile::tempdir().unwrap());
         fs::create_dir(release.0.path().join("bin")).unwrap();
@@ -29,23 +29,23 @@ impl Release {
         fs::set_permissions(file, fs::Permissions::from_mode(0o755)).unwrap();
     }
 
-    fn found(&self) -> Found {
+    fn found(&self) -> Findings {
         self.found_with(&Programs::default())
     }
 
-    fn found_with(&self, programs: &Programs) -> Found {
+    fn found_with(&self, programs: &Programs) -> Findings {
         let variables = BTreeMap::from([("PATH".to_owned(), "/usr/local/bin:/usr/bin:/bin".to_owned())]);
-        at_release(programs, &variables, self.0.path(), false)
+        check_release(programs, &variables, self.0.path(), false)
     }
 
-    /// Starts it as a keeper does; whether it ran, and ended well.
+    /// Starts it as a keeper would. Returns whether it exited with 0.
     fn starts(&self) -> io::Result<bool> {
         let mut command = Command::new(self.0.path().join("bin/serve"));
         command.env_clear().env("PATH", "/usr/local/bin:/usr/bin:/bin").current_dir(self.0.path());
         command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         loop {
             match command.status() {
-                // Another test's child was forked while the file was being written, and has not become its program yet.
+                // Another test forked while the file was open for writing, and its child has not called exec yet.
                 Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => std::thread::yield_now(),
                 ended => return Ok(ended?.success()),
             }
@@ -53,17 +53,18 @@ impl Release {
     }
 }
 
-/// The start fails, and that is known before, in these words.
+/// Asserts that the start fails, and that the check predicts it with these words.
 fn assert_obstacle(release: &Release, words: &[&str]) {
     let started = release.starts();
     assert!(!matches!(started, Ok(true)), "it starts: {started:?}");
     let found = release.found().obstacles;
-    let said = found.first().unwrap_or_else(|| panic!("nothing was found, and the start says {started:?}"));
-    assert!(words.iter().all(|word| said.contains(word)), "{said}");
+    let message =
+        found.first().unwrap_or_else(|| panic!("nothing was found, and the start says {started:?}"));
+    assert!(words.iter().all(|word| message.contains(word)), "{message}");
 }
 
 #[test]
-fn what_starts_is_no_obstacle() {
+fn a_program_that_starts_has_no_obstacle() {
     let own = fs::read(std::env::current_exe().unwrap()).unwrap();
     for serve in [
         &b"#!/bin/sh\nexit 0\n"[..],
@@ -73,13 +74,13 @@ fn what_starts_is_no_obstacle() {
     ] {
         let release = Release::new(serve);
         assert!(release.starts().unwrap(), "{serve:?}");
-        assert_eq!(release.found(), Found::default(), "{serve:?}");
+        assert_eq!(release.found(), Findings::default(), "{serve:?}");
     }
-    assert_eq!(Release::new(&own).found(), Found::default());
+    assert_eq!(Release::new(&own).found(), Findings::default());
 }
 
 #[test]
-fn an_interpreter_that_is_not_there_is_named() {
+fn a_missing_interpreter_is_named() {
     assert_obstacle(
         &Release::new(b"#!/opt/none/python3\n"),
         &["/opt/none/python3", "the first line of bin/serve"],
@@ -105,30 +106,30 @@ fn an_interpreter_may_be_a_script_whose_own_is_missing() {
 }
 
 #[test]
-fn what_the_store_puts_back_before_a_start_is_a_doubt_and_an_empty_program_an_obstacle() {
+fn repairable_damage_is_a_warning_and_an_empty_program_an_obstacle() {
     let release = Release::new(b"");
     assert_obstacle(&release, &["bin/serve is empty"]);
     let file = release.0.path().join("bin/serve");
-    let doubts = || {
+    let warnings = || {
         let found = release.found();
-        assert_eq!((found.obstacles.len(), found.doubts.len()), (0, 1), "{found:?}");
-        found.doubts[0].clone()
+        assert_eq!((found.obstacles.len(), found.warnings.len()), (0, 1), "{found:?}");
+        found.warnings[0].clone()
     };
     fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
-    assert!(doubts().contains("not executable"));
+    assert!(warnings().contains("not executable"));
     fs::remove_file(&file).unwrap();
-    assert!(doubts().contains("bin/serve is not there"));
+    assert!(warnings().contains("bin/serve does not exist"));
 }
 
 #[test]
 fn a_program_for_another_processor_or_another_system_is_an_obstacle() {
-    // This test's own program, with another machine or another loader written into it.
+    // This test's own binary, patched to name another machine type or loader.
     let own = fs::read(std::env::current_exe().unwrap()).unwrap();
     let mut foreign = own.clone();
     foreign[18..20].copy_from_slice(&243_u16.to_le_bytes());
     let release = Release::new(&foreign);
-    let said = release.found().all().next().unwrap();
-    assert!(said.contains("another kind of processor"), "{said}");
+    let message = release.found().all().next().unwrap();
+    assert!(message.contains("another CPU architecture"), "{message}");
     assert!(!matches!(release.starts(), Ok(true)));
     let loader = b"/lib64/ld-linux-x86-64.so.2\0";
     if let Some(at) = own.windows(loader.len()).position(|window| window == loader) {
@@ -139,45 +140,46 @@ fn a_program_for_another_processor_or_another_system_is_an_obstacle() {
 }
 
 #[test]
-fn what_is_no_program_is_a_doubt() {
+fn an_unknown_format_is_a_warning() {
     for serve in [&b"exit 0\n"[..], b"\xef\xbb\xbf#!/bin/sh\nexit 0\n"] {
         let found = Release::new(serve).found();
-        assert_eq!((found.obstacles.len(), found.doubts.len()), (0, 1), "{found:?}");
+        assert_eq!((found.obstacles.len(), found.warnings.len()), (0, 1), "{found:?}");
     }
 }
 
 #[test]
-fn a_migration_is_looked_at_where_there_is_one() {
+fn a_migration_is_checked_if_there_is_one() {
     let release = Release::new(b"#!/bin/sh\n");
     release.write("migrate", b"#!/opt/none/psql\n");
-    let migrates = |migrates| at_release(&Programs::default(), &BTreeMap::new(), release.0.path(), migrates);
-    assert_eq!(migrates(false), Found::default());
+    let migrates =
+        |migrates| check_release(&Programs::default(), &BTreeMap::new(), release.0.path(), migrates);
+    assert_eq!(migrates(false), Findings::default());
     assert!(migrates(true).obstacles[0].contains("the first line of bin/migrate"));
 }
 
 #[test]
-fn what_a_service_is_configured_with_has_to_be_there() {
+fn configured_files_and_accounts_must_exist() {
     let dir = tempfile::tempdir().unwrap();
-    let places = Places { releases: dir.path().into(), state: dir.path().into() };
+    let directories = Directories { releases: dir.path().into(), state: dir.path().into() };
     let file = |name: &str, optional| EnvironmentFile { path: dir.path().join(name), optional };
     fs::write(dir.path().join("no-equals"), "A=1\nB\n").unwrap();
-    let said = |programs: Programs| at_host(&programs, &places).obstacles;
-    let with_file = |file| said(Programs { environment_files: vec![file], ..Programs::default() });
-    assert_eq!(said(Programs::default()), [""; 0]);
+    let message = |programs: Programs| check_host(&programs, &directories).obstacles;
+    let with_file = |file| message(Programs { environment_files: vec![file], ..Programs::default() });
+    assert_eq!(message(Programs::default()), [""; 0]);
     assert_eq!(with_file(file("gone", true)), [""; 0], "it may be missing");
     let cases = [
         (with_file(file("gone", false)), "read environment file"),
         (with_file(file("no-equals", false)), "line 2: holds no `=`"),
         (
-            said(Programs { working_directory: Some("/no/such".into()), ..Programs::default() }),
+            message(Programs { working_directory: Some("/no/such".into()), ..Programs::default() }),
             "working_directory /no/such",
         ),
         (
-            said(Programs { user: Some("no-such-user".into()), ..Programs::default() }),
+            message(Programs { user: Some("no-such-user".into()), ..Programs::default() }),
             "there is no user no-such-user",
         ),
         (
-            said(Programs { group: Some("no-such-group".into()), ..Programs::default() }),
+            message(Programs { group: Some("no-such-group".into()), ..Programs::default() }),
             "there is no group no-such-group",
         ),
     ];
@@ -187,37 +189,37 @@ fn what_a_service_is_configured_with_has_to_be_there() {
 }
 
 #[test]
-fn a_directory_that_only_its_owner_enters_is_an_obstacle_and_one_for_a_group_a_doubt() {
+fn an_owner_only_directory_is_an_obstacle_and_a_group_directory_a_warning() {
     let dir = tempfile::tempdir().unwrap();
     let other = Account { user: "www".into(), uid: 3_999_999_999, gid: 3_999_999_999 };
     let with_mode = |mode| {
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(mode)).unwrap();
-        of_way(Some(&other), dir.path(), "releases are below it")
+        check_access(Some(&other), dir.path(), "releases are below it")
     };
     let found = with_mode(0o700);
     assert!(found.obstacles[0].starts_with("user www (3999999999:3999999999) may not enter"), "{found:?}");
     assert!(found.obstacles[0].ends_with("chmod o+x"), "{found:?}");
     let found = with_mode(0o710);
-    assert_eq!((found.obstacles.len(), found.doubts.len()), (0, 1), "{found:?}");
-    assert_eq!(with_mode(0o711), Found::default());
+    assert_eq!((found.obstacles.len(), found.warnings.len()), (0, 1), "{found:?}");
+    assert_eq!(with_mode(0o711), Findings::default());
 }
 
 #[test]
-fn who_listens_is_found_with_its_pid_where_it_is_in_the_way() {
+fn a_conflicting_listener_is_found_with_its_pid() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let found: Vec<Listener> = of_ports(&[address]).into_iter().map(owned).collect();
+    let found: Vec<Listener> = listeners_at(&[address]).into_iter().map(with_owner).collect();
     assert_eq!(found.len(), 1, "{found:?}");
     assert!(TcpListener::bind(address).is_err(), "and nothing else can listen there");
     assert!(taken(&found[0]).contains(&format!("(pid {})", std::process::id())), "{}", taken(&found[0]));
     let elsewhere = SocketAddr::new([127, 0, 0, 2].into(), address.port());
-    assert_eq!(of_ports(&[elsewhere]), [], "another address is another's");
+    assert_eq!(listeners_at(&[elsewhere]), [], "another address is not affected");
     drop(listener);
-    assert_eq!(of_ports(&[address]), []);
+    assert_eq!(listeners_at(&[address]), []);
     let everywhere = TcpListener::bind("0.0.0.0:0").unwrap();
     let port = everywhere.local_addr().unwrap().port();
-    assert_eq!(of_ports(&[SocketAddr::new([127, 0, 0, 1].into(), port)]).len(), 1);
-    assert_eq!(of_ports(&[SocketAddr::new(Ipv6Addr::LOCALHOST.into(), port)]), [], "IPv6 is free");
+    assert_eq!(listeners_at(&[SocketAddr::new([127, 0, 0, 1].into(), port)]).len(), 1);
+    assert_eq!(listeners_at(&[SocketAddr::new(Ipv6Addr::LOCALHOST.into(), port)]), [], "IPv6 is free");
 }
 
 #[test]
@@ -230,14 +232,14 @@ fn a_table_of_sockets_is_read_no_further_than_its_first_connection() {
 }
 
 #[test]
-fn who_listens_at_all_addresses_of_ipv6_is_in_the_way_where_the_system_says_so() {
+fn an_ipv6_wildcard_listener_conflicts_only_if_it_is_dual_stack() {
     for only_ipv6 in [true, false] {
         let everywhere = Socket::new(Domain::IPV6, Type::STREAM, None).unwrap();
         everywhere.set_only_v6(only_ipv6).unwrap();
         everywhere.bind(&SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), 0).into()).unwrap();
         everywhere.listen(1).unwrap();
         let port = everywhere.local_addr().unwrap().as_socket().unwrap().port();
-        let found = of_ports(&[SocketAddr::new([127, 0, 0, 1].into(), port)]);
+        let found = listeners_at(&[SocketAddr::new([127, 0, 0, 1].into(), port)]);
         assert_eq!(found.is_empty(), only_ipv6, "{found:?}");
     }
 }

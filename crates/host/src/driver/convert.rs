@@ -1,4 +1,4 @@
-//! What the ports report, in the host machine's words.
+//! Converts the results of the ports to the host machine's types.
 
 use model::host::{Denied, FaultKind, FaultSeen, Miss, Process};
 use ports::{Fault, fault::Chain, prober::ProbeFailure, supervisor::SupervisorError};
@@ -7,26 +7,27 @@ pub(super) fn fault(fault: &Fault) -> FaultSeen {
     FaultSeen { kind: fault.kind, text: Chain(fault).to_string() }
 }
 
-/// Whether the process has said that it is ready, or that it has not. It may have said so to nobody: then it is not known.
+/// Whether the process has reported that it is ready. If the notification may have been lost, the result is unknown
+/// rather than a failure.
 pub(super) fn readiness(process: &Process, masked: impl Fn(&str) -> String) -> Result<(), Miss> {
     let Process::Running { ready, status, unheard, .. } = process else {
-        return Err(Miss::Service("it does not run".to_owned()));
+        return Err(Miss::Service("the service is not running".to_owned()));
     };
     if *ready {
         return Ok(());
     }
-    let said = status.as_ref().map_or(String::new(), |status| format!(" (STATUS: {})", masked(status)));
+    let suffix = status.as_ref().map_or(String::new(), |status| format!(" (STATUS: {})", masked(status)));
     if *unheard {
-        let text = "the service has not said READY=1 since its keeper was replaced, and what it said just before that nobody heard";
-        return Err(Miss::Unasked(format!("{text}{said}")));
+        let text = "the service has not sent READY=1 since its keeper was replaced, and an earlier notification may have been lost";
+        return Err(Miss::Unasked(format!("{text}{suffix}")));
     }
-    Err(Miss::Service(format!("the service has not said READY=1 yet{said}")))
+    Err(Miss::Service(format!("the service has not sent READY=1 yet{suffix}")))
 }
 
 pub(super) fn miss(failure: ProbeFailure, mask: &crate::masking::Mask) -> Miss {
     match failure {
-        ProbeFailure::Failed(words) => Miss::Service(mask.excerpt(&words)),
-        ProbeFailure::NotRun(words) => Miss::Unasked(words),
+        ProbeFailure::Failed(message) => Miss::Service(mask.excerpt(&message)),
+        ProbeFailure::NotRun(message) => Miss::Unasked(message),
     }
 }
 

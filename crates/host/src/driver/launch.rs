@@ -1,4 +1,4 @@
-//! What a service's program is started with.
+//! Builds the account, environment and options with which a service's program starts.
 
 use std::{
     collections::BTreeMap,
@@ -22,8 +22,8 @@ use supervisor::{
 use super::{convert, world::World};
 
 impl World {
-    /// How `bin/serve` of the release in `root`, or its `bin/migrate`, is to be run. What keeps it from being run lies in the
-    /// surroundings, and trying again changes nothing until somebody changes them.
+    /// Describes how to run `bin/serve` or `bin/migrate` of the release in `root`. An error is an infrastructure
+    /// failure: retrying does not help until an operator fixes it.
     pub(super) async fn describe(
         &self,
         fence: Fence,
@@ -38,7 +38,7 @@ impl World {
         if let Some(rule) = &self.metadata {
             rule.renew(Duration::ZERO).await.map_err(|fault| Denied::Fault(convert::fault(&fault)))?;
         }
-        // The files may have changed by the time that the program's output is read.
+        // Record the values to mask now: the files may change before the program's output is read.
         self.mask();
         let program = root.join("bin").join(if migrate { "migrate" } else { "serve" });
         Ok(Launch {
@@ -60,7 +60,7 @@ impl World {
         })
     }
 
-    /// The account of the service. Looked up at each start, where it may take as long as the system's directory does.
+    /// Looks up the service's account. This happens at every start, and can block for as long as the user database does.
     async fn login(&self) -> Result<Option<Login>, Fault> {
         let (user, group) = (self.programs.user.clone(), self.programs.group.clone());
         let attempted = "find the service's account";
@@ -71,7 +71,7 @@ impl World {
         }
     }
 
-    /// What all its programs find, what is known of the user where nothing else was said, and what is of this release.
+    /// The service's common environment, plus the login defaults and the variables of this release.
     fn environment(
         &self,
         fence: Fence,
@@ -81,7 +81,7 @@ impl World {
     ) -> BTreeMap<String, String> {
         let mut environment = self.environment.clone();
         if let Some(login) = login {
-            add_known(login, &mut environment);
+            add_login_defaults(login, &mut environment);
         }
         environment.insert("DEPLOYINATOR_RELEASE".into(), release.id.to_string());
         if migrate {
@@ -91,10 +91,11 @@ impl World {
     }
 }
 
-/// What the system knows of the user, where nothing else was said.
-fn add_known(Login { account, home, shell }: &Login, environment: &mut BTreeMap<String, String>) {
+/// Sets `USER`, `LOGNAME`, `HOME` and `SHELL` from the user database, unless they are configured.
+fn add_login_defaults(Login { account, home, shell }: &Login, environment: &mut BTreeMap<String, String>) {
     let known = [("USER", Some(account.user.clone())), ("LOGNAME", Some(account.user.clone()))];
-    let paths = [("HOME", home), ("SHELL", shell)].map(|(name, path)| (name, path.as_deref().map(shown)));
+    let paths =
+        [("HOME", home), ("SHELL", shell)].map(|(name, path)| (name, path.as_deref().map(path_string)));
     for (name, value) in known.into_iter().chain(paths) {
         if let Some(value) = value {
             environment.entry(name.to_owned()).or_insert(value);
@@ -102,23 +103,23 @@ fn add_known(Login { account, home, shell }: &Login, environment: &mut BTreeMap<
     }
 }
 
-/// What a program that probes the service finds: the service's own surroundings, but for its release.
+/// The context of a command probe: the same as the service's, without the variables of the release.
 ///
 /// # Errors
-/// In words: its account is not there, or an environment file is of no use.
-pub(crate) fn surroundings(
+/// The account does not exist, or an environment file is unusable.
+pub(crate) fn probe_context(
     environment: &BTreeMap<String, String>,
     programs: &Programs,
 ) -> Result<Surroundings, String> {
-    let words = |error: &dyn std::error::Error| Chain(error).to_string();
+    let message = |error: &dyn std::error::Error| Chain(error).to_string();
     let login = account::resolve(programs.user.as_deref(), programs.group.as_deref());
-    let login = login.map_err(|error| words(&error))?;
+    let login = login.map_err(|error| message(&error))?;
     let mut environment = environment.clone();
     if let Some(login) = &login {
-        add_known(login, &mut environment);
+        add_login_defaults(login, &mut environment);
     }
     let files = supervisor::environment::read(&programs.environment_files);
-    environment.extend(files.map_err(|error| words(&error))?);
+    environment.extend(files.map_err(|error| message(&error))?);
     Ok(Surroundings {
         environment,
         account: login.map(|login| login.account).filter(|account| !account::is_own(account)),
@@ -126,6 +127,6 @@ pub(crate) fn surroundings(
     })
 }
 
-fn shown(path: &Path) -> String {
+fn path_string(path: &Path) -> String {
     path.display().to_string()
 }

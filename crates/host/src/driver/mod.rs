@@ -1,5 +1,6 @@
-//! Runs one host machine: hands it events, and carries out its effects, each in a task of its own; only the ledger is written before whatever
-//! follows it begins. Every choice is the machine's.
+//! Runs one host machine: feeds it events and performs its effects. The machine makes all decisions.
+//!
+//! Each effect runs in its own task, except for a ledger write, which completes before any later effect begins.
 
 mod convert;
 mod effects;
@@ -25,7 +26,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-pub(crate) use self::launch::surroundings;
+pub(crate) use self::launch::probe_context;
 pub use self::{
     preverify::PreVerification,
     sides::Worlds,
@@ -34,10 +35,10 @@ pub use self::{
 };
 use crate::{clock, ledger, secrets, state_file::FileError};
 
-/// Pause before the supervisor is asked again after it did not answer.
-const WATCH_PAUSE: Duration = Duration::from_millis(500);
+/// Delay before the supervisor is called again after an error.
+const WATCH_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Least time between two warnings that a service is down.
+/// Minimum time between two warnings that a service is down.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Delivers a host machine's reports to the fleet.
@@ -47,25 +48,25 @@ pub trait Reporter: Send + Sync {
     async fn report(&self, service: ServiceName, report: Report) -> Answer;
 }
 
-/// What one host machine needs besides its world.
+/// The dependencies of one host machine, other than its [`Worlds`].
 pub struct MachineDeps {
-    /// The service it is for.
+    /// The service that the machine manages.
     pub service: ServiceName,
     /// The service's directory.
     pub dir: PathBuf,
     /// Delivers its reports.
     pub reporter: Arc<dyn Reporter>,
-    /// What this host is to do.
+    /// This host's assignment.
     pub assignments: watch::Receiver<Arc<Assignment>>,
-    /// What it looks like, after each event.
+    /// Receives the machine's status after each event.
     pub sighting: watch::Sender<Option<Sighting>>,
-    /// Told when its phase has changed, so that the leader hears of it at once.
+    /// Notified when the phase changes, so that the leader is told at once.
     pub moved: Arc<Notify>,
-    /// Ends it, at once: the next run goes on from the ledger.
+    /// Stops the machine at once. The next run resumes from the ledger.
     pub stop: CancellationToken,
 }
 
-/// Where a machine is when its settings are looked at.
+/// The point at which a machine's settings are checked for changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Moment {
     /// It is about to start `bin/serve`.
@@ -76,11 +77,11 @@ pub enum Moment {
     Between,
 }
 
-/// Decides when a machine has to make way for one with other settings.
+/// Decides when a machine must be replaced by one with new settings.
 pub trait Reconfigure: Send {
     /// Returns when the wanted settings may have changed.
     fn changed(&mut self) -> impl Future<Output = ()> + Send;
-    /// Whether the machine ends here.
+    /// Whether the machine must stop at this point.
     fn ends_machine(&mut self, ledger: &Ledger, moment: Moment) -> bool;
 }
 
@@ -93,10 +94,10 @@ fn moment_of(effect: &Effect) -> Option<Moment> {
     }
 }
 
-/// Runs the machine until it is stopped, or `settings` ends it.
+/// Runs the machine until it is cancelled, or `settings` ends it.
 ///
 /// # Errors
-/// The ledger could not be written: nothing was done that it should remember.
+/// The ledger could not be written. No effect that depended on the write was performed.
 pub async fn run(
     mut machine: Host,
     worlds: Worlds,
@@ -111,12 +112,12 @@ pub async fn run(
     if let Some(rule) = &world.metadata {
         running.spawn(rule.clone().keep_installed());
     }
-    let mut stages = world.stages.listen();
+    let mut staging = world.staging.subscribe();
     assignments.mark_changed();
     let mut next = Event::Booted;
     let mut last_warning = None;
     'events: loop {
-        // The last look ahead may be fresh, and still older than the files.
+        // Even a recent prestart check may predate the configuration files.
         let is_granted = matches!(&next, Event::Assigned { assignment, .. } if assignment.change.is_some());
         if is_granted && settings.ends_machine(machine.ledger(), Moment::Preparation) {
             break;
@@ -126,7 +127,7 @@ pub async fn run(
                 break 'events;
             }
             match effect {
-                Effect::Persist(remember) => ledger::save(&dir, *remember)?,
+                Effect::Persist(new_ledger) => ledger::save(&dir, *new_ledger)?,
                 Effect::Log(text) => info!(%service, "{text}"),
                 Effect::Propose { id, report } => {
                     debug!(%service, ?report, "reports");
@@ -135,7 +136,7 @@ pub async fn run(
                         let began = clock::now();
                         let answer = reporter.report(service, report).await;
                         let took = clock::now().since(began);
-                        // The loop is gone only when the agent stops.
+                        // The receiver is dropped only when the agent stops.
                         let _ = done.send(Event::ReportAnswered { id, answer, took });
                     });
                 }
@@ -152,21 +153,26 @@ pub async fn run(
         if settings.ends_machine(machine.ledger(), Moment::Between) {
             break;
         }
-        let mut seen = machine.sighting(clock::now());
-        let remembered = machine.ledger();
-        let is_down = seen.availability == Availability::Out
-            && remembered.last_served().is_some()
-            && (!remembered.returning || 0 < seen.restarts);
+        let mut status = machine.sighting(clock::now());
+        let recorded = machine.ledger();
+        let is_down = status.availability == Availability::Out
+            && recorded.last_served().is_some()
+            && (!recorded.returning || 0 < status.restarts);
         if is_down && last_warning.is_none_or(|last| WARNING_INTERVAL <= clock::now().since(last)) {
             last_warning = Some(clock::now());
-            warn!(%service, why = seen.trouble, restarts = seen.restarts, "the service is down on this host");
+            warn!(%service, why = status.trouble, restarts = status.restarts, "the service is down on this host");
         }
-        seen.staging_progress = world.stages.of(seen.staging.as_ref());
-        let news = |seen: &Sighting| {
-            (seen.phase, seen.obstacle.clone(), seen.obstacle_beside.clone(), seen.health.other.clone())
+        status.staging_progress = world.staging.of(status.staging.as_ref());
+        let urgent_fields = |status: &Sighting| {
+            (
+                status.phase,
+                status.obstacle.clone(),
+                status.obstacle_beside.clone(),
+                status.health.other.clone(),
+            )
         };
-        let before = sighting.send_replace(Some(seen));
-        if before.as_ref().map(news) != sighting.borrow().as_ref().map(news) {
+        let before = sighting.send_replace(Some(status));
+        if before.as_ref().map(urgent_fields) != sighting.borrow().as_ref().map(urgent_fields) {
             moved.notify_one();
         }
         next = tokio::select! {
@@ -176,29 +182,29 @@ pub async fn run(
             Ok(()) = assignments.changed() => {
                 let assigned = assignments.borrow_and_update().clone();
                 match assigned.services.get(&service) {
-                    Some(mine) => {
-                        if let Some(change) = &mine.change {
+                    Some(own) => {
+                        if let Some(change) = &own.change {
                             let rollout = change.rollout.map(|rollout| rollout.0);
                             debug!(%service, fence = %change.fence, rollout, "is assigned a change");
                         }
-                        Event::Assigned { revision: assigned.revision, assignment: Box::new(mine.clone()) }
+                        Event::Assigned { revision: assigned.revision, assignment: Box::new(own.clone()) }
                     }
                     None => Event::DeadlinePassed,
                 }
             }
-            // Nothing for the machine: what is sent to the leader is made anew.
-            Ok(()) = stages.changed() => Event::DeadlinePassed,
+            // The machine has nothing to do, but the status report must be rebuilt.
+            Ok(()) = staging.changed() => Event::DeadlinePassed,
             () = clock::sleep_until(machine.deadline()) => Event::DeadlinePassed,
             Some(ended) = running.join_next() => {
                 if let Err(error) = ended && error.is_panic() {
-                    // Its answer will never come. A new run goes on from the ledger and from what it finds.
+                    // The task's event will never arrive. A new run resumes from the ledger and the observed state.
                     std::panic::resume_unwind(error.into_panic());
                 }
                 Event::DeadlinePassed
             }
         };
     }
-    // Programs that probe are killed with their tasks. What the keeper was asked to do goes on.
+    // Command probes are killed with their tasks. Requests already sent to the keeper continue.
     running.shutdown().await;
     Ok(())
 }
@@ -206,11 +212,11 @@ pub async fn run(
 async fn watch_process(world: Arc<World>, done: mpsc::UnboundedSender<Event>) {
     let mut seen = None;
     loop {
-        let news = match seen {
+        let observed = match seen {
             Some(seen) => world.supervisor.changed(seen).await,
             None => world.supervisor.observe().await,
         };
-        match news {
+        match observed {
             Ok(observation) => {
                 seen = Some(observation.change);
                 if let Some(secrets) = &world.secrets
@@ -218,11 +224,12 @@ async fn watch_process(world: Arc<World>, done: mpsc::UnboundedSender<Event>) {
                         .into_iter()
                         .any(|side| matches!(observation.of(side).process, Process::Exited { .. }))
                 {
-                    // It may have ended because one has changed. The keeper starts it again by itself, with what is known then.
+                    // A rotated secret may have caused the exit. The keeper restarts the service itself, with the
+                    // values cached by then.
                     let known = secrets.clone();
                     tokio::spawn(async move {
-                        if let Err(fault) = known.renew(secrets::AFTER_AN_EXIT).await {
-                            warn!(error = %Chain(&fault), "secrets are not renewed");
+                        if let Err(fault) = known.renew(secrets::MAX_AGE_AFTER_EXIT).await {
+                            warn!(error = %Chain(&fault), "cannot refresh the secrets");
                         }
                     });
                 }
@@ -231,10 +238,10 @@ async fn watch_process(world: Arc<World>, done: mpsc::UnboundedSender<Event>) {
                 }
             }
             Err(error) => {
-                // A new keeper counts from the start.
+                // A new keeper restarts its change counter.
                 seen = None;
-                debug!(error = %Chain(&error), "watch the keeper");
-                tokio::time::sleep(WATCH_PAUSE).await;
+                debug!(error = %Chain(&error), "cannot watch the keeper");
+                tokio::time::sleep(WATCH_RETRY_DELAY).await;
             }
         }
     }

@@ -1,5 +1,7 @@
-//! Verifies a release while its host leaves the balancer: the closure may be large, and the host would be out for as long. A
-//! change on disk between the begin of the drain and the start is not noticed, for 15 minutes at most.
+//! Verifies a release while its host drains. A large closure is slow to verify, and doing it after the drain would keep
+//! the host out of service for that long.
+//!
+//! The cost: a change on disk between the beginning of the drain and the start goes unnoticed, for at most 15 minutes.
 
 use std::{
     path::PathBuf,
@@ -11,10 +13,10 @@ use model::{ReleaseId, Timestamp};
 use ports::{ReleaseStore, fault::Chain};
 use tokio_util::task::AbortOnDropHandle;
 
-/// What was verified longer ago is verified again. Longer than a balancer lets a target drain by default (300 s).
-const FRESH: Duration = Duration::from_secs(900);
+/// An older result is verified again. This exceeds a balancer's default drain time (300 s).
+const MAX_AGE: Duration = Duration::from_secs(900);
 
-/// The last verification that was begun ahead of its use.
+/// The latest verification that was started ahead of its use.
 #[derive(Debug, Default)]
 pub struct PreVerification {
     last: Mutex<Option<Verification>>,
@@ -24,30 +26,30 @@ pub struct PreVerification {
 struct Verification {
     release: ReleaseId,
     began: Timestamp,
-    /// The root of the release, if it was found to be what was staged.
+    /// Yields the release's root if verification succeeded.
     task: AbortOnDropHandle<Option<PathBuf>>,
 }
 
 impl Verification {
-    fn serves(&self, release: &ReleaseId, now: Timestamp) -> bool {
-        self.release == *release && now.since(self.began) <= FRESH
+    fn is_valid_for(&self, release: &ReleaseId, now: Timestamp) -> bool {
+        self.release == *release && now.since(self.began) <= MAX_AGE
     }
 }
 
 impl PreVerification {
-    /// Verifies this release from now on, unless that has begun already: a host may be told to leave again and again.
+    /// Starts verifying the release, unless that has already begun: a host may be told to leave repeatedly.
     pub(super) fn begin(&self, store: Arc<dyn ReleaseStore>, release: &ReleaseId, now: Timestamp) {
         let mut last = self.lock();
-        if last.as_ref().is_some_and(|last| last.serves(release, now)) {
+        if last.as_ref().is_some_and(|last| last.is_valid_for(release, now)) {
             return;
         }
         let wanted = release.clone();
         let task = tokio::spawn(async move {
             let verified = store.verify(&wanted).await;
-            // It is verified once more before the start, and that has the word.
+            // After a failure the release is verified again before the start, and that result counts.
             verified
                 .inspect_err(
-                    |fault| tracing::warn!(release = %wanted, error = %Chain(fault), "verified while draining: failed"),
+                    |fault| tracing::warn!(release = %wanted, error = %Chain(fault), "verification during the drain failed"),
                 )
                 .ok()
         });
@@ -55,14 +57,14 @@ impl PreVerification {
         *last = Some(Verification { release: release.clone(), began: now, task });
     }
 
-    /// The root of this release, if it was verified lately: waits for a verification that is under way. One serves for one start.
+    /// The release's root, if it was verified recently. Waits for a running verification. Each result is used for one start only.
     pub(super) async fn end(&self, release: &ReleaseId, now: Timestamp) -> Option<PathBuf> {
-        let last = self.lock().take().filter(|last| last.serves(release, now))?;
+        let last = self.lock().take().filter(|last| last.is_valid_for(release, now))?;
         last.task.await.ok().flatten()
     }
 
-    /// Gives up what was begun: the host stays as it is.
-    pub(super) fn forget(&self) {
+    /// Cancels the verification, because the host keeps its release.
+    pub(super) fn cancel(&self) {
         self.lock().take();
     }
 
@@ -99,42 +101,42 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn it_serves_for_one_start_of_its_own_release() {
+    async fn a_result_is_used_for_one_start_of_its_own_release() {
         let (store, [a, b]) = store().await;
-        let ahead = PreVerification::default();
-        ahead.begin(store.clone(), &a, NOW);
-        assert_eq!(ahead.end(&a, NOW).await, Some(store.verify(&a).await.unwrap()));
-        assert_eq!(ahead.end(&a, NOW).await, None, "it has served");
-        ahead.begin(store.clone(), &a, NOW);
-        assert_eq!(ahead.end(&b, NOW).await, None, "it is about another one");
-        ahead.begin(store.clone(), &a, NOW);
-        ahead.forget();
-        assert_eq!(ahead.end(&a, NOW).await, None, "it was given up");
+        let preverification = PreVerification::default();
+        preverification.begin(store.clone(), &a, NOW);
+        assert_eq!(preverification.end(&a, NOW).await, Some(store.verify(&a).await.unwrap()));
+        assert_eq!(preverification.end(&a, NOW).await, None, "the result was already used");
+        preverification.begin(store.clone(), &a, NOW);
+        assert_eq!(preverification.end(&b, NOW).await, None, "the result is for another release");
+        preverification.begin(store.clone(), &a, NOW);
+        preverification.cancel();
+        assert_eq!(preverification.end(&a, NOW).await, None, "it was cancelled");
     }
 
     #[tokio::test]
-    async fn what_is_old_or_was_found_changed_serves_nobody() {
+    async fn an_old_or_failed_verification_is_not_used() {
         let (store, [a, _]) = store().await;
-        let ahead = PreVerification::default();
-        ahead.begin(store.clone(), &a, NOW);
-        assert_eq!(ahead.end(&a, after(FRESH + Duration::from_millis(1))).await, None);
+        let preverification = PreVerification::default();
+        preverification.begin(store.clone(), &a, NOW);
+        assert_eq!(preverification.end(&a, after(MAX_AGE + Duration::from_millis(1))).await, None);
         store.tamper(&a);
-        ahead.begin(store.clone(), &a, NOW);
-        assert_eq!(ahead.end(&a, NOW).await, None);
+        preverification.begin(store.clone(), &a, NOW);
+        assert_eq!(preverification.end(&a, NOW).await, None);
     }
 
     #[tokio::test]
-    async fn leaving_again_begins_nothing_anew() {
+    async fn leaving_again_does_not_restart_the_verification() {
         let (store, [a, b]) = store().await;
-        let ahead = PreVerification::default();
+        let preverification = PreVerification::default();
         let verified = || store.calls().iter().filter(|call| matches!(call, Call::Verify(_))).count();
         for ms in 0..3 {
-            ahead.begin(store.clone(), &a, after(Duration::from_millis(ms)));
+            preverification.begin(store.clone(), &a, after(Duration::from_millis(ms)));
         }
-        assert!(ahead.end(&a, NOW).await.is_some());
+        assert!(preverification.end(&a, NOW).await.is_some());
         assert_eq!(verified(), 1);
-        ahead.begin(store.clone(), &a, NOW);
-        ahead.begin(store.clone(), &b, NOW);
-        assert!(ahead.end(&b, NOW).await.is_some(), "another release takes its place");
+        preverification.begin(store.clone(), &a, NOW);
+        preverification.begin(store.clone(), &b, NOW);
+        assert!(preverification.end(&b, NOW).await.is_some(), "another release takes its place");
     }
 }

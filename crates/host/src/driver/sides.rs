@@ -1,4 +1,4 @@
-//! Gives each effect to the world of its side, and looks whether there is room for a second release.
+//! Routes each effect to the [`World`] of its side, and checks that a second release can run beside the first.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -11,33 +11,33 @@ use model::{
 };
 use tokio::time::timeout;
 
-use super::{prestart_checks::LOOK_LIMIT, world::World};
+use super::{prestart_checks::CHECK_TIMEOUT, world::World};
 use crate::{checks, clock};
 
-/// A balancer's objection is asked about again after so long: it may be put right at any moment.
-const OBJECTION_FRESH: Duration = Duration::from_secs(10);
+/// Maximum age of a cached balancer obstacle, which an operator may fix at any moment.
+const OBSTACLE_MAX_AGE: Duration = Duration::from_secs(10);
 
-const COLLIDES: &str =
-    "the two sides share ports with instances that the service had before: move beside further away";
+const PORT_COLLISION: &str =
+    "the two sides overlap with the ports of the service's former instances: set beside further from port";
 
-/// The outside of each side of one service.
+/// The adapters of each side of one service.
 pub struct Worlds {
     /// Side A, which also stages and migrates.
     pub first: Arc<World>,
     /// Side B.
     pub second: Option<Arc<World>>,
-    /// Side B is no longer configured: the next start is on side A.
-    returns: bool,
-    /// One side still deregisters ports of former instances that are the other one's now.
+    /// Side B is in use but not configured, so the next start is on side A.
+    returns_to_a: bool,
+    /// One side still deregisters ports of removed instances that now belong to the other side.
     collides: bool,
-    /// When the balancer was last asked about two targets of a host, and its objection.
-    objection: Mutex<Option<(Timestamp, Option<String>)>>,
+    /// When the balancer was last asked whether it supports two targets on a host, and the obstacle that it reported.
+    balancer_obstacle: Mutex<Option<(Timestamp, Option<String>)>>,
 }
 
 impl Worlds {
-    /// Of a service with one side or two.
-    pub fn new(first: Arc<World>, second: Option<Arc<World>>, returns: bool, collides: bool) -> Self {
-        Self { first, second, returns, collides, objection: Mutex::default() }
+    /// Combines the sides of a service. `second` is `None` if it has only one.
+    pub fn new(first: Arc<World>, second: Option<Arc<World>>, returns_to_a: bool, collides: bool) -> Self {
+        Self { first, second, returns_to_a, collides, balancer_obstacle: Mutex::default() }
     }
 
     fn of(&self, side: Side) -> &World {
@@ -52,20 +52,27 @@ impl Worlds {
         let beside = if let Effect::LookAhead { beside, .. } = &effect { *beside } else { None };
         let mut event = self.of(side).perform(effect).await?;
         if let (Event::LookedAhead { outlook, .. }, Some(age)) = (&mut event, beside) {
-            let (room, objection) = tokio::join!(timeout(LOOK_LIMIT, self.room(side)), self.objection(age));
-            let found = room.ok().flatten().or(objection).or(self.collides.then(|| COLLIDES.to_owned()));
+            let (capacity, balancer) = tokio::join!(
+                timeout(CHECK_TIMEOUT, self.capacity_obstacle(side)),
+                self.balancer_obstacle(age)
+            );
+            let found =
+                capacity.ok().flatten().or(balancer).or(self.collides.then(|| PORT_COLLISION.to_owned()));
             outlook.beside = found.map(|why| format!("{why}, or use a policy with beside = false"));
         }
-        if let (Event::LookedAhead { outlook, .. }, Side::B, true) = (&mut event, side, self.returns) {
-            outlook.host = outlook.host.take().or(timeout(LOOK_LIMIT, self.room(side)).await.ok().flatten());
+        if let (Event::LookedAhead { outlook, .. }, Side::B, true) = (&mut event, side, self.returns_to_a) {
+            outlook.host = outlook
+                .host
+                .take()
+                .or(timeout(CHECK_TIMEOUT, self.capacity_obstacle(side)).await.ok().flatten());
         }
         Some(event)
     }
 
-    /// What keeps the service from starting opposite the side that serves.
-    async fn room(&self, serving: Side) -> Option<String> {
+    /// Why the service cannot start on the side opposite `serving`, if it cannot.
+    async fn capacity_obstacle(&self, serving: Side) -> Option<String> {
         let seen = self.first.supervisor.observe().await.ok()?;
-        // What is left of our own there is stopped before the start.
+        // Skip the port check if the service still has a process there: it is stopped before the start.
         let is_empty = seen.of(serving.other()).nothing_runs();
         let addresses = if is_empty { self.of(serving.other()).site.addresses.clone() } else { Vec::new() };
         let seen = seen.of(serving);
@@ -73,21 +80,21 @@ impl Worlds {
             Process::Running { pid, .. } => Some(*pid),
             Process::Stopped | Process::Exited { .. } => None,
         });
-        let pids = pids.filter(|_| !self.returns).collect();
-        tokio::task::spawn_blocking(move || checks::for_room(&addresses, pids)).await.ok()?
+        let pids = pids.filter(|_| !self.returns_to_a).collect();
+        tokio::task::spawn_blocking(move || checks::second_copy_obstacle(&addresses, pids)).await.ok()?
     }
 
-    /// What the balancer has against it, as of at most `age` ago. One that does not answer has not changed its mind.
-    async fn objection(&self, age: Duration) -> Option<String> {
+    /// The balancer's obstacle to two targets on a host, at most `age` old. If the call fails, the previous result stands.
+    async fn balancer_obstacle(&self, age: Duration) -> Option<String> {
         let (balancer, _) = self.first.balancer.as_ref()?;
-        let known = || self.objection.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = || self.balancer_obstacle.lock().unwrap_or_else(PoisonError::into_inner);
         let (at, before) = known().clone().unzip();
         let before = before.flatten();
-        let age = if before.is_some() { age.min(OBJECTION_FRESH) } else { age };
+        let age = if before.is_some() { age.min(OBSTACLE_MAX_AGE) } else { age };
         if at.is_some_and(|at| clock::now().since(at) < age) {
             return before;
         }
-        let now = timeout(LOOK_LIMIT, balancer.two_targets_obstacle())
+        let now = timeout(CHECK_TIMEOUT, balancer.two_targets_obstacle())
             .await
             .ok()
             .and_then(Result::ok)

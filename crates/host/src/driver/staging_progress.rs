@@ -1,4 +1,4 @@
-//! How far the release is that is being staged: from the store, which says so often, to sightings, which are sent now and then.
+//! Passes staging progress from the store, which reports it often, to status reports, which are sent less often.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -11,15 +11,15 @@ use tokio::sync::watch;
 
 use crate::clock;
 
-/// Shortest time between two words that are passed on.
-const PAUSE: Duration = Duration::from_millis(250);
+/// Minimum time between two published updates.
+const MIN_INTERVAL: Duration = Duration::from_millis(250);
 
-type Word = Option<(ReleaseId, StageProgress)>;
+type Update = Option<(ReleaseId, StageProgress)>;
 
-/// How far the release is that is being staged.
+/// The progress of the release that is being staged.
 #[derive(Debug, Clone)]
 pub struct StagingProgress {
-    last: Arc<watch::Sender<Word>>,
+    last: Arc<watch::Sender<Update>>,
 }
 
 impl Default for StagingProgress {
@@ -29,32 +29,31 @@ impl Default for StagingProgress {
 }
 
 impl StagingProgress {
-    /// What the store tells about this release from now on. One at a time.
+    /// Returns the callback through which the store reports on this release. Only one release is staged at a time.
     pub(super) fn begin(&self, release: &ReleaseId) -> Progress {
         let (last, release) = (self.last.clone(), release.clone());
-        let told: Mutex<Option<Timestamp>> = Mutex::new(None);
+        let published_at: Mutex<Option<Timestamp>> = Mutex::new(None);
         Progress::new(move |so_far| {
             let now = clock::now();
-            // Whoever panicked with it held a whole time.
-            let mut told = told.lock().unwrap_or_else(PoisonError::into_inner);
-            if told.is_none_or(|told| PAUSE <= now.since(told)) {
-                *told = Some(now);
+            // A panic cannot leave the timestamp half-written.
+            let mut published_at = published_at.lock().unwrap_or_else(PoisonError::into_inner);
+            if published_at.is_none_or(|published_at| MIN_INTERVAL <= now.since(published_at)) {
+                *published_at = Some(now);
                 last.send_replace(Some((release.clone(), so_far)));
             }
         })
     }
 
-    /// It is over.
     pub(super) fn end(&self) {
         self.last.send_replace(None);
     }
 
-    /// Changes with each word.
-    pub(super) fn listen(&self) -> watch::Receiver<Word> {
+    /// Returns a receiver that changes with each update.
+    pub(super) fn subscribe(&self) -> watch::Receiver<Update> {
         self.last.subscribe()
     }
 
-    /// The last word, if it is about this release.
+    /// The latest update, if it is for this release.
     pub(super) fn of(&self, release: Option<&ReleaseId>) -> Option<StageProgress> {
         let last = self.last.borrow();
         last.as_ref().filter(|(about, _)| Some(about) == release).map(|(_, so_far)| *so_far)
@@ -66,21 +65,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_word_is_about_one_release_until_it_is_over() {
-        let (stages, one, two) = (StagingProgress::default(), "r1".parse().unwrap(), "r2".parse().unwrap());
-        let mut listener = stages.listen();
+    fn progress_belongs_to_one_release_until_staging_ends() {
+        let (staging, one, two) = (StagingProgress::default(), "r1".parse().unwrap(), "r2".parse().unwrap());
+        let mut listener = staging.subscribe();
         let so_far = |bytes_done| StageProgress { bytes_done, bytes: 9, ..StageProgress::default() };
-        let progress = stages.begin(&one);
+        let progress = staging.begin(&one);
         progress.report(so_far(1));
         assert!(listener.has_changed().unwrap());
         listener.mark_unchanged();
         assert_eq!(
-            (stages.of(Some(&one)), stages.of(Some(&two)), stages.of(None)),
+            (staging.of(Some(&one)), staging.of(Some(&two)), staging.of(None)),
             (Some(so_far(1)), None, None)
         );
         progress.report(so_far(2));
-        assert!(!listener.has_changed().unwrap(), "a word right after another one is not passed on");
-        stages.end();
-        assert_eq!(stages.of(Some(&one)), None);
+        assert!(!listener.has_changed().unwrap(), "updates are rate-limited");
+        staging.end();
+        assert_eq!(staging.of(Some(&one)), None);
     }
 }

@@ -1,4 +1,4 @@
-//! The outside of one service on one host: what its host machine's effects are carried out with.
+//! The adapters and settings with which the effects of one service's host machine are performed.
 
 use std::{
     collections::BTreeMap,
@@ -14,13 +14,13 @@ use supervisor::cgroup::{Delegation, NoCgroups};
 
 use super::{preverify::PreVerification, staging_progress::StagingProgress};
 use crate::{
-    checks::{Listener, Places},
+    checks::{Directories, Listener},
     masking::{Mask, Masks},
     metadata_firewall::MetadataRule,
     secrets::Secrets,
 };
 
-/// The outside of one service on one host.
+/// The adapters and settings of one side of a service on this host.
 pub struct World {
     /// Where the service listens.
     pub address: SocketAddr,
@@ -30,27 +30,27 @@ pub struct World {
     pub store: Arc<dyn ReleaseStore>,
     /// The supervisor.
     pub supervisor: Box<dyn Supervisor>,
-    /// The prober, and what it asks; none where a process that is up is enough.
+    /// The prober and its probe. `None` if a running process counts as healthy.
     pub prober: Option<(Box<dyn Prober>, ProbeSpec)>,
-    /// What its programs find in their environment, whichever the release.
+    /// The environment variables that do not depend on the release.
     pub environment: BTreeMap<String, String>,
     /// When the service counts as ready.
     pub readiness: Readiness,
     /// How its programs are run.
     pub programs: Programs,
-    /// What AWS keeps of their environment; none where that is nothing.
+    /// The environment variables that are read from AWS. `None` if the service has no secrets.
     pub secrets: Option<Arc<Secrets>>,
-    /// The values that its output must not show.
+    /// The values to mask in the service's output.
     pub masks: Masks,
-    /// Its rule about the metadata service.
+    /// The firewall rule that blocks the metadata service.
     pub metadata: Option<Arc<MetadataRule>>,
-    /// How far the release that is being staged is.
-    pub stages: StagingProgress,
-    /// What is verified while the host leaves the balancer.
-    pub ahead: PreVerification,
-    /// Where the service is at home on this host.
+    /// The progress of the release that is being staged.
+    pub staging: StagingProgress,
+    /// The verification that runs while the host drains.
+    pub preverification: PreVerification,
+    /// The service's directories and addresses on this host.
     pub site: Site,
-    /// Where cgroups are made, or why there are none.
+    /// Where cgroups are created, or why they are unavailable.
     pub cgroups: Result<Delegation, NoCgroups>,
 }
 
@@ -60,38 +60,36 @@ impl World {
         self.masks.with(&self.programs.environment_files)
     }
 
-    /// Whether there is more to being healthy than to run.
+    /// Whether health requires more than a running process.
     #[must_use]
     pub fn is_probed(&self) -> bool {
         self.prober.is_some() || self.readiness == Readiness::Notify
     }
 }
 
-/// Where a service is at home on this host.
+/// The directories and addresses of one side of a service on this host.
 #[derive(Debug)]
 pub struct Site {
-    /// Which of its sides this is.
     pub(crate) side: Side,
-    /// Where its programs come from, and what a start writes.
-    pub(crate) places: Places,
-    /// Where its instances are to listen.
+    pub(crate) directories: Directories,
+    /// The listen addresses of the instances.
     pub(crate) addresses: Vec<SocketAddr>,
-    /// The directory of its keepers, if they listen for it.
+    /// The keepers' directory, if they hold the service's sockets.
     pub(crate) keepers: Option<PathBuf>,
-    pub(super) strange: Mutex<ForeignListeners>,
-    /// Held by the look under way. One that hangs goes on after its limit, and a second would only hang beside it.
-    pub(super) looking: Arc<tokio::sync::Mutex<()>>,
+    pub(super) foreign: Mutex<ForeignListeners>,
+    /// Held while the prestart checks run. A hung check outlives its timeout, and a second one would only hang too.
+    pub(super) check_running: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// What is known of other programs on the service's ports.
+/// Other programs on the service's ports.
 #[derive(Debug, Default)]
 pub(super) struct ForeignListeners {
-    /// Nothing of the service had run here when that was looked at last.
+    /// At the last check, the service had never run on this host.
     pub(super) first: bool,
-    /// Ports that none of its processes was started for by then.
+    /// The addresses that none of its processes had been started for by then.
     pub(super) untried: Vec<SocketAddr>,
-    /// Who listened there right before the last start.
-    pub(super) there_before: Vec<Listener>,
+    /// The foreign listeners right before the last start.
+    pub(super) before_start: Vec<Listener>,
 }
 
 impl Site {
@@ -103,15 +101,15 @@ impl Site {
     pub(crate) fn new(releases: PathBuf, state: PathBuf, addresses: Vec<SocketAddr>) -> Self {
         Self {
             side: Side::A,
-            places: Places { releases, state },
+            directories: Directories { releases, state },
             addresses,
             keepers: None,
-            strange: Mutex::default(),
-            looking: Arc::default(),
+            foreign: Mutex::default(),
+            check_running: Arc::default(),
         }
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, ForeignListeners> {
-        self.strange.lock().unwrap_or_else(PoisonError::into_inner)
+        self.foreign.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,4 +1,4 @@
-//! A balancer's targets of one host, as one.
+//! Presents all balancer targets of one host as a single target.
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
@@ -8,14 +8,14 @@ use tracing::{info, warn};
 
 use super::{Count, address_of};
 
-/// Admits and drains all instances together, and lets none stay registered that there is no more. The target that it is asked about is the first's.
+/// Admits and drains all instances together, and deregisters removed ones. Callers pass the target of the first instance.
 pub struct Balancers {
     balancer: Arc<dyn Balancer>,
     count: Arc<Count>,
 }
 
 impl Balancers {
-    /// So many of them, behind this balancer.
+    /// Wraps `balancer` for `count` instances.
     pub fn new(balancer: Arc<dyn Balancer>, count: Arc<Count>) -> Self {
         Self { balancer, count }
     }
@@ -25,25 +25,27 @@ impl Balancers {
         of.map(target).collect()
     }
 
-    /// Returns how long the longest of their drains takes.
-    async fn all_leave(&self, targets: &[Target]) -> Result<Option<Duration>, Fault> {
+    /// Returns the longest drain time.
+    async fn leave_all(&self, targets: &[Target]) -> Result<Option<Duration>, Fault> {
         let left = join_all(targets.iter().map(|target| self.balancer.leave(target))).await;
         let left: Vec<_> = left.into_iter().collect::<Result<_, _>>()?;
         Ok(left.into_iter().flatten().max())
     }
 
-    /// Deregisters targets of instances that there are no more. What does not work now is tried with the next look.
-    async fn clear(&self, first: &Target) {
+    /// Deregisters the targets of removed instances. A failure is retried at the next join or health query.
+    async fn deregister_removed(&self, first: &Target) {
         let behind = self.count.left_behind();
         if behind.is_empty() {
             return;
         }
-        let cleared = self.all_leave(&Self::targets(first, behind.clone())).await;
-        match cleared.map(|_| self.count.none_left_behind()) {
-            Ok(Ok(())) => info!(?behind, "deregistered instances that there are no more"),
-            Ok(Err(error)) => warn!(error = %Chain(&error), "remember that no instance is left behind"),
+        let cleared = self.leave_all(&Self::targets(first, behind.clone())).await;
+        match cleared.map(|_| self.count.clear_left_behind()) {
+            Ok(Ok(())) => info!(?behind, "deregistered removed instances"),
+            Ok(Err(error)) => {
+                warn!(error = %Chain(&error), "cannot record that removed instances are deregistered");
+            }
             Err(error) => {
-                warn!(error = %Chain(&error), ?behind, "deregister instances that there are no more");
+                warn!(error = %Chain(&error), ?behind, "cannot deregister removed instances");
             }
         }
     }
@@ -52,31 +54,30 @@ impl Balancers {
 #[ports::async_trait]
 impl Balancer for Balancers {
     async fn join(&self, target: &Target) -> Result<(), Fault> {
-        self.clear(target).await;
+        self.deregister_removed(target).await;
         let targets = Self::targets(target, 0..self.count.present());
         let joined = join_all(targets.iter().map(|target| self.balancer.join(target))).await;
         joined.into_iter().collect()
     }
 
-    /// All that may be registered leave, also those that a start with another number has left.
+    /// Deregisters every target that may be registered, including those left by a start with another count.
     async fn leave(&self, target: &Target) -> Result<Option<Duration>, Fault> {
-        self.all_leave(&Self::targets(target, 0..self.count.reach())).await
+        self.leave_all(&Self::targets(target, 0..self.count.reach())).await
     }
 
     async fn health(&self, target: &Target) -> Result<TargetHealth, Fault> {
-        self.health_within(target, Duration::ZERO).await.map(|(standing, _)| standing)
+        self.health_within(target, Duration::ZERO).await.map(|(health, _)| health)
     }
 
-    /// As old as the oldest of the answers.
+    /// The returned age is that of the oldest response.
     async fn health_within(&self, target: &Target, age: Duration) -> Result<(TargetHealth, Duration), Fault> {
-        self.clear(target).await;
+        self.deregister_removed(target).await;
         let targets = Self::targets(target, 0..self.count.present());
         let read = join_all(targets.iter().map(|target| self.balancer.health_within(target, age))).await;
         let read = read.into_iter().collect::<Result<Vec<_>, Fault>>()?;
         let oldest = read.iter().map(|(_, age)| *age).max().unwrap_or_default();
-        let named = |(number, (standing, _)): (usize, (TargetHealth, Duration))| {
-            (format!("instance {number}"), standing)
-        };
+        let named =
+            |(number, (health, _)): (usize, (TargetHealth, Duration))| (format!("instance {number}"), health);
         Ok((combine_health(&read.into_iter().enumerate().map(named).collect::<Vec<_>>()), oldest))
     }
 
@@ -85,7 +86,7 @@ impl Balancer for Balancers {
     }
 
     async fn check(&self, target: &Target) -> Result<(), Fault> {
-        // They differ in their ports alone, and each would ask as much as the first.
+        // The targets differ only in their ports, so checking the first covers all.
         self.balancer.check(target).await
     }
 }

@@ -1,4 +1,4 @@
-//! How many instances a service has on this host, and how many it may have left behind at the balancer.
+//! Tracks how many instances a service has on this host, and how many may still be registered with the balancer.
 
 use std::{
     ops::Range,
@@ -13,17 +13,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::state_file::{self, FileError};
 
-/// Where the number is kept, in the service's directory. None is one.
+/// The file in the service's directory that stores the count. Without it the count is 1.
 const FILE: &str = "instances.json";
 
-/// How many instances there are now, and how many there are to be from the next start on.
+/// The current number of instances, and the number that applies from the next start.
 #[derive(Debug)]
 pub struct Count {
     file: PathBuf,
     wanted: usize,
     reach: usize,
     present: AtomicUsize,
-    /// So many may be registered.
+    /// The number of targets that may be registered.
     most: AtomicUsize,
     writing: Mutex<()>,
 }
@@ -33,19 +33,19 @@ pub struct Count {
 enum Stored {
     /// The first format.
     V1 {
-        /// What was started last has so many.
+        /// The number of instances at the last start.
         instances: usize,
-        /// So many targets may be registered; none: as many as there are instances.
+        /// The number of targets that may be registered. Defaults to `instances`.
         #[serde(default)]
         most: usize,
     },
 }
 
 impl Count {
-    /// What was written in the service's directory, beside what its configuration says now.
+    /// Reads the stored count from the service's directory. `wanted` is the configured count.
     ///
     /// # Errors
-    /// It cannot be read, or is damaged.
+    /// The file is damaged or unreadable.
     pub fn open(service: &Path, wanted: usize) -> Result<Arc<Self>, FileError> {
         let file = service.join(FILE);
         let (present, most) =
@@ -62,30 +62,30 @@ impl Count {
         }))
     }
 
-    /// So many were started last, and are watched.
+    /// The number of instances at the last start. These are the ones being monitored.
     #[must_use]
     pub fn present(&self) -> usize {
         self.present.load(Ordering::Acquire)
     }
 
-    /// So many there are to be.
+    /// The configured number of instances.
     #[must_use]
     pub fn wanted(&self) -> usize {
         self.wanted
     }
 
-    /// Beyond this number there is none, neither now nor after the next start. Stays the same while the agent runs.
+    /// An upper bound on the number of instances, now and after the next start. Constant while the agent runs.
     #[must_use]
     pub fn reach(&self) -> usize {
         self.reach
     }
 
-    /// All are stopped: what is started next has as many as are wanted. On disk when this returns.
+    /// Switches to the configured count, and stores it before returning. All instances must be stopped.
     ///
     /// # Errors
-    /// It cannot be written; then nothing has changed.
+    /// The file cannot be written. The count is then unchanged.
     pub(super) fn renew(&self) -> Result<(), FileError> {
-        let _alone = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         if self.present() != self.wanted {
             let most = self.most.load(Ordering::Acquire).max(self.wanted);
             state_file::write(&self.file, &Stored::V1 { instances: self.wanted, most })?;
@@ -95,18 +95,17 @@ impl Count {
         Ok(())
     }
 
-    /// Instances that there are no more and are not to be, and whose targets may be registered still: after a reboot with another number
-    /// in the configuration nobody has drained them.
+    /// Removed instances whose targets may still be registered. After a reboot with a lower count, they were never drained.
     pub(super) fn left_behind(&self) -> Range<usize> {
         self.present().max(self.wanted)..self.most.load(Ordering::Acquire)
     }
 
-    /// What was left behind is registered no more.
+    /// Records that the removed instances have been deregistered.
     ///
     /// # Errors
-    /// It cannot be written: they are asked to leave again.
-    pub(super) fn none_left_behind(&self) -> Result<(), FileError> {
-        let _alone = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+    /// The file cannot be written. They are then deregistered again later.
+    pub(super) fn clear_left_behind(&self) -> Result<(), FileError> {
+        let _guard = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         let (present, most) = (self.present(), self.present().max(self.wanted));
         state_file::write(&self.file, &Stored::V1 { instances: present, most })?;
         self.most.store(most, Ordering::Release);
@@ -119,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_number_of_what_was_started_outlives_its_configuration() {
+    fn the_started_count_survives_a_configuration_change() {
         let dir = tempfile::tempdir().unwrap();
         let first = Count::open(dir.path(), 3).unwrap();
         assert_eq!((first.present(), first.reach()), (1, 3), "nothing was started with three yet");
@@ -135,7 +134,7 @@ mod tests {
             (3, 2..3),
             "and an agent that is started again knows that"
         );
-        third.none_left_behind().unwrap();
+        third.clear_left_behind().unwrap();
         assert!(third.left_behind().is_empty());
         assert_eq!(Count::open(dir.path(), 2).unwrap().reach(), 2);
     }

@@ -1,55 +1,55 @@
-//! The newest word of each keeper, so that answers that overtake each other make no picture of two moments.
+//! Keeps the latest observation of each keeper, so that responses that arrive out of order do not mix two points in time.
 //!
-//! Several calls ask all keepers at once. Without this, two of them could put together sums of changes that are equal, of pictures that are
-//! not, or a smaller sum after a larger one. With it, what all keepers said as one only ever goes on; it goes back where a keeper itself
-//! does, as its record was lost. That is no answer that was overtaken, and is believed: the host machine asks again when it sees it.
+//! Several calls query all keepers concurrently. Without this, two calls could get the same sum of change counters for
+//! different states, or a smaller sum after a larger one. With it, the merged observation only moves forward, unless a
+//! keeper lost its record and restarted its counter. Such a response is not out of order, so it is accepted, and the
+//! host machine observes again when it sees it.
 
 use std::sync::{Mutex, PoisonError};
 
 use ports::supervisor::Observation;
 
-/// Counts calls and answers.
+/// A logical time that orders requests and responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Moment(u64);
 
-/// The newest word of each keeper.
+/// The latest observation of each keeper.
 #[derive(Debug)]
-pub(super) struct Newest {
+pub(super) struct LatestObservations {
     state: Mutex<State>,
 }
 
 #[derive(Debug)]
 struct State {
     now: u64,
-    /// What each said, and when that was heard.
-    said: Vec<Option<(Observation, Moment)>>,
+    /// Each keeper's latest observation, and when it arrived.
+    latest: Vec<Option<(Observation, Moment)>>,
 }
 
-impl Newest {
-    /// Of so many keepers, none of which has said anything.
+impl LatestObservations {
     pub(super) fn new(keepers: usize) -> Self {
-        Self { state: Mutex::new(State { now: 0, said: vec![None; keepers] }) }
+        Self { state: Mutex::new(State { now: 0, latest: vec![None; keepers] }) }
     }
 
-    /// Before a keeper is asked.
-    pub(super) fn asks(&self) -> Moment {
+    /// Returns the time of a request. Call it before querying a keeper.
+    pub(super) fn begin_request(&self) -> Moment {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.now += 1;
         Moment(state.now)
     }
 
-    /// A keeper that was asked at `asked` has answered. Returns that, or what is newer.
-    pub(super) fn hear(&self, number: usize, asked: Moment, answer: Observation) -> Observation {
+    /// Records the response to a request made at `asked`. Returns it, or a newer observation that overtook it.
+    pub(super) fn record_response(&self, number: usize, asked: Moment, answer: Observation) -> Observation {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.now += 1;
         let now = Moment(state.now);
-        let Some(said) = state.said.get_mut(number) else { return answer };
-        if let Some((newer, heard)) = said.as_ref().filter(|(last, _)| answer.change < last.change)
-            && asked < *heard
+        let Some(latest) = state.latest.get_mut(number) else { return answer };
+        if let Some((newer, received)) = latest.as_ref().filter(|(last, _)| answer.change < last.change)
+            && asked < *received
         {
             return newer.clone();
         }
-        *said = Some((answer.clone(), now));
+        *latest = Some((answer.clone(), now));
         answer
     }
 }
@@ -72,20 +72,20 @@ mod tests {
     }
 
     #[test]
-    fn what_was_overtaken_is_replaced_by_what_is_newer() {
-        let newest = Newest::new(2);
-        let (first, second) = (newest.asks(), newest.asks());
-        assert_eq!(newest.hear(0, second, answer(11)).change, 11);
-        assert_eq!(newest.hear(1, first, answer(3)).change, 3, "of another keeper");
-        assert_eq!(newest.hear(0, first, answer(10)).change, 11, "it was asked before that was heard");
+    fn an_overtaken_response_is_replaced_by_the_newer_one() {
+        let newest = LatestObservations::new(2);
+        let (first, second) = (newest.begin_request(), newest.begin_request());
+        assert_eq!(newest.record_response(0, second, answer(11)).change, 11);
+        assert_eq!(newest.record_response(1, first, answer(3)).change, 3, "of another keeper");
+        assert_eq!(newest.record_response(0, first, answer(10)).change, 11, "the newer response overtook it");
     }
 
     #[test]
-    fn a_keeper_that_counts_anew_is_believed() {
-        let newest = Newest::new(1);
-        let first = newest.asks();
-        newest.hear(0, first, answer(11));
-        let second = newest.asks();
-        assert_eq!(newest.hear(0, second, answer(1)).change, 1);
+    fn a_restarted_change_counter_is_accepted() {
+        let newest = LatestObservations::new(1);
+        let first = newest.begin_request();
+        newest.record_response(0, first, answer(11));
+        let second = newest.begin_request();
+        assert_eq!(newest.record_response(0, second, answer(1)).change, 1);
     }
 }

@@ -1,33 +1,40 @@
-//! Several instances of a service on one host, each with a keeper, a port and a place behind the balancer of its own.
+//! Runs several instances of a service on one host, each with its own keeper, port and balancer target.
 //!
-//! The host machine knows nothing of them: it sees one process, one probe and one standing. What stands between are [`Supervisors`],
-//! [`Probers`] and [`Balancers`], each a port made of ports. Instance 0 has the service's own port and directory, and runs its
-//! migrations; instance *n* has the *n*th port after it, and the directory `instances/n`.
+//! The host machine is unaware of instances: it sees one process, one probe and one target. [`Supervisors`],
+//! [`Probers`] and [`Balancers`] each implement a port by combining the instances. Instance 0 has the service's own
+//! port and directory, and runs its migrations. Instance *n* has that port plus *n*, and the directory `instances/n`.
 //!
-//! # How many
+//! # Instance count
 //!
-//! [`Count`] is written down before the first of them is started, and holds until all of them are stopped: what was started with three
-//! instances is probed, drained and stopped with three, whatever the configuration says by then. The configuration's number is
-//! taken at the next start that finds nothing running. So an agent that is started with another number disturbs nothing, and no
-//! process is left behind that nobody watches: the new number comes with the next change, under its slot.
+//! [`Count`] is stored before the first instance starts, and applies until all are stopped: a service started with
+//! three instances is probed, drained and stopped with three, whatever the configuration says by then. The configured
+//! count takes effect at the next start that finds nothing running. So restarting the agent with another count disturbs
+//! nothing and leaves no process unmonitored. The new count arrives with the next change, under that change's slot.
 //!
-//! # What the machine sees
+//! # Merged state
 //!
-//! - The probe passes where all pass. The standing is absent where all are, in service where all are, and never better than the worst.
-//! - The process *exited* as soon as one has: a host is in service with all of its instances or not at all. *Ready* is all are.
-//! - It *runs* where all run.
-//! - Some run, some were stopped or never started: an agent died between two of its calls. Under every start the newest fence is that of
-//!   the start itself; every stop brings a newer one, or is the way back of the start. So where those that run were started under the
-//!   newest fence that any of their keepers has seen, a start is not over: it is *stopped*, and started again, which changes nothing
-//!   for those that run. Where a keeper has seen a newer one, a stop is not over: it *runs*, and is stopped again. A stop on the way back
-//!   carries the fence of the start; it does not look at what is seen, and is asked for again because the ledger says so.
+//! - The probe passes if all pass.
+//! - The target is absent if all are, in service if all are, and never healthier than the worst.
+//! - The process is *running* if all run, and *ready* if all are ready.
+//! - It has *exited* as soon as one has: a host is in service with all of its instances or not at all.
+//!
+//! If some instances run and others are stopped, an agent died between two calls. The fences tell which operation was
+//! interrupted, because a start carries the newest fence, and a stop either brings a newer one or rolls back that
+//! start.
+//!
+//! - If the running instances were started under the newest fence that any keeper has seen, a start is incomplete. The
+//!   process counts as *stopped* and is started again, which does not affect the running instances.
+//! - If a keeper has seen a newer fence, a stop is incomplete. The process counts as *running* and is stopped again.
+//! - A stop during a rollback carries the fence of the start. It does not depend on the observation: the ledger causes
+//!   it to be repeated.
 //!
 //! # Starting
 //!
-//! All are observed first, and none is started while one of them runs another release, or runs under an older fence than any keeper has
-//! seen. Those that run the release under the newest fence are left alone, and the missing ones are started under *their* fence.
+//! All instances are observed first. None is started while one runs another release, or runs under an older fence than
+//! any keeper has seen. Instances that run the release under the newest fence are left alone, and the missing ones are
+//! started under *their* fence.
 //!
-//! Absent on purpose: retries, and an order among instances. They are started, stopped, probed and drained at once.
+//! This module does not retry, and does not order instances: it starts, stops, probes and drains them concurrently.
 
 mod balancer;
 mod combine;
@@ -49,7 +56,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Names an instance to its programs, from 0.
+/// The environment variable that gives an instance its number, from 0.
 pub const INSTANCE_VARIABLE: &str = "DEPLOYINATOR_INSTANCE";
 
 /// The keeper's directory of an instance, below the service's own.
@@ -58,7 +65,7 @@ pub fn dir_of(service: &Path, instance: usize) -> PathBuf {
     if instance == 0 { service.to_owned() } else { service.join("instances").join(instance.to_string()) }
 }
 
-/// All directories of keepers that there are in a service's own, those of instances that it once had among them.
+/// All keeper directories in a service's directory, including those of removed instances.
 #[must_use]
 pub fn dirs_in(service: &Path) -> BTreeMap<u32, PathBuf> {
     let below = std::fs::read_dir(service.join("instances")).into_iter().flatten().flatten();
@@ -66,11 +73,11 @@ pub fn dirs_in(service: &Path) -> BTreeMap<u32, PathBuf> {
     std::iter::once((0, service.to_owned())).chain(numbered).collect()
 }
 
-/// Where an instance listens, when the first one listens at `first`.
+/// The listen address of an instance, given that of the first.
 #[must_use]
 pub fn address_of(first: SocketAddr, instance: usize) -> SocketAddr {
-    let past = u16::try_from(instance).unwrap_or(u16::MAX);
-    SocketAddr::new(first.ip(), first.port().saturating_add(past))
+    let offset = u16::try_from(instance).unwrap_or(u16::MAX);
+    SocketAddr::new(first.ip(), first.port().saturating_add(offset))
 }
 
 #[cfg(test)]

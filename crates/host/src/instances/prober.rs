@@ -1,4 +1,4 @@
-//! Probes of all instances, as one.
+//! Presents the probes of all instances as a single probe.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -7,7 +7,7 @@ use ports::{ProbeSpec, Prober, prober::ProbeFailure};
 
 use super::{Count, address_of};
 
-/// Probes every instance with a prober of its own. The address that it is asked about is the first's.
+/// Probes every instance with its own prober. Callers pass the address of the first instance.
 #[derive(Debug)]
 pub struct Probers<P> {
     probers: Vec<P>,
@@ -15,7 +15,7 @@ pub struct Probers<P> {
 }
 
 impl<P: Prober> Probers<P> {
-    /// One for each that there may be.
+    /// Creates a prober for each possible instance.
     pub fn new(make: impl FnMut(usize) -> P, count: Arc<Count>) -> Self {
         Self { probers: (0..count.reach()).map(make).collect(), count }
     }
@@ -23,23 +23,27 @@ impl<P: Prober> Probers<P> {
 
 #[ports::async_trait]
 impl<P: Prober> Prober for Probers<P> {
-    /// Passes where all pass; otherwise the first that does not has the word.
+    /// Passes if all pass. Otherwise reports the first failure.
     async fn probe(&self, spec: &ProbeSpec, address: SocketAddr) -> Result<(), ProbeFailure> {
         let present = self.count.present();
         let probes = self.probers.iter().take(present).enumerate();
         let probes = probes.map(|(number, prober)| prober.probe(spec, address_of(address, number)));
-        let named = |number: usize, words: String| match present {
-            1 => words,
-            _ => format!("instance {number}: {words}"),
+        let named = |number: usize, message: String| match present {
+            1 => message,
+            _ => format!("instance {number}: {message}"),
         };
         let probed = join_all(probes).await.into_iter().enumerate();
         let failed: Vec<_> = probed.filter_map(|(number, probed)| Some((number, probed.err()?))).collect();
-        // What one was found to be says more than that another could not be asked.
+        // A failed probe is more informative than one that could not be run.
         let missed = |(_, failure): &&(usize, ProbeFailure)| matches!(failure, ProbeFailure::Failed(_));
         match failed.iter().find(missed).or(failed.first()).cloned() {
             None => Ok(()),
-            Some((number, ProbeFailure::Failed(words))) => Err(ProbeFailure::Failed(named(number, words))),
-            Some((number, ProbeFailure::NotRun(words))) => Err(ProbeFailure::NotRun(named(number, words))),
+            Some((number, ProbeFailure::Failed(message))) => {
+                Err(ProbeFailure::Failed(named(number, message)))
+            }
+            Some((number, ProbeFailure::NotRun(message))) => {
+                Err(ProbeFailure::NotRun(named(number, message)))
+            }
         }
     }
 }

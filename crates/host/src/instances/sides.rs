@@ -1,4 +1,4 @@
-//! The keepers of both sides of a service: calls go to one side, and each answer tells of both.
+//! The keepers of both sides of a service. Calls go to one side, and every observation covers both.
 
 use std::{
     path::{Path, PathBuf},
@@ -12,11 +12,11 @@ use ports::{
     supervisor::{Launch, Observation, SupervisorError},
 };
 
-use super::latest::Newest;
+use super::latest::LatestObservations;
 
 type Answer = Result<Observation, SupervisorError>;
 
-/// The directory of side B, below the service's own. It is laid out like that one.
+/// The directory of side B, inside the service's directory and with the same layout.
 #[must_use]
 pub fn beside_dir(service: &Path) -> PathBuf {
     service.join("beside")
@@ -33,22 +33,22 @@ pub struct OnSide<S> {
 struct Both<S> {
     first: S,
     second: Option<S>,
-    newest: Newest,
+    newest: LatestObservations,
 }
 
 impl<S: Supervisor> OnSide<S> {
-    /// That of side A.
+    /// Creates the supervisor of side A.
     pub fn new(first: S, second: Option<S>) -> Self {
-        Self { side: Side::A, both: Arc::new(Both { first, second, newest: Newest::new(2) }) }
+        Self { side: Side::A, both: Arc::new(Both { first, second, newest: LatestObservations::new(2) }) }
     }
 
-    /// That of `side`, with the same keepers.
+    /// The supervisor of `side`, which shares the same keepers.
     #[must_use]
     pub fn on(&self, side: Side) -> Self {
         Self { side, both: self.both.clone() }
     }
 
-    fn mine(&self) -> &S {
+    fn selected(&self) -> &S {
         self.both.second.as_ref().filter(|_| self.side == Side::B).unwrap_or(&self.both.first)
     }
 
@@ -62,9 +62,9 @@ impl<S: Supervisor> Supervisor for OnSide<S> {
     async fn observe(&self) -> Answer {
         let Both { first, second, newest } = &*self.both;
         let Some(second) = second else { return first.observe().await };
-        let asked = newest.asks();
+        let asked = newest.begin_request();
         let (first, second) = tokio::join!(first.observe(), second.observe());
-        Ok(newest.hear(0, asked, first?).with(newest.hear(1, asked, second?)))
+        Ok(newest.record_response(0, asked, first?).with(newest.record_response(1, asked, second?)))
     }
 
     async fn changed(&self, seen: u64) -> Answer {
@@ -84,34 +84,34 @@ impl<S: Supervisor> Supervisor for OnSide<S> {
     }
 
     async fn start(&self, launch: &Launch) -> Answer {
-        self.with_other(self.mine().start(launch).await?).await
+        self.with_other(self.selected().start(launch).await?).await
     }
 
     async fn keep_running(&self, fence: Fence, keep: bool) -> Answer {
-        self.with_other(self.mine().keep_running(fence, keep).await?).await
+        self.with_other(self.selected().keep_running(fence, keep).await?).await
     }
 
     async fn stop(&self, fence: Fence, grace: Duration) -> Answer {
-        self.with_other(self.mine().stop(fence, grace).await?).await
+        self.with_other(self.selected().stop(fence, grace).await?).await
     }
 
     async fn close_socket(&self) {
-        self.mine().close_socket().await;
+        self.selected().close_socket().await;
     }
 
     async fn rescue(&self, launch: &Launch) -> Answer {
-        self.with_other(self.mine().rescue(launch).await?).await
+        self.with_other(self.selected().rescue(launch).await?).await
     }
 
     async fn migrate(&self, launch: &Launch) -> Answer {
-        self.with_other(self.mine().migrate(launch).await?).await
+        self.with_other(self.selected().migrate(launch).await?).await
     }
 
     async fn stop_migration(&self, fence: Fence, grace: Duration) -> Answer {
-        self.with_other(self.mine().stop_migration(fence, grace).await?).await
+        self.with_other(self.selected().stop_migration(fence, grace).await?).await
     }
 
     async fn tail(&self, fence: Fence, migration: bool, limit: usize) -> Result<String, SupervisorError> {
-        self.mine().tail(fence, migration, limit).await
+        self.selected().tail(fence, migration, limit).await
     }
 }

@@ -1,4 +1,4 @@
-//! A balancer and a prober of all, over ones in memory.
+//! Tests of `Balancers` and `Probers` over fakes.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -23,7 +23,7 @@ fn target(number: usize) -> Target {
     Target { address: at(number), ..first() }
 }
 
-/// Three were started, and so many are in the configuration by now.
+/// Three instances were started, and `wanted` are configured now.
 fn started_with_three(wanted: usize) -> (TempDir, Arc<Count>) {
     let dir = tempfile::tempdir().unwrap();
     Count::open(dir.path(), 3).unwrap().renew().unwrap();
@@ -40,25 +40,25 @@ async fn all_join_and_all_leave_whatever_the_configuration_says_by_then() {
     }
     let all = Balancers::new(Arc::new(balancer.clone()), count.clone());
     all.join(&first()).await.unwrap();
-    assert_eq!(standings(&balancer).await, 3);
+    assert_eq!(count_registered(&balancer).await, 3);
     assert_eq!(all.leave(&first()).await.unwrap(), None);
     balancer.say_drains_take(Some(Duration::from_secs(4)));
     assert_eq!(all.leave(&first()).await.unwrap(), Some(Duration::from_secs(4)));
-    assert_eq!(standings(&balancer).await, 0);
+    assert_eq!(count_registered(&balancer).await, 0);
     assert_eq!(all.health(&first()).await.unwrap(), TargetHealth::Absent);
 
-    // The next start has one, and so have the next join and the next drain.
+    // The next start has one instance, and so do the next join and drain.
     count.renew().unwrap();
     all.join(&first()).await.unwrap();
-    assert_eq!(standings(&balancer).await, 1);
-    // One that another agent has registered meanwhile is not left behind.
+    assert_eq!(count_registered(&balancer).await, 1);
+    // A target that another agent has registered meanwhile is deregistered too.
     balancer.join(&target(2)).await.unwrap();
     all.leave(&first()).await.unwrap();
-    assert_eq!(standings(&balancer).await, 0);
+    assert_eq!(count_registered(&balancer).await, 0);
 }
 
 #[tokio::test]
-async fn what_is_the_same_for_all_is_looked_at_once() {
+async fn the_balancer_is_checked_once_for_all_instances() {
     let (_dir, count) = started_with_three(3);
     let balancer = FakeBalancer::new();
     Balancers::new(Arc::new(balancer.clone()), count).check(&first()).await.unwrap();
@@ -71,28 +71,28 @@ async fn after_a_reboot_with_fewer_instances_none_stays_registered() {
     let balancer = FakeBalancer::new();
     (0..3).for_each(|number| balancer.set_healthy(&target(number), true));
     Balancers::new(Arc::new(balancer.clone()), count.clone()).join(&first()).await.unwrap();
-    // The host boots: nothing runs, nobody has drained anything, and the next start has one. The balancer is busy just then.
+    // After a reboot nothing runs, nothing was drained, and the next start has one instance. The balancer is throttling.
     count.renew().unwrap();
     let all = Balancers::new(Arc::new(balancer.clone()), count);
     balancer.outage(Some(ports::FaultKind::Throttled));
     all.health(&first()).await.unwrap_err();
     balancer.outage(None);
-    assert_eq!(standings(&balancer).await, 3);
+    assert_eq!(count_registered(&balancer).await, 3);
     // Another agent, with the same configuration, does not forget them.
     let count = Count::open(dir.path(), 1).unwrap();
     let all = Balancers::new(Arc::new(balancer.clone()), count.clone());
     all.join(&first()).await.unwrap();
-    assert_eq!(standings(&balancer).await, 1);
+    assert_eq!(count_registered(&balancer).await, 1);
     assert_eq!(count.left_behind(), 1..1);
     assert_eq!(Count::open(dir.path(), 1).unwrap().reach(), 1);
 }
 
-/// How many are registered, and do not drain.
-async fn standings(balancer: &FakeBalancer) -> usize {
+/// The number of targets that are registered and not draining.
+async fn count_registered(balancer: &FakeBalancer) -> usize {
     let mut registered = 0;
     for number in 0..4 {
-        let standing = balancer.health(&target(number)).await.unwrap();
-        registered += usize::from(!matches!(standing, TargetHealth::Absent | TargetHealth::Draining));
+        let health = balancer.health(&target(number)).await.unwrap();
+        registered += usize::from(!matches!(health, TargetHealth::Absent | TargetHealth::Draining));
     }
     registered
 }
@@ -113,7 +113,7 @@ async fn the_probe_passes_where_all_do_and_says_which_does_not() {
 }
 
 #[test]
-fn the_first_has_the_services_own_place() {
+fn the_first_instance_has_the_services_port_and_directory() {
     let dir = Path::new("/state/services/web");
     assert_eq!(dir_of(dir, 0), dir);
     assert_eq!(dir_of(dir, 2), dir.join("instances/2"));

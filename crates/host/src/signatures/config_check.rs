@@ -1,4 +1,4 @@
-//! What `deployinatord check` says of a service that requires signatures.
+//! The warnings of `deployinatord check` for a service that requires signatures.
 
 use std::{
     io::{self, Write as _},
@@ -18,33 +18,34 @@ use super::{
 use crate::state_file;
 
 pub(crate) fn warnings(settings: &Settings, service: &ServiceName) -> Vec<String> {
-    let Some(rule) = settings.services.get(service).and_then(|mine| mine.signatures.as_ref()) else {
+    let Some(rule) = settings.services.get(service).and_then(|configured| configured.signatures.as_ref())
+    else {
         return Vec::new();
     };
     let mut found = match read_signers(&rule.signers) {
-        Ok(text) => about_signers(rule, &text).unwrap_or_else(|error| {
-            vec![format!("no signature can be checked: run {PROGRAM}: {error}; install OpenSSH's client, and put it on the agent's PATH")]
+        Ok(text) => signer_warnings(rule, &text).unwrap_or_else(|error| {
+            vec![format!("cannot check signatures: run {PROGRAM}: {error}; install the OpenSSH client, and put it on the agent's PATH")]
         }),
-        Err(fault) => vec![format!("no signature can be checked: {}", Chain(&fault))],
+        Err(fault) => vec![format!("cannot check signatures: {}", Chain(&fault))],
     };
-    found.extend(about_what_runs(settings, service));
+    found.extend(running_release_warning(settings, service));
     found
 }
 
-fn about_what_runs(settings: &Settings, service: &ServiceName) -> Option<String> {
+fn running_release_warning(settings: &Settings, service: &ServiceName) -> Option<String> {
     let dir = ledger::service_dir(&settings.agent.state_dir, service);
     let release = ledger::load(&dir).ok()?.serving?.id;
     let admitted: Vec<Admitted> = state_file::read(&dir.join(FILE)).ok()?.unwrap_or_default();
     let is_signed = admitted.iter().any(|one| one.release == release && !one.people.is_empty());
     (!is_signed).then(|| {
         format!(
-            "{release} was started before signatures were required, and goes on here; a new host needs signatures for it. Unless that is done: `deployinator sign {release} --service {service} --key FILE`"
+            "{release} was started before signatures were required, and keeps running here, but a new host needs signatures for it. If it is not signed yet, run `deployinator sign {release} --service {service} --key FILE`"
         )
     })
 }
 
-/// Finds the usual mistakes. Which signature counts is for `ssh-keygen` alone to say.
-fn about_signers(rule: &Signatures, text: &str) -> io::Result<Vec<String>> {
+/// Finds common mistakes. Only `ssh-keygen` decides whether a signature is valid.
+fn signer_warnings(rule: &Signatures, text: &str) -> io::Result<Vec<String>> {
     let file = rule.signers.display();
     let (mut found, mut able) = (Vec::new(), Vec::new());
     for line in signers::lines(text) {

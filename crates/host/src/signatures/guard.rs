@@ -1,4 +1,5 @@
-//! Checks a release's signatures once, and writes the result down: a reboot or a key that has expired since must not keep a service down (P8).
+//! Checks a release's signatures once and stores the result, so that a reboot or a key that expires later cannot keep a
+//! service down (P8).
 
 use std::{
     collections::BTreeSet,
@@ -28,16 +29,16 @@ use crate::state_file::{self, FileError};
 
 /// The list of [`Admitted`] releases in a service's directory, oldest first.
 pub(super) const FILE: &str = "signed.json";
-/// Releases that are remembered, besides older ones that are still staged.
-const KEPT: usize = 64;
+/// The number of releases to remember, in addition to older ones that are still staged.
+const MAX_REMEMBERED: usize = 64;
 
 /// A release that this host may run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Admitted {
     pub(super) release: ReleaseId,
-    /// Its digest. None for a release that ran before signatures were required, until the store has been asked.
+    /// The content digest. `None` for a release that ran before signatures were required, until the store supplies it.
     content: Option<String>,
-    /// Who signed it; empty if it ran before.
+    /// The signers. Empty if the release ran before signatures were required.
     pub(super) people: Vec<String>,
 }
 
@@ -52,7 +53,7 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// None where the service requires no signatures.
+    /// Returns `None` if the service requires no signatures.
     pub fn open(
         settings: &Settings,
         service: &ServiceName,
@@ -61,18 +62,19 @@ impl Guard {
         assignments: watch::Receiver<Arc<Assignment>>,
     ) -> Result<Option<Self>, FileError> {
         let file = dir.join(FILE);
-        let Some(rule) = settings.services.get(service).and_then(|mine| mine.signatures.clone()) else {
-            // What runs from now on is to count when the setting is switched on again.
+        let Some(rule) = settings.services.get(service).and_then(|configured| configured.signatures.clone())
+        else {
+            // Without the file, releases that run from now on are accepted when the setting is enabled again.
             if let Err(error) = fs::remove_file(&file)
                 && error.kind() != ErrorKind::NotFound
             {
-                warn!(%error, file = %file.display(), "remove the list of signed releases");
+                warn!(%error, file = %file.display(), "cannot remove the list of signed releases");
             }
             return Ok(None);
         };
         let admitted = match state_file::read(&file)? {
             Some(admitted) => admitted,
-            // Only this once: later on a forged grant could put any release into the ledger.
+            // The ledger is trusted only this once: later, a forged grant could put any release into it.
             None => {
                 let ran: BTreeSet<ReleaseId> = ledger.ran().cloned().collect();
                 let ran: Vec<_> = ran
@@ -104,7 +106,8 @@ impl Guard {
                 one.content = store.content(&one.release).await.ok();
             }
             // A store path that is gone without a known digest could come back with any content.
-            if staged.contains(&one.release) || one.content.is_some() && admitted.len() <= at + KEPT {
+            if staged.contains(&one.release) || one.content.is_some() && admitted.len() <= at + MAX_REMEMBERED
+            {
                 kept.push(one);
             }
         }
@@ -112,13 +115,13 @@ impl Guard {
         Ok(admitted.iter().map(|one| one.release.clone()).filter(|id| staged.contains(id)).collect())
     }
 
-    /// Whether the release may run with this content.
+    /// Succeeds if the release may run with this content.
     pub(super) async fn admit(&self, release: &ReleaseId, content: String) -> Result<(), Fault> {
         let mut admitted = self.admitted.lock().await;
-        let is_it = |one: &Admitted| {
+        let is_match = |one: &Admitted| {
             one.release == *release && one.content.as_ref().is_none_or(|known| *known == content)
         };
-        if admitted.iter().any(is_it) {
+        if admitted.iter().any(is_match) {
             return Ok(());
         }
         // If it was admitted with other content, it must stop counting as staged.
@@ -130,7 +133,7 @@ impl Guard {
         self.save(&mut admitted, kept)
     }
 
-    /// Who has signed, if they are enough.
+    /// Returns the signers, if there are enough.
     async fn check(&self, release: &ReleaseId, content: &str) -> Result<Vec<String>, Fault> {
         let (cluster, service) = (self.cluster.clone(), self.service.clone());
         let statement = Statement { cluster, service, release: release.clone(), content: content.to_owned() };
@@ -174,15 +177,16 @@ impl Guard {
         assigned
             .services
             .get(&self.service)
-            .and_then(|mine| mine.signatures.get(release))
+            .and_then(|assignment| assignment.signatures.get(release))
             .cloned()
             .unwrap_or_default()
     }
 
     fn save(&self, admitted: &mut Vec<Admitted>, new: Vec<Admitted>) -> Result<(), Fault> {
         if *admitted != new {
-            state_file::write(&self.dir.join(FILE), &new)
-                .map_err(|error| Fault::new(FaultKind::Transient, "note which releases are signed", error))?;
+            state_file::write(&self.dir.join(FILE), &new).map_err(|error| {
+                Fault::new(FaultKind::Transient, "record which releases are signed", error)
+            })?;
             *admitted = new;
         }
         Ok(())

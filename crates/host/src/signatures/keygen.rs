@@ -1,4 +1,4 @@
-//! Asks `ssh-keygen` who made a signature, as Git does. It knows expiry, certificates and hardware keys.
+//! Verifies signatures with `ssh-keygen`, as Git does. It handles expiry, certificates and hardware keys.
 
 use std::{
     fs, io,
@@ -15,10 +15,10 @@ use tokio::{io::AsyncWriteExt as _, process::Command, time::timeout};
 use super::signers::{self, Aliases};
 
 pub(super) const PROGRAM: &str = "ssh-keygen";
-/// Longest time for one run of it.
-const LIMIT: Duration = Duration::from_secs(10);
+/// Timeout for one run of `ssh-keygen`.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Who made a valid signature.
+/// The author of a valid signature.
 pub struct Signer {
     /// The principals on the key's first line, or in its certificate.
     pub(super) names: Vec<String>,
@@ -30,7 +30,7 @@ pub struct Signer {
 pub(super) fn read_signers(signers: &Path) -> Result<String, Fault> {
     let read = || {
         if fs::metadata(signers)?.permissions().mode() & 0o002 != 0 {
-            return Err(io::Error::other("every user may write to it: chmod o-w it"));
+            return Err(io::Error::other("it is world-writable: run chmod o-w on it"));
         }
         Ok(String::from_utf8_lossy(&fs::read(signers)?).into_owned())
     };
@@ -39,7 +39,7 @@ pub(super) fn read_signers(signers: &Path) -> Result<String, Fault> {
     })
 }
 
-/// Who has signed the statement, or why the signature does not count. The outer error: it could not be checked.
+/// Returns the statement's signer, or why the signature does not count. The outer error means that it could not be checked.
 pub async fn verify(
     signers: &Path,
     dir: &Path,
@@ -48,9 +48,9 @@ pub async fn verify(
 ) -> Result<Result<Signer, &'static str>, Fault> {
     // `ssh-keygen` fails in the same way for a missing file as for an unknown key.
     let list = read_signers(signers)?;
-    let file = Scratch(dir.join(format!("{}.sig", uuid::Uuid::new_v4().simple())));
+    let file = TempFile(dir.join(format!("{}.sig", uuid::Uuid::new_v4().simple())));
     fs::write(&file.0, armored)
-        .map_err(|error| Fault::new(FaultKind::Transient, "write a signature down to check it", error))?;
+        .map_err(|error| Fault::new(FaultKind::Transient, "write a signature to a temporary file", error))?;
     let command = |arguments: &[&str]| {
         let mut command = Command::new(PROGRAM);
         command.arg("-Y").args(arguments).arg("-f").arg(signers).arg("-s").arg(&file.0);
@@ -61,11 +61,11 @@ pub async fn verify(
     };
     let names: Vec<String> = found.lines().filter(|name| !name.is_empty()).map(str::to_owned).collect();
     for name in &names {
-        if let Some(said) =
+        if let Some(output) =
             run(command(&["verify", "-n", NAMESPACE, "-I", name]), &statement.to_string()).await?
         {
             // Good "NAMESPACE" signature for NAME with TYPE key FINGERPRINT
-            let fingerprint = said.split_whitespace().next_back().unwrap_or_default().to_owned();
+            let fingerprint = output.split_whitespace().next_back().unwrap_or_default().to_owned();
             let own: Aliases = names.iter().cloned().chain([fingerprint]).collect();
             let listed =
                 signers::people(signers::lines(&list)).into_iter().filter(|person| !person.is_disjoint(&own));
@@ -73,31 +73,31 @@ pub async fn verify(
             return Ok(Ok(Signer { names, aliases }));
         }
     }
-    Ok(Err("it is for something else, or its key is limited to other namespaces"))
+    Ok(Err("it signs a different statement, or its key is limited to other namespaces"))
 }
 
-/// What the program printed, if it said yes.
+/// Returns the program's output if it exited with 0.
 async fn run(mut command: Command, input: &str) -> Result<Option<String>, Fault> {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true);
     let ran = async {
         let mut child = command.spawn()?;
         if let Some(mut stdin) = child.stdin.take() {
-            // It may say no before it has read anything.
+            // It may fail before it reads its input.
             let _ = stdin.write_all(input.as_bytes()).await;
         }
         child.wait_with_output().await
     };
-    let output = timeout(LIMIT, ran).await.unwrap_or_else(|late| Err(late.into()));
+    let output = timeout(TIMEOUT, ran).await.unwrap_or_else(|late| Err(late.into()));
     let output = output.map_err(|error| {
         Fault::new(FaultKind::Permanent, format!("run {PROGRAM} to check a signature"), error)
     })?;
     Ok(output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned()))
 }
 
-/// A file that is removed also when the check is cancelled.
-struct Scratch(PathBuf);
+/// A temporary file that is removed even if the check is cancelled.
+struct TempFile(PathBuf);
 
-impl Drop for Scratch {
+impl Drop for TempFile {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.0);
     }

@@ -1,9 +1,9 @@
 //! Keeps a host from running a release that too few people have signed.
 //!
-//! Such a release does not count as staged, so the host machine stops nothing for it and the fleet blames nothing on it. Every start of
-//! `bin/serve` or `bin/migrate` passes [`ReleaseStore::begin`], which refuses it too.
+//! Such a release does not count as staged, so the host machine stops nothing for it, and the fleet does not count it
+//! as failed. Every start of `bin/serve` or `bin/migrate` goes through [`ReleaseStore::begin`], which also refuses it.
 //!
-//! Promise: only the signatures come from the fleet. The rule, the signers, the cluster's name and the content's digest are this host's own.
+//! Only the signatures come from the fleet. The rule, the signers, the cluster's name and the content digest come from this host.
 
 mod config_check;
 mod guard;
@@ -23,10 +23,10 @@ use ports::{
 pub(crate) use self::config_check::warnings;
 pub use self::guard::Guard;
 
-/// A store as one service uses it.
+/// A store that enforces one service's signature rule.
 pub(crate) struct Guarded<R> {
     pub(crate) store: Arc<R>,
-    /// None where the service requires no signatures.
+    /// `None` if the service requires no signatures.
     pub(crate) guard: Option<Guard>,
 }
 
@@ -38,7 +38,7 @@ impl<R: ReleaseStore> ReleaseStore for Guarded<R> {
 
     async fn stage(&self, release: &Release, progress: &Progress) -> Result<(), Fault> {
         let Some(guard) = &self.guard else { return self.store.stage(release, progress).await };
-        // Staging reads the whole release, which is too much for each attempt of a wait that may take days.
+        // Check first: staging reads the whole release, which is too costly for every attempt of a wait that may take days.
         if self.store.staged().await?.contains(&release.id)
             && let Ok(content) = self.content(&release.id).await
         {

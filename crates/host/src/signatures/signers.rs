@@ -1,4 +1,4 @@
-//! Reads OpenSSH's list of allowed signers, to tell which names belong to one person. Whether a signature is valid is for `ssh-keygen` to say.
+//! Parses OpenSSH's allowed signers file, to tell which names belong to one person. `ssh-keygen` decides whether a signature is valid.
 
 use std::collections::BTreeSet;
 
@@ -39,7 +39,7 @@ pub(super) fn lines(text: &str) -> impl Iterator<Item = Line<'_>> {
 /// Names and keys that belong to one person.
 pub(super) type Aliases = BTreeSet<String>;
 
-/// The people of the list. Lines that share a name or a key are one person, also by way of other lines.
+/// The people in the list. Lines that share a name or a key are one person, transitively.
 pub(super) fn people<'a>(lines: impl Iterator<Item = Line<'a>>) -> Vec<Aliases> {
     let aliases = |line: Line| line.names.iter().copied().chain(line.key()).map(str::to_owned).collect();
     merged(lines.filter(|line| !line.is_authority()).map(aliases))

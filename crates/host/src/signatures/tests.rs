@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use super::*;
 
-/// Written out, because signatures that exist must stay valid.
+/// A literal, because existing signatures must stay valid.
 const TEXT: &str = "cluster prod\nservice web\nrelease a\ncontent a\n";
 
 struct Site {
@@ -25,7 +25,7 @@ fn release() -> Release {
 }
 
 impl Site {
-    /// A host that requires two people; none where there is no `ssh-keygen`.
+    /// A host that requires two people. `None` if `ssh-keygen` is not installed.
     fn new() -> Option<Self> {
         if Command::new(keygen::PROGRAM).arg("-?").output().is_err() {
             eprintln!("skipped: this machine has no ssh-keygen");
@@ -81,7 +81,7 @@ impl Site {
 
     /// A new run of the agent. The store has the release, and the fleet says that it is staged and runs.
     async fn start(&self, ledger: &Ledger, signatures: Vec<Signature>) -> Guarded<FakeStore> {
-        let mine = ServiceAssignment {
+        let assignment = ServiceAssignment {
             overlap: None,
             signatures: [(release().id, signatures)].into(),
             stage: vec![release()],
@@ -97,7 +97,7 @@ impl Site {
             policy: Policy::default(),
         };
         let assigned =
-            Assignment { services: [("web".parse().unwrap(), mine)].into(), ..Assignment::default() };
+            Assignment { services: [("web".parse().unwrap(), assignment)].into(), ..Assignment::default() };
         let (_, assigned) = watch::channel(Arc::new(assigned));
         let guard =
             Guard::open(&self.settings, &"web".parse().unwrap(), self.dir.path(), ledger, assigned).unwrap();
@@ -129,7 +129,7 @@ async fn only_another_person_who_signs_the_same_statement_counts_and_is_checked_
     all.push(site.sign("bob", NAMESPACE, TEXT));
     assert_eq!(site.may_run(&ledger, all.clone()).await, Ok(()));
     site.allow(&[]);
-    assert_eq!(site.may_run(&ledger, Vec::new()).await, Ok(()), "it is written down");
+    assert_eq!(site.may_run(&ledger, Vec::new()).await, Ok(()), "the result is stored");
 
     site.allow(&[("ann", "ann"), ("bob", "bob")]);
     let store = site.start(&ledger, all).await;
@@ -154,14 +154,18 @@ async fn the_ledger_counts_only_when_the_setting_is_switched_on() {
 }
 
 #[test]
-fn check_finds_a_list_of_signers_that_is_of_no_use() {
+fn check_reports_an_unusable_signers_file() {
     let Some(site) = Site::new() else { return };
-    let said = || warnings(&site.settings, &"web".parse().unwrap()).join("\n");
-    assert_eq!(said(), "");
+    let messages = || warnings(&site.settings, &"web".parse().unwrap()).join("\n");
+    assert_eq!(messages(), "");
     site.allow(&[("ann", "ann"), ("ann", "laptop"), ("bob namespaces=\"git\"", "bob"), ("", "eve")]);
-    assert!(said().contains("line 4: must be a name") && said().contains("lets only 1 sign"), "{}", said());
+    assert!(
+        messages().contains("line 4: must be a name") && messages().contains("lets only 1 sign"),
+        "{}",
+        messages()
+    );
     fs::set_permissions(site.path("signers"), fs::Permissions::from_mode(0o666)).unwrap();
-    assert!(said().contains("every user may write"), "{}", said());
+    assert!(messages().contains("world-writable"), "{}", messages());
     fs::remove_file(site.path("signers")).unwrap();
-    assert!(said().contains("No such file"), "{}", said());
+    assert!(messages().contains("No such file"), "{}", messages());
 }

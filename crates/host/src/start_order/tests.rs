@@ -12,9 +12,9 @@ use tokio::sync::Notify;
 
 use super::*;
 
-/// Longest wait for what must happen.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// As good as for ever, in a test.
+/// Timeout for an expected event.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// Longer than any test.
 const LONG: Duration = Duration::from_secs(3600);
 
 fn sighting(availability: Availability, release: Option<&str>, probe: Option<bool>) -> Sighting {
@@ -48,86 +48,86 @@ fn fence(revision: u64) -> Fence {
     Fence { incarnation: Incarnation(1), revision: Revision(revision) }
 }
 
-/// What a host remembers that had a release in service.
+/// The ledger of a host that had a release in service.
 fn serving() -> Ledger {
     let release = Release { id: "a".parse().unwrap(), source: "/a".into(), migrates: false };
     Ledger { serving: Some(release), ..Ledger::default() }
 }
 
-type Eyes = watch::Sender<Option<Sighting>>;
+type StatusSender = watch::Sender<Option<Sighting>>;
 
-fn after(others: &[&str], limit: Duration) -> (Order, Vec<Eyes>) {
-    let (eyes, seen): (Vec<_>, Vec<_>) = others.iter().map(|_| watch::channel(None)).unzip();
-    let others = others.iter().map(|other| name(other)).zip(seen).collect();
-    (Order { service: name("web"), others, limit }, eyes)
+fn after(dependencies: &[&str], limit: Duration) -> (Order, Vec<StatusSender>) {
+    let (senders, seen): (Vec<_>, Vec<_>) = dependencies.iter().map(|_| watch::channel(None)).unzip();
+    let dependencies = dependencies.iter().map(|other| name(other)).zip(seen).collect();
+    (Order { service: name("web"), dependencies, limit }, senders)
 }
 
 #[test]
-fn others_can_build_upon_what_is_healthy_or_need_not_wait() {
+fn a_dependency_is_satisfied_when_healthy_or_not_meant_to_run() {
     use Availability::{In, Out, Unknown};
     for (seen, is, why) in [
         (sighting(In, Some("a"), None), true, "it is in service"),
         (sighting(Out, Some("a"), Some(true)), true, "it is healthy, and on its way into service"),
         (sighting(Out, None, None), true, "nothing is to run there"),
-        (sighting(Unknown, None, None), false, "nobody has looked yet"),
+        (sighting(Unknown, None, None), false, "it has not been observed yet"),
         (sighting(Unknown, Some("a"), None), false, "it was just found"),
         (sighting(Out, Some("a"), None), false, "it starts"),
-        (sighting(Out, Some("a"), Some(false)), false, "it is sick"),
+        (sighting(Out, Some("a"), Some(false)), false, "it is unhealthy"),
         (Sighting { phase: PhaseKind::Parked, ..sighting(Out, Some("a"), None) }, true, "maintenance"),
     ] {
-        assert_eq!(is_there(&seen), is, "{why}");
+        assert_eq!(is_satisfied(&seen), is, "{why}");
     }
 }
 
 #[tokio::test]
-async fn it_waits_until_all_are_there_and_says_for_whom() {
-    let (order, eyes) = after(&["cache", "db"], LONG);
-    let said = Arc::new(Notify::new());
-    let (words, mut heard) = watch::channel(String::new());
+async fn it_waits_for_all_dependencies_and_names_them() {
+    let (order, senders) = after(&["cache", "db"], LONG);
+    let notify = Arc::new(Notify::new());
+    let (messages, mut received) = watch::channel(String::new());
     let waiting = tokio::spawn({
-        let said = said.clone();
+        let notify = notify.clone();
         async move {
-            let say = |text| {
-                words.send_replace(text);
-                said.notify_one();
+            let report = |text| {
+                messages.send_replace(text);
+                notify.notify_one();
             };
-            order.wait(&serving(), &FakeSupervisor::new(), say).await;
+            order.wait(&serving(), &FakeSupervisor::new(), report).await;
         }
     });
-    let both = heard.wait_for(|text| text.starts_with("cache and db to be healthy, for 3"));
-    timeout(PATIENCE, both).await.expect("it says for whom it waits").expect("it waits");
-    eyes[0].send_replace(Some(sighting(Availability::In, Some("a"), None)));
-    let one = heard.wait_for(|text| text.starts_with("db to be healthy, for "));
-    timeout(PATIENCE, one).await.expect("it says who is missing still").expect("it waits");
+    let both = received.wait_for(|text| text.starts_with("cache and db to be healthy, for at most 3"));
+    timeout(TIMEOUT, both).await.expect("it names its dependencies").expect("it waits");
+    senders[0].send_replace(Some(sighting(Availability::In, Some("a"), None)));
+    let one = received.wait_for(|text| text.starts_with("db to be healthy, for "));
+    timeout(TIMEOUT, one).await.expect("it names the remaining dependency").expect("it waits");
     assert!(!waiting.is_finished());
-    eyes[1].send_replace(Some(sighting(Availability::Out, Some("a"), Some(true))));
-    timeout(PATIENCE, waiting).await.expect("it goes on").unwrap();
+    senders[1].send_replace(Some(sighting(Availability::Out, Some("a"), Some(true))));
+    timeout(TIMEOUT, waiting).await.expect("it goes on").unwrap();
 }
 
 #[tokio::test]
 async fn it_does_not_wait_for_ever() {
-    let (order, _eyes) = after(&["db"], Duration::from_millis(30));
-    let (remembered, supervisor) = (serving(), FakeSupervisor::new());
-    timeout(PATIENCE, order.wait(&remembered, &supervisor, |_| ())).await.expect("its limit is over");
+    let (order, _senders) = after(&["db"], Duration::from_millis(30));
+    let (ledger, supervisor) = (serving(), FakeSupervisor::new());
+    timeout(TIMEOUT, order.wait(&ledger, &supervisor, |_| ())).await.expect("the wait times out");
 }
 
 #[tokio::test]
-async fn what_runs_and_what_has_nothing_to_run_waits_for_nobody() {
+async fn a_running_or_undeployed_service_does_not_wait() {
     let runs = FakeSupervisor::new();
     runs.start(&launch(fence(1), "a".parse().unwrap(), "/a/bin/serve".as_ref())).await.unwrap();
     let silent = FakeSupervisor::new();
     silent.fail(1);
-    for (remembered, supervisor, why) in [
+    for (ledger, supervisor, why) in [
         (serving(), runs, "it runs"),
         (Ledger::default(), FakeSupervisor::new(), "nothing is to run"),
         (serving(), silent, "its keeper does not answer: the host machine deals with that"),
     ] {
-        let (order, _eyes) = after(&["db"], LONG);
-        let waited = order.wait(&remembered, &supervisor, |_| ());
-        timeout(PATIENCE, waited).await.unwrap_or_else(|_| panic!("it waits although {why}"));
+        let (order, _senders) = after(&["db"], LONG);
+        let waited = order.wait(&ledger, &supervisor, |_| ());
+        timeout(TIMEOUT, waited).await.unwrap_or_else(|_| panic!("it waits although {why}"));
     }
     let (alone, _) = after(&[], LONG);
-    timeout(PATIENCE, alone.wait(&serving(), &FakeSupervisor::new(), |_| ()))
+    timeout(TIMEOUT, alone.wait(&serving(), &FakeSupervisor::new(), |_| ()))
         .await
-        .expect("it is after nobody");
+        .expect("it has no dependencies");
 }

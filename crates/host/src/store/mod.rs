@@ -1,4 +1,4 @@
-//! The release store that the configuration asks for, as one service uses it.
+//! The configured release store, and each service's view of it.
 
 pub mod sources;
 use std::{
@@ -17,7 +17,7 @@ use ports::{
 use supervisor::account;
 use tokio::sync::watch;
 
-/// One of the stores there are, and who uses it.
+/// The configured store, optionally bound to the service that uses it.
 #[derive(Clone)]
 pub struct HostStore {
     kind: Kind,
@@ -32,7 +32,7 @@ enum Kind {
     Nix(nixstore::Store),
 }
 
-/// A service, the names of the account that its programs run as, and what the fleet says of this host.
+/// The service that uses the store, with its account and this host's assignment.
 #[derive(Debug, Clone)]
 struct User {
     service: ServiceName,
@@ -40,7 +40,7 @@ struct User {
     user: Option<String>,
     group: Option<String>,
     sources: Vec<String>,
-    /// The releases that it has run, or staged from one of its sources. Others in the store are other services'.
+    /// The releases that it has run, or staged from one of its sources. The rest of the store belongs to other services.
     own: Arc<Mutex<BTreeSet<ReleaseId>>>,
 }
 
@@ -49,7 +49,7 @@ impl User {
         self.own.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The agent that took the push may not have this service, and so not know its sources.
+    /// Checks the source again: the agent that accepted the push may not run this service, and so not know its sources.
     fn admit(&self, release: &Release) -> Result<(), Fault> {
         let mut own = self.own();
         match sources::outside(&self.sources, &self.service, &release.source) {
@@ -63,8 +63,8 @@ impl User {
         }
     }
 
-    /// The number of the user; none is the agent's own. Looked up each time: it may be made while the agent runs.
-    async fn number(&self) -> Result<Option<u32>, Fault> {
+    /// The service's uid, or `None` for the agent's own. Looked up each time, because the user may be created while the agent runs.
+    async fn uid(&self) -> Result<Option<u32>, Fault> {
         let (user, group) = (self.user.clone(), self.group.clone());
         let attempted = "find the service's account";
         let found = tokio::task::spawn_blocking(move || account::resolve(user.as_deref(), group.as_deref()));
@@ -77,10 +77,10 @@ impl User {
 }
 
 impl HostStore {
-    /// Opens the one that is configured, with directories in `releases` or Nix's roots in `nix`.
+    /// Opens the configured store, with release directories in `releases` or Nix GC roots in `nix`.
     ///
     /// # Errors
-    /// Its folders cannot be used.
+    /// The store's directories are unusable.
     pub fn open(
         settings: &Settings,
         releases: PathBuf,
@@ -104,19 +104,25 @@ impl HostStore {
         }
     }
 
-    /// The same store, as this service uses it.
+    /// Returns a view of the store for this service.
     #[must_use]
     pub fn used_by(
         &self,
         service: &ServiceName,
-        mine: &config::Service,
+        configured: &config::Service,
         ledger: &Ledger,
         assignments: watch::Receiver<Arc<Assignment>>,
     ) -> Arc<Self> {
-        let (user, group) = (mine.programs.user.clone(), mine.programs.group.clone());
+        let (user, group) = (configured.programs.user.clone(), configured.programs.group.clone());
         let own = Arc::new(Mutex::new(ledger.ran().cloned().collect()));
-        let user =
-            User { service: service.clone(), assignments, user, group, sources: mine.sources.clone(), own };
+        let user = User {
+            service: service.clone(),
+            assignments,
+            user,
+            group,
+            sources: configured.sources.clone(),
+            own,
+        };
         Arc::new(Self { kind: self.kind.clone(), user: Some(user) })
     }
 }
@@ -149,9 +155,9 @@ impl ReleaseStore for HostStore {
                 store.stage(release, progress).await?;
                 store.directories().check_migrates(release)?;
                 let Some(user) = &self.user else { return Ok(()) };
-                match user.number().await {
-                    Ok(number) => store.directories().lend(&release.id, &user.service, number).await,
-                    // Said by whoever starts the service, and looked up again then.
+                match user.uid().await {
+                    Ok(uid) => store.directories().lend(&release.id, &user.service, uid).await,
+                    // The start looks up the account again, and reports the error.
                     Err(_) => Ok(()),
                 }
             }
@@ -173,7 +179,7 @@ impl ReleaseStore for HostStore {
     async fn begin(&self, release: &ReleaseId) -> Result<(), Fault> {
         match (&self.kind, &self.user) {
             (Kind::Directory(store), Some(user)) => {
-                store.directories().begin(release, &user.service, user.number().await?).await
+                store.directories().begin(release, &user.service, user.uid().await?).await
             }
             _ => Ok(()),
         }
@@ -187,7 +193,7 @@ impl ReleaseStore for HostStore {
         })
     }
 
-    /// First what has failed or was never finished, and only then what has completed: an operator may want to go back to it.
+    /// Removes failed and unfinished releases before completed ones, which an operator may want to roll back to.
     async fn collect(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, Fault> {
         let completed = self.user.as_ref().map(|user| user.assignments.borrow().completed.clone());
         let mut removed = Vec::new();

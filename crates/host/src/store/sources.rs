@@ -1,4 +1,5 @@
-//! Where the releases of a service may come from. The agent reads a source with its own rights, and lends the result to the service's user.
+//! Restricts the sources of a service's releases. The agent reads a source with its own permissions, and gives the
+//! service's user access to the result.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -6,7 +7,8 @@ use config::Settings;
 use model::ServiceName;
 use ports::{channel::is_below, store::NotARelease};
 
-/// Checks a source before it is read. `is_limited`: the caller has no rights for other services, so it may not name their staged releases.
+/// Checks a source before it is read. If `is_limited`, the caller has no rights for other services, and may not name
+/// their staged releases.
 pub fn check(
     settings: &Settings,
     service: &ServiceName,
@@ -18,16 +20,16 @@ pub fn check(
     };
     if is_limited
         && source.starts_with('/')
-        && real(source).starts_with(real(settings.agent.state_dir.join("releases")))
+        && resolve_links(source).starts_with(resolve_links(settings.agent.state_dir.join("releases")))
     {
-        let problem = "it is a staged release, which may be another service's".to_owned();
+        let problem = "it is a staged release, which may belong to another service".to_owned();
         return refused(problem, "push the original, or an earlier release of this service by its id".into());
     }
-    let allowed = settings.services.get(service).map_or(&[][..], |mine| &mine.sources);
+    let allowed = settings.services.get(service).map_or(&[][..], |configured| &configured.sources);
     match outside(allowed, service, source) {
         Some(problem) => refused(
             problem,
-            format!("push from there, or add the place to service.{service}.sources on the hosts"),
+            format!("push from there, or add the location to service.{service}.sources on the hosts"),
         ),
         None => Ok(()),
     }
@@ -39,15 +41,15 @@ pub(crate) fn outside(allowed: &[String], service: &ServiceName, source: &str) -
         if !source.starts_with('/') {
             return is_below(source, prefix);
         }
-        let path = real(source);
-        path.starts_with(real(prefix)) && !path.components().any(|part| part == Component::ParentDir)
+        let path = resolve_links(source);
+        path.starts_with(resolve_links(prefix)) && !path.components().any(|part| part == Component::ParentDir)
     };
     let is_allowed = allowed.is_empty() || allowed.iter().any(contains);
     (!is_allowed).then(|| format!("it is outside service.{service}.sources ({})", allowed.join(", ")))
 }
 
-/// With links resolved, as far as the path exists.
-fn real(path: impl AsRef<Path>) -> PathBuf {
+/// Resolves symlinks in the part of the path that exists.
+fn resolve_links(path: impl AsRef<Path>) -> PathBuf {
     let path = path.as_ref();
     let resolved = |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
     path.ancestors().filter(|_| path.is_absolute()).find_map(resolved).unwrap_or_else(|| path.to_owned())

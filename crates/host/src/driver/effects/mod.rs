@@ -1,5 +1,5 @@
-//! Carries out one effect, and says what came of it. The host machine chooses; the one choice made here is whether what [`PreVerification`] has
-//! verified serves a start.
+//! Performs one effect and returns the resulting event. The host machine makes all decisions except one: whether a
+//! start can reuse the result of [`PreVerification`](super::PreVerification).
 
 use std::time::Duration;
 
@@ -17,15 +17,15 @@ use tokio::time::timeout;
 use super::{convert, world::World};
 use crate::clock;
 
-/// Longest time for one call to the balancer, its own retries included.
-const BALANCER_LIMIT: Duration = Duration::from_secs(10);
-/// Longest time for one call to the keeper, besides what stopping a process may take.
-const KEEPER_LIMIT: Duration = Duration::from_secs(15);
-/// Longest time for one attempt to stage a release.
-const STAGE_LIMIT: Duration = Duration::from_secs(1800);
+/// Timeout for one call to the balancer, including its retries.
+const BALANCER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for one call to the keeper, in addition to the grace period of a stop.
+const KEEPER_TIMEOUT: Duration = Duration::from_secs(15);
+/// Timeout for one attempt to stage a release.
+const STAGE_TIMEOUT: Duration = Duration::from_secs(1800);
 
 impl World {
-    /// Carries out one effect that has a ticket; none of the others comes here.
+    /// Performs an effect that has a ticket. The driver handles the others itself.
     pub(super) async fn perform(&self, effect: Effect) -> Option<Event> {
         Some(match effect {
             Effect::Persist(_) | Effect::Propose { .. } | Effect::Log(_) | Effect::Beside(_) => return None,
@@ -34,13 +34,13 @@ impl World {
                 let result = result.map_err(|error| convert::supervisor_fault(&error));
                 Event::Observed { ticket, result }
             }
-            Effect::QueryStanding { ticket, age } => self.query_standing(ticket, age).await,
+            Effect::QueryStanding { ticket, age } => self.query_health(ticket, age).await,
             Effect::QueryStaged { ticket } => {
-                let result = limited(KEEPER_LIMIT, "list staged releases", self.store.staged()).await;
+                let result = with_timeout(KEEPER_TIMEOUT, "list staged releases", self.store.staged()).await;
                 Event::StagedRead { ticket, result: result.map_err(|error| convert::fault(&error)) }
             }
             Effect::Stage { ticket, release, preflight } => {
-                // Nothing is touched anywhere while one host could not be drained, or admitted again (P9).
+                // No host is disturbed while any host could not be drained or admitted again (P9).
                 let usable = if preflight { self.check_balancer().await } else { Ok(()) };
                 let result = match usable {
                     Ok(()) => self.stage(&release).await,
@@ -49,7 +49,8 @@ impl World {
                 Event::StageEnded { ticket, result: result.map_err(|error| convert::fault(&error)) }
             }
             Effect::Collect { ticket, keep } => {
-                let result = limited(STAGE_LIMIT, "collect old releases", self.store.collect(&keep)).await;
+                let result =
+                    with_timeout(STAGE_TIMEOUT, "collect old releases", self.store.collect(&keep)).await;
                 Event::Collected { ticket, result: result.map_err(|error| convert::fault(&error)) }
             }
             Effect::LookAhead { ticket, releases, first, .. } => {
@@ -57,12 +58,12 @@ impl World {
             }
             Effect::Leave { ticket, next } => {
                 if let Some(next) = next {
-                    self.ahead.begin(self.store.clone(), &next, clock::now());
+                    self.preverification.begin(self.store.clone(), &next, clock::now());
                 }
                 Event::Left { ticket, result: self.leave().await }
             }
             Effect::Join { ticket } => {
-                self.ahead.forget();
+                self.preverification.cancel();
                 Event::Joined { ticket, result: self.join().await }
             }
             Effect::Stop { ticket, fence, grace, close_socket } => {
@@ -99,30 +100,31 @@ impl World {
 
     async fn check_balancer(&self) -> Result<(), Fault> {
         let Some((balancer, target)) = &self.balancer else { return Ok(()) };
-        let checked = limited(BALANCER_LIMIT, "ask it", balancer.check(target)).await;
+        let checked = with_timeout(BALANCER_TIMEOUT, "check the target", balancer.check(target)).await;
         checked.map_err(|fault| Fault {
             attempted: format!("the balancer cannot be used: {}", fault.attempted),
             ..fault
         })
     }
 
-    /// Stages, and has everybody know how far it is meanwhile.
+    /// Stages a release and publishes its progress.
     async fn stage(&self, release: &Release) -> Result<(), Fault> {
-        let progress = self.stages.begin(&release.id);
-        let result = limited(STAGE_LIMIT, "stage the release", self.store.stage(release, &progress)).await;
-        self.stages.end();
+        let progress = self.staging.begin(&release.id);
+        let result =
+            with_timeout(STAGE_TIMEOUT, "stage the release", self.store.stage(release, &progress)).await;
+        self.staging.end();
         result
     }
 
-    async fn query_standing(&self, ticket: Ticket, age: Duration) -> Event {
+    async fn query_health(&self, ticket: Ticket, age: Duration) -> Event {
         let read = match &self.balancer {
             Some((balancer, target)) => {
-                limited(BALANCER_LIMIT, "ask the balancer", balancer.health_within(target, age)).await
+                with_timeout(BALANCER_TIMEOUT, "ask the balancer", balancer.health_within(target, age)).await
             }
-            None => Err(headless()),
+            None => Err(no_balancer()),
         };
         match read {
-            Ok((standing, age)) => Event::StandingRead { ticket, age, result: Ok(standing) },
+            Ok((health, age)) => Event::StandingRead { ticket, age, result: Ok(health) },
             Err(error) => {
                 Event::StandingRead { ticket, age: Duration::ZERO, result: Err(convert::fault(&error)) }
             }
@@ -130,18 +132,18 @@ impl World {
     }
 
     async fn join(&self) -> Result<(), FaultSeen> {
-        let Some((balancer, target)) = &self.balancer else { return Err(convert::fault(&headless())) };
-        let joined = limited(BALANCER_LIMIT, "join the balancer", balancer.join(target)).await;
+        let Some((balancer, target)) = &self.balancer else { return Err(convert::fault(&no_balancer())) };
+        let joined = with_timeout(BALANCER_TIMEOUT, "join the balancer", balancer.join(target)).await;
         joined.map_err(|error| convert::fault(&error))
     }
 
     async fn leave(&self) -> Result<Option<Duration>, FaultSeen> {
-        let Some((balancer, target)) = &self.balancer else { return Err(convert::fault(&headless())) };
-        let left = limited(BALANCER_LIMIT, "leave the balancer", balancer.leave(target)).await;
+        let Some((balancer, target)) = &self.balancer else { return Err(convert::fault(&no_balancer())) };
+        let left = with_timeout(BALANCER_TIMEOUT, "leave the balancer", balancer.leave(target)).await;
         left.map_err(|error| convert::fault(&error))
     }
 
-    /// Healthy is ready and more: a service that is asked to say so is not probed before it has.
+    /// Health requires readiness: a service that notifies is not probed until it has reported ready.
     async fn probe(&self) -> Result<(), Miss> {
         if self.readiness == Readiness::Notify {
             let seen = self.keeper(Duration::ZERO, self.supervisor.observe()).await;
@@ -149,24 +151,24 @@ impl World {
             convert::readiness(&seen.of(self.site.side).process, |status| self.mask().excerpt(status))?;
         }
         let Some((prober, spec)) = &self.prober else { return Ok(()) };
-        self.check_answerer()?;
+        self.check_responder()?;
         prober.probe(spec, self.address).await.map_err(|failure| convert::miss(failure, &self.mask()))
     }
 
     async fn launch(&self, fence: Fence, release: &Release, migrate: bool) -> Result<Observation, Denied> {
         let verified = async {
-            let root = if migrate { None } else { self.ahead.end(&release.id, clock::now()).await };
+            let root = if migrate { None } else { self.preverification.end(&release.id, clock::now()).await };
             let root = match root {
                 Some(root) => Ok(root),
                 None => self.store.verify(&release.id).await,
             }?;
             self.store.begin(&release.id).await.map(|()| root)
         };
-        let root = limited(STAGE_LIMIT, "verify the release", verified).await;
+        let root = with_timeout(STAGE_TIMEOUT, "verify the release", verified).await;
         let root = root.map_err(|error| Denied::Fault(convert::fault(&error)))?;
         let launch = self.describe(fence, release, root, migrate).await?;
         if !migrate {
-            self.note_strangers().await?;
+            self.record_foreign_listeners().await?;
         }
         let result = if migrate {
             self.keeper(Duration::ZERO, self.supervisor.migrate(&launch)).await
@@ -176,21 +178,21 @@ impl World {
         observed(result)
     }
 
-    /// Starts a release that has served here, whether or not that can be recorded.
+    /// Starts a release that has served on this host, even if the start cannot be recorded.
     pub(crate) async fn rescue(&self, fence: Fence, release: &Release) -> Result<Observation, Denied> {
-        let root = limited(STAGE_LIMIT, "verify the release", self.store.verify(&release.id)).await;
+        let root = with_timeout(STAGE_TIMEOUT, "verify the release", self.store.verify(&release.id)).await;
         let root = root.map_err(|error| Denied::Fault(convert::fault(&error)))?;
         let launch = self.describe(fence, release, root, false).await?;
         observed(self.keeper(Duration::ZERO, self.supervisor.rescue(&launch)).await)
     }
 
-    /// A call to the keeper, in bounded time.
+    /// Calls the keeper with a timeout.
     async fn keeper<T>(
         &self,
         grace: Duration,
         call: impl Future<Output = Result<T, SupervisorError>>,
     ) -> Result<T, SupervisorError> {
-        let limit = KEEPER_LIMIT + grace;
+        let limit = KEEPER_TIMEOUT + grace;
         timeout(limit, call).await.unwrap_or_else(|_| {
             let text = format!("no answer within {} s", limit.as_secs());
             Err(Fault::new(ports::FaultKind::Transient, "call the keeper", text).into())
@@ -202,11 +204,11 @@ fn observed(result: Result<Observation, SupervisorError>) -> Result<Observation,
     result.map_err(|error| convert::denied(&error))
 }
 
-fn headless() -> Fault {
-    Fault::new(ports::FaultKind::Permanent, "call the balancer", "the service has none")
+fn no_balancer() -> Fault {
+    Fault::new(ports::FaultKind::Permanent, "call the balancer", "the service has no balancer")
 }
 
-async fn limited<T>(
+async fn with_timeout<T>(
     limit: Duration,
     attempted: &str,
     call: impl Future<Output = Result<T, Fault>>,

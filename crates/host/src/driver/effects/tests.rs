@@ -34,8 +34,8 @@ fn world(
         secrets: None,
         masks: crate::masking::Masks::default(),
         metadata: None,
-        stages: StagingProgress::default(),
-        ahead: PreVerification::default(),
+        staging: StagingProgress::default(),
+        preverification: PreVerification::default(),
         site: Site::new("/".into(), "/".into(), Vec::new()),
         cgroups: Err(NoCgroups::Missing),
     };
@@ -50,15 +50,15 @@ async fn start(world: &World) {
 }
 
 #[tokio::test]
-async fn a_service_is_not_healthy_before_it_has_said_that_it_is_ready() {
+async fn a_service_is_not_healthy_before_it_reports_ready() {
     let (prober, spec) = (FakeProber::new(), ProbeSpec::Tcp { timeout: Duration::from_secs(1) });
     let (world, _, supervisor) = world(Readiness::Notify, Some((prober.clone(), spec)));
     prober.pass(world.address);
     start(&world).await;
-    assert_eq!(world.probe().await, Err(Miss::Service("the service has not said READY=1 yet".to_owned())));
+    assert_eq!(world.probe().await, Err(Miss::Service("the service has not sent READY=1 yet".to_owned())));
     supervisor.say(false, Some("reading 3 files"));
-    let said = "the service has not said READY=1 yet (STATUS: reading 3 files)";
-    assert_eq!(world.probe().await, Err(Miss::Service(said.to_owned())));
+    let expected = "the service has not sent READY=1 yet (STATUS: reading 3 files)";
+    assert_eq!(world.probe().await, Err(Miss::Service(expected.to_owned())));
     assert_eq!(prober.calls(), [], "it is probed only once it is ready");
     supervisor.say(true, None);
     assert_eq!(world.probe().await, Ok(()));
@@ -67,12 +67,12 @@ async fn a_service_is_not_healthy_before_it_has_said_that_it_is_ready() {
 }
 
 #[tokio::test]
-async fn without_a_probe_its_word_is_enough_and_without_that_to_run_is() {
-    let (speaks, _, supervisor) = world(Readiness::Notify, None);
-    assert!(speaks.is_probed(), "to run is not enough");
-    start(&speaks).await;
+async fn without_a_probe_readiness_or_a_running_process_is_enough() {
+    let (notifying, _, supervisor) = world(Readiness::Notify, None);
+    assert!(notifying.is_probed(), "a running process is not enough");
+    start(&notifying).await;
     supervisor.say(true, None);
-    assert_eq!(speaks.probe().await, Ok(()));
+    assert_eq!(notifying.probe().await, Ok(()));
     assert!(!world(Readiness::Up, None).0.is_probed());
 }
 
@@ -88,7 +88,7 @@ async fn a_keeper_that_does_not_answer_is_told_from_a_service_that_is_not_ready(
 }
 
 #[test]
-fn what_nobody_heard_is_no_word_against_the_service() {
+fn a_lost_notification_does_not_count_against_the_service() {
     let process = |ready, unheard| ports::supervisor::Process::Running {
         release: "a".parse().unwrap(),
         fence: Fence { incarnation: Incarnation(1), revision: Revision(1) },
@@ -120,7 +120,11 @@ async fn a_release_is_not_fetched_while_the_balancer_cannot_be_used() {
     assert!(fault.text.starts_with("the balancer cannot be used: "), "{fault:?}");
     assert_eq!(store.calls(), [], "nothing was fetched");
     let Some(Event::StageEnded { result, .. }) = stage(false).await else { panic!("another answer") };
-    assert_eq!(result, Ok(()), "what a host is out without is fetched whatever the balancer says");
+    assert_eq!(
+        result,
+        Ok(()),
+        "a release that a host needs to return to service is fetched regardless of the balancer"
+    );
     balancer.outage(None);
     let Some(Event::StageEnded { result, .. }) = stage(true).await else { panic!("another answer") };
     assert_eq!(result, Ok(()));
@@ -146,15 +150,15 @@ async fn a_release_is_verified_while_its_host_leaves_and_again_only_if_that_foun
     };
     leave().await;
     tokio::task::yield_now().await;
-    assert_eq!(verified(), 1, "it is verified before anybody asks for a start");
+    assert_eq!(verified(), 1, "it is verified before the start is requested");
     assert!(matches!(start(1).await, Some(Event::Started { result: Ok(_), .. })));
-    assert_eq!(verified(), 1, "what was verified during the drain is not verified again");
+    assert_eq!(verified(), 1, "a release verified during the drain is not verified again");
     start(2).await;
-    assert_eq!(verified(), 2, "it serves for one start");
+    assert_eq!(verified(), 2, "the result is used for one start only");
     store.tamper(&release.id);
     leave().await;
     assert!(matches!(start(3).await, Some(Event::Started { result: Err(Denied::Fault(_)), .. })));
-    assert_eq!(verified(), 4, "what was wrong is looked at once more");
+    assert_eq!(verified(), 4, "a failed verification is repeated");
 }
 
 #[tokio::test]
@@ -168,10 +172,12 @@ async fn a_status_and_the_output_of_a_probe_are_masked() {
     let world = World { programs, ..world };
     start(&world).await;
     supervisor.say(false, Some("with made-up-token"));
-    assert!(matches!(world.probe().await, Err(Miss::Service(words)) if words.ends_with("with [secret])")));
+    assert!(
+        matches!(world.probe().await, Err(Miss::Service(message)) if message.ends_with("with [secret])"))
+    );
     supervisor.say(true, None);
     prober.fail(world.address, format!("{} made-up-token made-up", "x".repeat(200)));
     assert!(
-        matches!(world.probe().await, Err(Miss::Service(words)) if words.ends_with(" [secret] [secret]"))
+        matches!(world.probe().await, Err(Miss::Service(message)) if message.ends_with(" [secret] [secret]"))
     );
 }

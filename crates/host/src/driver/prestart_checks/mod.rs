@@ -1,7 +1,8 @@
-//! Looks ahead of a start for the host machine, and keeps the answers of strangers from passing for the service's.
+//! Runs the prestart checks for the host machine, and keeps another program's responses from passing as the service's.
 //!
-//! A listener counts as a stranger only where none of the service's processes can have brought it: nothing of the service has run here yet, or
-//! what runs was started for another port. What came with a start (`docker run -p`, a socket of systemd) is the service's own.
+//! A listener counts as foreign only if none of the service's processes can have opened it: the service has never run
+//! on this host, or the running process was started for another port. A listener that appears with a start (`docker run
+//! -p`, a systemd socket) belongs to the service.
 
 use std::{collections::BTreeSet, fs, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
@@ -22,19 +23,19 @@ use crate::{
     metadata_firewall, secrets,
 };
 
-/// Longest time for a look: a file system or a list of users that hangs is no obstacle, and holds nothing.
-pub(super) const LOOK_LIMIT: Duration = Duration::from_secs(10);
+/// Timeout for the checks. A hung file system or user database is not an obstacle, and does not block a rollout.
+pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl World {
-    /// What makes a start fail for certain.
+    /// Finds the problems that are certain to make a start fail.
     pub(super) async fn look_ahead(&self, releases: Vec<Release>, first: bool) -> Outlook {
         let untried = if first { self.site.addresses.clone() } else { self.untried().await };
         {
-            let mut strange = self.site.lock();
-            (strange.first, strange.untried) = (first, untried.clone());
+            let mut foreign = self.site.lock();
+            (foreign.first, foreign.untried) = (first, untried.clone());
         }
         if let Some(secrets) = &self.secrets
-            && let Err(fault) = secrets.renew(secrets::AT_REST).await
+            && let Err(fault) = secrets.renew(secrets::MAX_AGE).await
         {
             return Outlook { host: Some(Chain(&fault).to_string()), ..Outlook::default() };
         }
@@ -43,20 +44,24 @@ impl World {
         {
             return Outlook { host: Some(Chain(&fault).to_string()), ..Outlook::default() };
         }
-        let Ok(turn) = Arc::clone(&self.site.looking).try_lock_owned() else { return Outlook::default() };
+        let Ok(guard) = Arc::clone(&self.site.check_running).try_lock_owned() else {
+            return Outlook::default();
+        };
         let (programs, variables) = (self.programs.clone(), self.environment.clone());
-        let (places, listens) = (self.site.places.clone(), self.listens());
+        let (directories, listens) = (self.site.directories.clone(), self.listens());
         let (keepers, masks) = (self.site.keepers.clone(), self.masks.clone());
-        let look = move || {
-            let _turn = turn;
+        let check = move || {
+            let _guard = guard;
             // The keeper may restart the service with newer values.
             masks.with(&programs.environment_files);
-            let taken = if listens { strangers(&untried, first, keepers.as_deref()) } else { Vec::new() };
+            let taken =
+                if listens { foreign_listeners(&untried, first, keepers.as_deref()) } else { Vec::new() };
             let taken = taken.first().map(checks::taken);
-            let host = checks::at_host(&programs, &places).and(checks::at_places(&places));
+            let host =
+                checks::check_host(&programs, &directories).and(checks::check_directories(&directories));
             let of_release = |release: Release| {
-                let root = places.releases.join(release.id.as_str());
-                let found = checks::at_release(&programs, &variables, &root, release.migrates);
+                let root = directories.releases.join(release.id.as_str());
+                let found = checks::check_release(&programs, &variables, &root, release.migrates);
                 Some((release.id, found.obstacles.into_iter().next()?))
             };
             Outlook {
@@ -65,74 +70,73 @@ impl World {
                 releases: releases.into_iter().filter_map(of_release).collect(),
             }
         };
-        match timeout(LOOK_LIMIT, tokio::task::spawn_blocking(look)).await {
+        match timeout(CHECK_TIMEOUT, tokio::task::spawn_blocking(check)).await {
             Ok(Ok(outlook)) => outlook,
             Ok(Err(_)) | Err(_) => {
-                tracing::warn!(
-                    "the look ahead of a start did not come to an end; the start itself will tell"
-                );
+                tracing::warn!("the prestart checks did not finish; any problem will show at the start");
                 Outlook::default()
             }
         }
     }
 
-    /// Whether something is known to ask the service at its port. One that nobody asks may have no use for it.
+    /// Whether a balancer, held socket or probe is known to use the service's port. Otherwise the service may not need it.
     fn listens(&self) -> bool {
-        let asked = |(_, spec): &(_, ProbeSpec)| !matches!(spec, ProbeSpec::Command { .. });
-        self.balancer.is_some() || self.programs.holds_socket || self.prober.as_ref().is_some_and(asked)
+        let uses_port = |(_, spec): &(_, ProbeSpec)| !matches!(spec, ProbeSpec::Command { .. });
+        self.balancer.is_some() || self.programs.holds_socket || self.prober.as_ref().is_some_and(uses_port)
     }
 
-    /// The addresses that what runs was not started for: its port was changed, or there are to be more instances.
+    /// The addresses that the running processes were not started for, because the port changed or instances were added.
     async fn untried(&self) -> Vec<SocketAddr> {
-        let seen = timeout(LOOK_LIMIT, self.supervisor.observe()).await;
+        let seen = timeout(CHECK_TIMEOUT, self.supervisor.observe()).await;
         let Ok(Ok(seen)) = seen else { return Vec::new() };
         let Some(tried) = ports_of(seen.of(self.site.side)) else { return Vec::new() };
         self.site.addresses.iter().copied().filter(|address| !tried.contains(&address.port())).collect()
     }
 
-    /// Notes who listens where the service is about to.
+    /// Records the foreign listeners on the ports that the service is about to use.
     ///
     /// # Errors
-    /// It has yet to run here for the first time, and could not.
-    pub(super) async fn note_strangers(&self) -> Result<(), Denied> {
+    /// This is the service's first start on this host, and a port is taken.
+    pub(super) async fn record_foreign_listeners(&self) -> Result<(), Denied> {
         let (first, untried) = {
-            let mut strange = self.site.lock();
-            strange.there_before.clear();
-            (std::mem::take(&mut strange.first), std::mem::take(&mut strange.untried))
+            let mut foreign = self.site.lock();
+            foreign.before_start.clear();
+            (std::mem::take(&mut foreign.first), std::mem::take(&mut foreign.untried))
         };
         if untried.is_empty() || !self.listens() {
             return Ok(());
         }
         let keepers = self.site.keepers.clone();
-        let found = tokio::task::spawn_blocking(move || strangers(&untried, first, keepers.as_deref()))
-            .await
-            .unwrap_or_default();
-        if let Some(stranger) = found.first().filter(|_| first) {
+        let found =
+            tokio::task::spawn_blocking(move || foreign_listeners(&untried, first, keepers.as_deref()))
+                .await
+                .unwrap_or_default();
+        if let Some(listener) = found.first().filter(|_| first) {
             return Err(Denied::Fault(FaultSeen {
                 kind: FaultKind::Permanent,
-                text: checks::taken(stranger),
+                text: checks::taken(listener),
             }));
         }
-        self.site.lock().there_before = found;
+        self.site.lock().before_start = found;
         Ok(())
     }
 
-    /// Whether whoever answers at the service's port can be the service.
-    pub(super) fn check_answerer(&self) -> Result<(), Miss> {
-        let before = self.site.lock().there_before.clone();
+    /// Fails if a foreign listener from before the start would answer the probe.
+    pub(super) fn check_responder(&self) -> Result<(), Miss> {
+        let before = self.site.lock().before_start.clone();
         if before.is_empty() {
             return Ok(());
         }
         let now: BTreeSet<u64> =
-            checks::of_ports(&self.site.addresses).iter().map(|found| found.socket).collect();
-        match before.iter().find(|stranger| now.contains(&stranger.socket)) {
-            Some(stranger) => Err(Miss::Unasked(checks::taken(stranger))),
+            checks::listeners_at(&self.site.addresses).iter().map(|found| found.socket).collect();
+        match before.iter().find(|listener| now.contains(&listener.socket)) {
+            Some(listener) => Err(Miss::Unasked(checks::taken(listener))),
             None => Ok(()),
         }
     }
 }
 
-/// The ports that the running processes were started for; none where nothing runs, or where that cannot be seen.
+/// The ports that the running processes were started for. `None` if a process is not running, or its environment is unreadable.
 fn ports_of(seen: &Observation) -> Option<BTreeSet<u16>> {
     let all =
         if seen.instances.is_empty() { std::slice::from_ref(&seen.process) } else { &seen.instances[..] };
@@ -143,7 +147,7 @@ fn ports_of(seen: &Observation) -> Option<BTreeSet<u16>> {
     all.iter().map(of_process).collect()
 }
 
-/// A variable that a process was started with.
+/// Reads a variable from a process's initial environment.
 fn variable(pid: u32, name: &str) -> Option<String> {
     let all = fs::read(format!("/proc/{pid}/environ")).ok()?;
     let all = all.split(|byte| *byte == 0).filter_map(|one| std::str::from_utf8(one).ok());
@@ -152,17 +156,17 @@ fn variable(pid: u32, name: &str) -> Option<String> {
         .map(|(_, value)| value.to_owned())
 }
 
-/// Who listens at these addresses, and cannot belong to the service.
-fn strangers(addresses: &[SocketAddr], first: bool, keepers: Option<&Path>) -> Vec<Listener> {
-    let found = checks::of_ports(addresses).into_iter().map(checks::owned);
-    let is_strange = |found: &Listener| match &found.owner {
-        _ if found.is_handed_on(keepers) => false,
+/// The listeners at these addresses that cannot belong to the service.
+fn foreign_listeners(addresses: &[SocketAddr], first: bool, keepers: Option<&Path>) -> Vec<Listener> {
+    let found = checks::listeners_at(addresses).into_iter().map(checks::with_owner);
+    let is_foreign = |found: &Listener| match &found.owner {
+        _ if found.is_passed_to_service(keepers) => false,
         _ if first => true,
-        // What runs may listen at more ports than its own.
+        // A running service may listen on ports other than its configured one.
         Some(owner) => variable(owner.pid, "DEPLOYINATOR_RELEASE").is_none(),
         None => false,
     };
-    found.filter(is_strange).collect()
+    found.filter(is_foreign).collect()
 }
 
 #[cfg(test)]

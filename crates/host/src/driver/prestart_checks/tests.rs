@@ -40,8 +40,8 @@ async fn world(address: SocketAddr) -> World {
         masks: crate::masking::Masks::default(),
         metadata: None,
         programs: Programs::default(),
-        stages: StagingProgress::default(),
-        ahead: PreVerification::default(),
+        staging: StagingProgress::default(),
+        preverification: PreVerification::default(),
         site: Site::new("/".into(), "/".into(), vec![address]),
         cgroups: Err(NoCgroups::Missing),
     }
@@ -55,48 +55,48 @@ async fn start(world: &World) -> Result<(), Denied> {
 }
 
 #[tokio::test]
-async fn a_service_does_not_begin_where_somebody_else_listens() {
-    let stranger = TcpListener::bind("127.0.0.1:0").unwrap();
-    let world = world(stranger.local_addr().unwrap()).await;
+async fn a_first_start_is_refused_on_a_taken_port() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let world = world(listener.local_addr().unwrap()).await;
     let found = world.look_ahead(vec![], true).await.host.expect("an obstacle");
     assert!(found.contains(&format!("(pid {})", std::process::id())), "{found}");
     let Err(Denied::Fault(fault)) = start(&world).await else { panic!("it was started, or blamed") };
     assert_eq!((fault.kind, fault.text), (FaultKind::Permanent, found));
-    drop(stranger);
+    drop(listener);
     assert_eq!(world.look_ahead(vec![], true).await, Outlook::default());
     assert_eq!(start(&world).await, Ok(()));
-    assert_eq!(world.check_answerer(), Ok(()));
+    assert_eq!(world.check_responder(), Ok(()));
 }
 
 #[tokio::test]
-async fn what_listens_from_the_start_on_belongs_to_the_service_whoever_has_the_socket() {
+async fn a_listener_that_appears_with_the_start_belongs_to_the_service() {
     let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let world = world(free).await;
     assert_eq!(world.look_ahead(vec![], true).await, Outlook::default());
     assert_eq!(start(&world).await, Ok(()));
     let _proxy = TcpListener::bind(free).unwrap();
-    assert_eq!(world.check_answerer(), Ok(()));
+    assert_eq!(world.check_responder(), Ok(()));
     assert_eq!(world.look_ahead(vec![], false).await, Outlook::default());
 }
 
 #[tokio::test]
 async fn an_answer_does_not_count_while_it_may_be_that_of_another_program() {
-    let stranger = TcpListener::bind("127.0.0.1:0").unwrap();
-    let world = world(stranger.local_addr().unwrap()).await;
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let world = world(listener.local_addr().unwrap()).await;
     // As after the service's port was changed to one that is taken.
     world.site.lock().untried = vec![world.address];
-    assert_eq!(start(&world).await, Ok(()), "a way back is tried whatever was found");
-    let Err(Miss::Unasked(why)) = world.check_answerer() else { panic!("its answer counts") };
+    assert_eq!(start(&world).await, Ok(()), "a rollback is attempted regardless of the checks");
+    let Err(Miss::Unasked(why)) = world.check_responder() else { panic!("its answer counts") };
     assert!(why.contains("is taken by"), "{why}");
-    drop(stranger);
-    assert_eq!(world.check_answerer(), Ok(()));
+    drop(listener);
+    assert_eq!(world.check_responder(), Ok(()));
 }
 
 #[tokio::test]
-async fn a_look_that_hangs_is_not_joined_by_others() {
-    let stranger = TcpListener::bind("127.0.0.1:0").unwrap();
-    let world = world(stranger.local_addr().unwrap()).await;
-    let hangs = Arc::clone(&world.site.looking).lock_owned().await;
+async fn a_hung_check_is_not_run_a_second_time() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let world = world(listener.local_addr().unwrap()).await;
+    let hangs = Arc::clone(&world.site.check_running).lock_owned().await;
     assert_eq!(world.look_ahead(vec![], true).await, Outlook::default());
     drop(hangs);
     assert!(world.look_ahead(vec![], true).await.host.is_some());

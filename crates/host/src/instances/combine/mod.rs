@@ -1,17 +1,17 @@
-//! Makes one observation of several. The rules are in the [folder's](super) words.
+//! Merges the observations of several instances into one. The [parent module](super) gives the rules.
 
 use model::Fence;
 use ports::supervisor::{Observation, Process};
 
-/// What `all` keepers see, as one; so many of them are `present`.
+/// Merges the observations of `all` keepers, of which the first `present` are in use.
 pub(super) fn observation(all: &[Observation], present: usize) -> Observation {
     let fence = all.iter().filter_map(|one| one.fence).max();
-    // One beyond the number that runs all the same is nobody's friend, and is not hidden.
+    // An instance beyond the count is unexpected, but is not hidden unless it is stopped.
     let counts = |(number, one): &(usize, &Observation)| *number < present || one.process != Process::Stopped;
     let parts: Vec<Process> =
         all.iter().enumerate().filter(counts).map(|(_, one)| one.process.clone()).collect();
     Observation {
-        // Of all that there may ever be, so that it never falls when their number does.
+        // Summed over all possible instances, so that it never decreases when the count does.
         change: all.iter().map(|one| one.change).sum(),
         process: process(&parts, fence),
         migration: all.first().and_then(|first| first.migration.clone()),
@@ -39,15 +39,15 @@ fn process(parts: &[Process], newest: Option<Fence>) -> Process {
     let running: Vec<&Process> = parts.iter().filter(|part| is_running(part)).collect();
     let oldest = running.iter().min_by_key(|part| started(part)).copied();
     let Some(Process::Running { release, fence, pid, .. }) = oldest else { return Process::Stopped };
-    let starts = running.len() < parts.len()
+    let is_starting = running.len() < parts.len()
         && running.iter().all(|part| started(part) == Some((*fence, release)))
         && newest == Some(*fence);
-    if starts {
+    if is_starting {
         return Process::Stopped;
     }
     let unready = running.iter().find(|part| !matches!(part, Process::Running { ready: true, .. }));
-    let speaks = unready.or(running.first());
-    let status = match speaks {
+    let reporter = unready.or(running.first());
+    let status = match reporter {
         Some(Process::Running { status, .. }) => status.clone(),
         _ => None,
     };
@@ -62,7 +62,7 @@ fn process(parts: &[Process], newest: Option<Fence>) -> Process {
     }
 }
 
-/// The fence and the release that one which runs was started with.
+/// The fence and release that a running process was started with.
 pub(super) fn started(process: &Process) -> Option<(Fence, &model::ReleaseId)> {
     match process {
         Process::Running { release, fence, .. } => Some((*fence, release)),

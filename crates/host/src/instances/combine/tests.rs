@@ -7,8 +7,8 @@ fn fence(revision: u64) -> Fence {
     Fence { incarnation: Incarnation(1), revision: Revision(revision) }
 }
 
-/// What one keeper sees: `-` nothing, `a2` release a that runs under fence 2, `!a2` one that has ended. After a `/` the newest fence that
-/// the keeper has seen, where that is another one.
+/// Parses one keeper's state: `-` is stopped, `a2` is release a running under fence 2, and `!a2` has exited. A number
+/// after `/` is the keeper's newest fence, if that differs.
 fn keeper(text: &str) -> Observation {
     let (process, newest) = text.split_once('/').unwrap_or((text, ""));
     let under = |text: &str| {
@@ -50,7 +50,7 @@ fn keepers(text: &str) -> Vec<Observation> {
     text.split_whitespace().map(keeper).collect()
 }
 
-/// What they are as one, in the same words.
+/// The merged state, in the same notation.
 fn seen(keepers: &str, present: usize) -> String {
     match observation(&self::keepers(keepers), present).process {
         Process::Stopped => "-".to_owned(),
@@ -65,18 +65,18 @@ fn several_processes_are_one() {
         ("a1 a1 a1", "a1", "all run"),
         ("- - -", "-", "none does"),
         ("-/1 -/1 -/1", "-", "all were stopped"),
-        ("a1 !a1 a1", "!a1", "one has ended"),
-        ("a2 !a2 -", "!a2", "one has ended while they were being started"),
-        ("a2 - -", "-", "a start was broken off after the first"),
+        ("a1 !a1 a1", "!a1", "one has exited"),
+        ("a2 !a2 -", "!a2", "one has exited while they were being started"),
+        ("a2 - -", "-", "a start was interrupted after the first"),
         ("a2 -/1 -/1", "-", "the same, of a service that was stopped before"),
         ("a2 -/2 a2", "-", "one could not be started"),
-        ("-/2 a1 a1", "a1", "a stop was broken off after the first"),
+        ("-/2 a1 a1", "a1", "a stop was interrupted after the first"),
         ("-/2 -/2 a1", "a1", "the same, after the second"),
-        ("-/2 a1/2 a1", "a1", "the same; one more has heard of the stop"),
-        ("a1/2 a1 a1", "a1", "a stop was broken off before it had an effect"),
-        ("-/2 !a1 a1", "!a1", "a stop was broken off, and one has ended by itself before"),
+        ("-/2 a1/2 a1", "a1", "the same; one more has received the stop"),
+        ("a1/2 a1 a1", "a1", "a stop was interrupted before it had an effect"),
+        ("-/2 !a1 a1", "!a1", "a stop was interrupted, and one has exited by itself before"),
         ("a2 a1 a2", "a1", "the oldest counts: what was started under 2 is not all there"),
-        ("b2 a1 -", "a1", "nothing that we do leads here; it is stopped by whoever asks next"),
+        ("b2 a1 -", "a1", "unreachable state; the next call stops it"),
     ] {
         assert_eq!(seen(keepers, 3), one, "{keepers}: {why}");
     }

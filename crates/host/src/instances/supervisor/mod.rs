@@ -1,4 +1,4 @@
-//! The keepers of all instances, as one supervisor.
+//! Presents the keepers of all instances as a single supervisor.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,46 +13,46 @@ use ports::{
 use super::{
     Count, INSTANCE_VARIABLE,
     combine::{self, started},
-    latest::{Moment, Newest},
+    latest::{LatestObservations, Moment},
 };
 
-/// Runs all instances of a service, and its migrations through the first.
+/// Runs all instances of a service. Migrations run through the first.
 #[derive(Debug)]
 pub struct Supervisors<S> {
     keepers: Vec<S>,
     count: Arc<Count>,
-    newest: Newest,
-    /// The first instance's.
+    newest: LatestObservations,
+    /// The port of the first instance.
     port: u16,
 }
 
 impl<S: Supervisor> Supervisors<S> {
-    /// One supervisor for each instance that there may be. The first listens on `port`.
+    /// Creates a supervisor for each possible instance. The first listens on `port`.
     pub fn new(make: impl FnMut(usize) -> S, count: Arc<Count>, port: u16) -> Self {
-        let newest = Newest::new(count.reach());
+        let newest = LatestObservations::new(count.reach());
         Self { keepers: (0..count.reach()).map(make).collect(), count, newest, port }
     }
 
     async fn observe_all(&self) -> Result<Vec<Observation>, SupervisorError> {
-        let asked = self.newest.asks();
+        let asked = self.newest.begin_request();
         let seen = join_all(self.keepers.iter().map(Supervisor::observe)).await;
         self.all(asked, seen)
     }
 
-    /// What every one answered that was asked then, or the first that could not.
+    /// The observations of all keepers for a request made at `asked`, or the first error.
     fn all(
         &self,
         asked: Moment,
         answers: Vec<Result<Observation, SupervisorError>>,
     ) -> Result<Vec<Observation>, SupervisorError> {
         let named = |(number, answer): (usize, Result<_, SupervisorError>)| match answer {
-            Ok(answer) => Ok(self.newest.hear(number, asked, answer)),
+            Ok(answer) => Ok(self.newest.record_response(number, asked, answer)),
             Err(error) => Err(self.named(number, error)),
         };
         answers.into_iter().enumerate().map(named).collect()
     }
 
-    /// A fault of one of several says which.
+    /// Adds the instance number to a fault, if there are several instances.
     fn named(&self, number: usize, error: SupervisorError) -> SupervisorError {
         match error {
             SupervisorError::Fault(mut fault) if 1 < self.keepers.len() => {
@@ -70,8 +70,8 @@ impl<S: Supervisor> Supervisors<S> {
     /// The launch of one instance.
     fn launch(&self, launch: &Launch, fence: Fence, number: usize) -> Launch {
         let mut launch = Launch { fence, ..launch.clone() };
-        let past = u16::try_from(number).unwrap_or(u16::MAX);
-        let port = self.port.saturating_add(past);
+        let offset = u16::try_from(number).unwrap_or(u16::MAX);
+        let port = self.port.saturating_add(offset);
         if let Some(socket) = &mut launch.manner.socket {
             socket.set_port(port);
         }
@@ -83,11 +83,11 @@ impl<S: Supervisor> Supervisors<S> {
     }
 
     fn first(&self) -> &S {
-        // Count never says none.
+        // The count is at least 1.
         &self.keepers[0]
     }
 
-    /// The first's answer about migrations, with what all of them run.
+    /// Extends the first keeper's response to a migration call with the state of all instances.
     async fn with_others(
         &self,
         answer: Result<Observation, SupervisorError>,
@@ -100,7 +100,7 @@ impl<S: Supervisor> Supervisors<S> {
     }
 }
 
-/// The fence to start all under that are `present`. Refused while something else runs.
+/// The fence under which to start all `present` instances. Fails while something else runs.
 fn plan(all: &[Observation], present: usize, launch: &Launch) -> Result<Fence, SupervisorError> {
     let newest = all.iter().filter_map(|one| one.fence).max();
     if let Some(newest) = newest.filter(|newest| launch.fence < *newest) {
@@ -115,7 +115,7 @@ fn plan(all: &[Observation], present: usize, launch: &Launch) -> Result<Fence, S
     if let Some(other) = other {
         return occupied(*other);
     }
-    // A start that is not over, under the newest fence that anybody has seen, is completed under that.
+    // An incomplete start under the newest fence of any keeper is completed under that fence.
     let starts = runs.len() < present && newest == Some(fence);
     if starts || fence == launch.fence { Ok(fence) } else { occupied((fence, &launch.release)) }
 }
@@ -144,7 +144,7 @@ impl<S: Supervisor> Supervisor for Supervisors<S> {
         let seen = self.observe_all().await?;
         if seen.iter().all(|one| one.process == Process::Stopped) {
             self.count.renew().map_err(|error| {
-                let attempted = "remember how many instances are started";
+                let attempted = "record the number of instances";
                 Fault::new(FaultKind::Transient, attempted, Chain(&error).to_string())
             })?;
         }
@@ -152,7 +152,7 @@ impl<S: Supervisor> Supervisor for Supervisors<S> {
         let fence = plan(&seen, present, launch)?;
         let starts = self.keepers.iter().enumerate().take(present).map(|(number, keeper)| async move {
             let launch = self.launch(launch, fence, number);
-            // One that runs already answers with that, unless it is being stopped.
+            // An instance that already runs returns its state, unless it is being stopped.
             keeper.start(&launch).await.map_err(|error| self.named(number, error))
         });
         for started in join_all(starts).await {
@@ -162,14 +162,14 @@ impl<S: Supervisor> Supervisor for Supervisors<S> {
     }
 
     async fn keep_running(&self, fence: Fence, keep: bool) -> Result<Observation, SupervisorError> {
-        let (asked, present) = (self.newest.asks(), self.keepers.iter().take(self.count.present()));
+        let (asked, present) = (self.newest.begin_request(), self.keepers.iter().take(self.count.present()));
         let kept = join_all(present.map(|keeper| keeper.keep_running(fence, keep))).await;
         self.all(asked, kept)?;
         self.observe().await
     }
 
     async fn stop(&self, fence: Fence, grace: Duration) -> Result<Observation, SupervisorError> {
-        let asked = self.newest.asks();
+        let asked = self.newest.begin_request();
         let stopped = join_all(self.keepers.iter().map(|keeper| keeper.stop(fence, grace))).await;
         Ok(self.combined(&self.all(asked, stopped)?))
     }
@@ -178,7 +178,7 @@ impl<S: Supervisor> Supervisor for Supervisors<S> {
         join_all(self.keepers.iter().map(Supervisor::close_socket)).await;
     }
 
-    /// Starts as many instances as ran before: another number could not be recorded.
+    /// Starts as many instances as ran before, because a new count could not be recorded.
     async fn rescue(&self, launch: &Launch) -> Result<Observation, SupervisorError> {
         for (number, keeper) in self.keepers.iter().enumerate().take(self.count.present()) {
             keeper.rescue(&self.launch(launch, launch.fence, number)).await?;
@@ -197,7 +197,7 @@ impl<S: Supervisor> Supervisor for Supervisors<S> {
         self.with_others(answer).await
     }
 
-    /// Of a service: what those that ended wrote, or all where none has.
+    /// For a service, returns the output of the instances that exited, or of all if none has.
     async fn tail(&self, fence: Fence, migration: bool, limit: usize) -> Result<String, SupervisorError> {
         let present = self.count.present();
         if migration || present == 1 {

@@ -1,4 +1,4 @@
-//! Against keepers in memory. Real ones are in `tests/`.
+//! Tests with fake keepers. Those with real keepers are in `crates/agent/tests/instances.rs`.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ impl World {
         Self { dir: tempfile::tempdir().unwrap(), keepers }
     }
 
-    /// What an agent has that is started now, with so many instances in its configuration.
+    /// The supervisors of a newly started agent that is configured with `wanted` instances.
     fn agent(&self, wanted: usize) -> Supervisors<FakeSupervisor> {
         let count = Count::open(self.dir.path(), wanted).unwrap();
         Supervisors::new(|number| self.keepers[number].clone(), count, 8080)
@@ -77,7 +77,7 @@ async fn each_has_a_port_and_a_number_of_its_own() {
 }
 
 #[tokio::test]
-async fn a_start_that_was_broken_off_is_gone_on_with_and_restarts_nothing() {
+async fn an_interrupted_start_is_resumed_and_restarts_nothing() {
     for done in 0..=3 {
         let world = World::new();
         let before = world.agent(3);
@@ -99,7 +99,7 @@ async fn a_start_that_was_broken_off_is_gone_on_with_and_restarts_nothing() {
 }
 
 #[tokio::test]
-async fn a_stop_that_was_broken_off_is_seen_as_running_and_gone_on_with() {
+async fn an_interrupted_stop_counts_as_running_and_is_resumed() {
     for done in 0..=3 {
         let world = World::new();
         let before = world.agent(3);
@@ -122,7 +122,7 @@ async fn a_stop_that_was_broken_off_is_seen_as_running_and_gone_on_with() {
     }
 }
 
-/// After a reboot one of them could not be started; a change that disturbed nothing has raised the host's own fence meanwhile.
+/// After a reboot one instance failed to start, and a no-op change has since raised the host's own fence.
 #[tokio::test]
 async fn a_missing_one_is_started_under_the_fence_of_the_others() {
     let world = World::new();
@@ -141,7 +141,7 @@ async fn nothing_is_started_while_one_runs_something_else_or_has_seen_a_newer_fe
     let world = World::new();
     world.keepers[2].start(&launch(3, "b")).await.unwrap();
     let agent = world.agent(3);
-    // It was never started with three: what runs there is not hidden, and not built upon.
+    // It was never started with three instances, so the process there is reported but not reused.
     let refused = agent.start(&launch(4, "a")).await.unwrap_err();
     assert!(
         matches!(&refused, SupervisorError::Occupied { release, .. } if release.as_str() == "b"),
@@ -162,7 +162,7 @@ async fn one_that_cannot_be_started_leaves_a_start_that_is_not_over() {
     let seen = agent.observe().await.unwrap();
     assert_eq!(seen.process, Process::Stopped);
     assert_eq!(seen.instances.iter().filter(|one| combine::is_running(one)).count(), 2, "and that is said");
-    // The way back carries the same fence.
+    // The rollback carries the same fence.
     assert_eq!(agent.stop(fence(2), GRACE).await.unwrap().process, Process::Stopped);
     assert_eq!(world.run(), 0);
 }
@@ -188,13 +188,13 @@ async fn another_number_disturbs_nothing_until_all_are_stopped() {
         let seen = agent.start(&launch(2, "a")).await.unwrap();
         assert_eq!((runs(&seen), world.run()), (Some(("a", 2)), after));
         assert!(change < seen.change, "the count of changes never falls: {change} {}", seen.change);
-        // And that is what the next agent finds.
+        // The next agent finds the same state.
         assert_eq!(runs(&world.agent(before).observe().await.unwrap()), Some(("a", 2)));
     }
 }
 
 #[tokio::test]
-async fn one_that_ended_is_told_of_whichever_it_is() {
+async fn the_exit_of_any_instance_is_reported() {
     let world = World::new();
     let agent = world.agent(3);
     for (revision, ends) in [(1, 0), (2, 1), (3, 2)] {
@@ -208,7 +208,7 @@ async fn one_that_ended_is_told_of_whichever_it_is() {
 }
 
 #[tokio::test]
-async fn a_fault_says_which_and_is_not_taken_for_an_answer() {
+async fn a_fault_names_its_instance_and_is_not_an_observation() {
     let world = World::new();
     let agent = world.agent(2);
     world.keepers[1].fail(1);
@@ -221,7 +221,7 @@ async fn a_fault_says_which_and_is_not_taken_for_an_answer() {
 }
 
 #[tokio::test]
-async fn migrations_are_the_firsts() {
+async fn migrations_run_through_the_first_instance() {
     let world = World::new();
     let agent = world.agent(2);
     agent.start(&launch(1, "a")).await.unwrap();
@@ -235,7 +235,7 @@ async fn migrations_are_the_firsts() {
 }
 
 #[tokio::test]
-async fn the_last_words_are_those_of_the_one_that_ended() {
+async fn the_tail_is_that_of_the_instance_that_exited() {
     let world = World::new();
     let words = |output: &str| Program::Exits { exit: Exit::Code(1), output: output.to_owned() };
     world.keepers[1].script("/b/bin/serve", words("one\nno room\n"));
