@@ -1,4 +1,4 @@
-//! What the services answer from.
+//! State shared by the gRPC services.
 
 use tokio::sync::mpsc;
 
@@ -8,15 +8,15 @@ use crate::{
     context::AgentHandle,
 };
 
-/// What the services need.
+/// The gRPC services' access to the rest of the agent.
 #[derive(Clone)]
 pub(crate) struct Backend {
-    /// The core, once there is one.
+    /// The agent's `Context`, and its `Membership` once it is in a cluster.
     pub(crate) handle: AgentHandle,
-    /// The forming machine.
+    /// Requests to the forming state machine.
     pub(crate) requests: mpsc::Sender<FormingRequest>,
-    /// What keeps the cluster from forming.
+    /// The reasons that the cluster has not formed yet.
     pub(crate) forming: Holds,
-    /// What those who watch are shown.
+    /// Service status, shared by all watchers.
     pub(crate) status_cache: StatusCache,
 }

@@ -1,4 +1,4 @@
-//! The agent's gRPC services: the public API, what agents say to each other, and the gate in front of Raft.
+//! The agent's gRPC services: the public API, the agent-to-agent API, and the gate in front of Raft.
 
 pub(crate) mod auth;
 mod backend;
@@ -24,32 +24,24 @@ pub(crate) use self::{
     public::status_cache::StatusCache,
 };
 
-/// Longest request to the services that need no identity.
-const OPEN_LIMIT_BYTES: usize = 16 << 10;
+/// The largest request to the services that require no authentication.
+const UNAUTHENTICATED_LIMIT_BYTES: usize = 16 << 10;
 
-/// Why the agent does not listen.
+/// The agent cannot listen on its address.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ListenError {
-    /// The address is taken, or is not this machine's.
-    #[error("listen on {address}; is another agent running there?")]
-    Bind {
-        /// The address.
-        address: SocketAddr,
-        /// Why.
-        source: std::io::Error,
-    },
+    /// The address is in use, or does not belong to this machine.
+    #[error("cannot listen on {address}; is another agent running there?")]
+    Bind { address: SocketAddr, source: std::io::Error },
 }
 
-/// Takes the address; nothing is answered yet.
-///
-/// # Errors
-/// It is taken, or is not this machine's.
+/// Binds the address. Calls are not handled until [`serve`] runs.
 pub(crate) fn bind(address: SocketAddr) -> Result<TcpListener, ListenError> {
     listener::accept::bind(address).map_err(|source| ListenError::Bind { address, source })
 }
 
-fn note_oversized(call: api::Call, extensions: &Extensions, refusal: &Status) {
-    auth::recorded_caller::of(extensions, None).note(
+fn audit_oversized(call: api::Call, extensions: &Extensions, refusal: &Status) {
+    auth::recorded_caller::of(extensions, None).write_line(
         call.rules().name,
         None,
         None,
@@ -57,17 +49,14 @@ fn note_oversized(call: api::Call, extensions: &Extensions, refusal: &Status) {
     );
 }
 
-/// What is told of the services: health is one of them.
-fn reflected() -> tonic_reflection::server::Builder<'static> {
+/// The reflection service, which also describes the health service.
+fn reflection_builder() -> tonic_reflection::server::Builder<'static> {
     tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(api::DESCRIPTORS)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
 }
 
-/// Answers until it is stopped, and then until what was asked has been answered.
-///
-/// # Errors
-/// The listener failed.
+/// Serves until `stop` is cancelled, then finishes the calls in progress.
 pub(crate) async fn serve(
     listener: TcpListener,
     local: Option<UnixListener>,
@@ -77,9 +66,9 @@ pub(crate) async fn serve(
 ) -> Result<(), tonic::transport::Error> {
     let (health, health_service) = tonic_health::server::health_reporter();
     health.set_serving::<DeployinatorServer<public::dispatch::Dispatcher>>().await;
-    // Python's `grpcio-reflection` and older tools ask the first version of the protocol, all others the last.
-    let reflection = reflected().build_v1().expect("the descriptors were made by the compiler");
-    let older_reflection = reflected().build_v1alpha().expect("the descriptors were made by the compiler");
+    // Python's `grpcio-reflection` and older tools use v1alpha of the protocol; all others use v1.
+    let reflection = reflection_builder().build_v1().expect("generated descriptors are valid");
+    let alpha_reflection = reflection_builder().build_v1alpha().expect("generated descriptors are valid");
     let peer = PeerServer::new(internal::raft::Gate::new(backend.clone()))
         .max_decoding_message_size(api::PEER_LIMIT_BYTES)
         .max_encoding_message_size(api::PEER_LIMIT_BYTES);
@@ -92,12 +81,15 @@ pub(crate) async fn serve(
     Server::builder()
         .http2_keepalive_interval(Some(std::time::Duration::from_secs(5)))
         .http2_keepalive_timeout(Some(std::time::Duration::from_secs(5)))
-        .add_service(health_service.max_decoding_message_size(OPEN_LIMIT_BYTES))
-        .add_service(reflection.max_decoding_message_size(OPEN_LIMIT_BYTES))
-        .add_service(older_reflection.max_decoding_message_size(OPEN_LIMIT_BYTES))
-        .add_service(InterceptedService::new(peer, auth::principal::hosts))
-        .add_service(InterceptedService::new(agents, auth::principal::hosts))
-        .add_service(InterceptedService::new(Limited::new(public, note_oversized), auth::principal::known))
+        .add_service(health_service.max_decoding_message_size(UNAUTHENTICATED_LIMIT_BYTES))
+        .add_service(reflection.max_decoding_message_size(UNAUTHENTICATED_LIMIT_BYTES))
+        .add_service(alpha_reflection.max_decoding_message_size(UNAUTHENTICATED_LIMIT_BYTES))
+        .add_service(InterceptedService::new(peer, auth::principal::require_agent))
+        .add_service(InterceptedService::new(agents, auth::principal::require_agent))
+        .add_service(InterceptedService::new(
+            Limited::new(public, audit_oversized),
+            auth::principal::require_authenticated,
+        ))
         .serve_with_incoming_shutdown(
             listener::accept::accept(listener, local, reception),
             stop.cancelled_owned(),
@@ -112,15 +104,15 @@ mod tests {
     use tonic::transport::{Endpoint, Server};
     use tonic_reflection::pb::{v1, v1alpha};
 
-    use super::reflected;
+    use super::reflection_builder;
 
     #[tokio::test]
     async fn both_versions_of_reflection_list_the_api_and_its_health() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());
         let server = Server::builder()
-            .add_service(reflected().build_v1().unwrap())
-            .add_service(reflected().build_v1alpha().unwrap())
+            .add_service(reflection_builder().build_v1().unwrap())
+            .add_service(reflection_builder().build_v1alpha().unwrap())
             .serve_with_incoming(TcpListenerStream::new(listener));
         tokio::spawn(server);
         let channel = Endpoint::from_shared(address).unwrap().connect().await.unwrap();

@@ -1,4 +1,4 @@
-//! The audit trail: one line of JSON for each call that needs more than a viewer, whatever the filter of the agent's log says.
+//! The audit trail: one line of JSON for each call that needs more than the viewer role, regardless of the log filter.
 
 use std::{
     io::Write as _,
@@ -17,7 +17,7 @@ use tonic::Status;
 use crate::startup::logging::Record;
 use host::clock;
 
-/// The caller, as a line names it.
+/// The caller, as recorded in an audit line.
 #[derive(Debug, Clone)]
 pub(crate) struct Subject {
     pub(crate) caller: Caller,
@@ -26,8 +26,7 @@ pub(crate) struct Subject {
 }
 
 impl Subject {
-    /// Writes one line.
-    pub(crate) fn note(&self, call: &str, act: Option<&Act>, source: Option<&str>, result: &str) {
+    pub(crate) fn write_line(&self, call: &str, act: Option<&Act>, source: Option<&str>, result: &str) {
         let line = json!({
             "audit": call,
             "at_ms": clock::wall().0,
@@ -43,7 +42,8 @@ impl Subject {
     }
 }
 
-/// The line of one call. Clones share it. It is written once, at the latest when the last clone is dropped, so no way out of a call avoids it.
+/// The audit line of one call, shared by clones. It is written once, at the latest when the last clone is dropped, so
+/// no code path can skip it.
 #[derive(Debug, Clone)]
 pub(crate) struct Audit(Arc<Mutex<Pending>>);
 
@@ -58,7 +58,7 @@ struct Pending {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     Due,
-    /// Only a refusal is still worth a line.
+    /// The call already has a line. Only a failure gets another.
     Announced,
     Closed,
 }
@@ -70,8 +70,8 @@ impl Audit {
         Self(Arc::new(Mutex::new(Pending { call, subject, source: None, state })))
     }
 
-    /// Names the directory or address that the call has the agent read.
-    pub(crate) fn reads(&self, source: &str) {
+    /// Records the directory or URL that the call makes the agent read.
+    pub(crate) fn set_source(&self, source: &str) {
         self.lock().source = Some(source.to_owned());
     }
 
@@ -80,15 +80,15 @@ impl Audit {
         self.lock().write(None, "allowed", State::Announced);
     }
 
-    /// The call repeats one that has its line.
-    pub(crate) fn repeats(&self) {
+    /// Marks the call as a repeat of one that is already audited.
+    pub(crate) fn mark_repeat(&self) {
         self.lock().state = State::Announced;
     }
 
     /// Writes the line with the call's result.
-    pub(crate) fn end<T>(&self, act: Option<&Act>, ended: &Result<T, Status>) {
+    pub(crate) fn finish<T>(&self, act: Option<&Act>, outcome: &Result<T, Status>) {
         let mut pending = self.lock();
-        let result = match ended {
+        let result = match outcome {
             Ok(_) if pending.state == State::Announced => return,
             Ok(_) => "done".to_owned(),
             Err(status) if refusal::is_unsure(status) => format!("unknown: {}", status.message()),
@@ -103,10 +103,10 @@ impl Audit {
 }
 
 impl Pending {
-    fn write(&mut self, act: Option<&Act>, result: &str, then: State) {
+    fn write(&mut self, act: Option<&Act>, result: &str, next_state: State) {
         if self.state != State::Closed {
-            self.subject.note(self.call, act, self.source.as_deref(), result);
-            self.state = then;
+            self.subject.write_line(self.call, act, self.source.as_deref(), result);
+            self.state = next_state;
         }
     }
 }

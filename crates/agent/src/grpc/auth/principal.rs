@@ -1,4 +1,4 @@
-//! Who is at the other end of a connection, and which services it may reach.
+//! Identifies the remote end of a connection, and decides which gRPC services it may call.
 
 use std::sync::Arc;
 
@@ -10,65 +10,65 @@ use tonic::{Code, Request, Status, codegen::http::Extensions, transport::server:
 use crate::trust::roles::Person;
 use host::clock;
 
-const PLAINTEXT: &str = "it speaks plaintext, and this agent takes TLS only";
+const PLAINTEXT_REFUSED: &str = "the connection is plaintext, and this agent accepts only TLS";
 
-/// Who calls.
+/// The identity of a caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Principal {
-    /// Nobody has to say: this agent has no TLS.
+    /// Any caller: this agent has no TLS, so it requires no authentication.
     Anyone,
-    /// Plaintext from the address of a host, while the fleet goes over to TLS. It may do what agents ask of each other.
+    /// A plaintext caller at a fleet host's address, while the fleet switches to TLS. It may make agent-to-agent calls.
     Plaintext,
-    /// Root on this host, by a socket that nobody else can open.
+    /// Root on this host, through a Unix socket that other users cannot open.
     Root,
-    /// The agent of this host.
+    /// The agent of the given host.
     Host(HostId),
     /// A person, or a CI job.
     Person(Person),
-    /// Somebody who has not shown who it is, and what is wrong with what it showed.
-    Stranger(String),
+    /// An unauthenticated caller, with the reason that authentication failed.
+    Unauthenticated(String),
 }
 
-/// The other end of a connection, as it showed itself.
+/// The remote end of a connection, and the credentials that it presented.
 #[derive(Clone)]
 pub(crate) struct RemoteEnd {
     pub(crate) tcp: TcpConnectInfo,
     pub(crate) presented: Presented,
 }
 
-/// What the other end of a connection showed.
+/// The credentials that the remote end presented.
 #[derive(Clone)]
 pub(crate) enum Presented {
-    /// Nothing, and that is enough.
+    /// No credentials, and none are required.
     Nothing,
-    /// The address of a host, which is enough until the fleet ends plaintext.
+    /// A fleet host's address, which is sufficient until the fleet requires TLS.
     Address(Credentials),
-    /// That it can open the agent's socket.
+    /// Access to the agent's Unix socket.
     Root,
-    /// Nothing, where that is not enough.
-    TooLittle,
-    /// Nothing, which is enough until a reload restricts `access.local_accounts`.
+    /// No credentials, although they are required.
+    Insufficient,
+    /// No credentials, which is sufficient until a reload restricts `access.local_accounts`.
     AnyAccount(Configuration),
     /// An account of this machine that `access.local_accounts` excludes.
     OtherAccount,
-    /// A certificate, or none within TLS.
+    /// A TLS connection, with or without a client certificate.
     Certificate(Arc<Shown>, Configuration),
 }
 
 impl Presented {
-    /// Who it is, as of now: a certificate ends while its connection lasts.
-    pub(crate) fn who(&self) -> Principal {
+    /// Evaluated anew each time, because a certificate can expire while its connection is open.
+    pub(crate) fn principal(&self) -> Principal {
         match self {
             Self::Nothing => Principal::Anyone,
             Self::Root => Principal::Root,
-            Self::Address(own) if !own.is_tls_only() => Principal::Plaintext,
-            Self::Address(_) | Self::TooLittle => Principal::Stranger(PLAINTEXT.into()),
+            Self::Address(credentials) if !credentials.is_tls_only() => Principal::Plaintext,
+            Self::Address(_) | Self::Insufficient => Principal::Unauthenticated(PLAINTEXT_REFUSED.into()),
             Self::AnyAccount(configuration)
                 if configuration.settings().access.all_local_accounts != Some(false) =>
             {
                 Principal::Anyone
             }
-            Self::AnyAccount(_) | Self::OtherAccount => Principal::Stranger(
+            Self::AnyAccount(_) | Self::OtherAccount => Principal::Unauthenticated(
                 "access.local_accounts admits only root and the agent's user: use sudo".into(),
             ),
             Self::Certificate(shown, configuration) => match shown.identity() {
@@ -79,67 +79,72 @@ impl Presented {
                         |ban| shown.has_ban(ban),
                         clock::wall(),
                     )
-                    .map_or_else(Principal::Stranger, Principal::Person)
+                    .map_or_else(Principal::Unauthenticated, Principal::Person)
                 }),
-                Err(distrust) => Principal::Stranger(distrust.to_string()),
+                Err(distrust) => Principal::Unauthenticated(distrust.to_string()),
             },
         }
     }
 
-    /// Its public key.
+    /// The caller's public key.
     pub(crate) fn key(&self) -> Option<KeyId> {
         if let Self::Certificate(shown, _) = self { shown.key() } else { None }
     }
 }
 
 impl Principal {
-    /// Who makes this call. One that came past [`hosts`] and [`known`] is nobody.
+    /// The caller of a request. It is unauthenticated if the request bypassed [`require_agent`] and
+    /// [`require_authenticated`].
     pub(crate) fn of<M>(request: &Request<M>) -> Self {
-        Self::among(request.extensions())
+        Self::from_extensions(request.extensions())
     }
 
-    pub(crate) fn among(extensions: &Extensions) -> Self {
-        extensions.get().cloned().unwrap_or_else(|| Self::Stranger("the connection was not checked".into()))
+    pub(crate) fn from_extensions(extensions: &Extensions) -> Self {
+        extensions
+            .get()
+            .cloned()
+            .unwrap_or_else(|| Self::Unauthenticated("the connection was not authenticated".into()))
     }
 
-    /// What it has shown or proven, for people.
+    /// The presented or proven identity, for display.
     pub(crate) fn identity(&self) -> String {
         if let Self::Person(person) = self { person.identity.clone() } else { self.to_string() }
     }
 
-    /// The most that it may do.
+    /// The caller's highest role.
     pub(crate) fn role(&self) -> Role {
         match self {
             Self::Anyone => Role::Admin,
             Self::Person(person) => person.role,
-            Self::Plaintext | Self::Root | Self::Host(_) | Self::Stranger(_) => Role::Viewer,
+            Self::Plaintext | Self::Root | Self::Host(_) | Self::Unauthenticated(_) => Role::Viewer,
         }
     }
 
-    /// Refuses a call about this service, or about the cluster itself, that it may not make.
+    /// Refuses a call that the caller's role does not allow for `service`, or for the cluster itself if there is no
+    /// service.
     pub(crate) fn check_role(&self, needs: Role, service: Option<&str>) -> Result<(), Status> {
         let denied = |text, next: &str| {
             api::refusal::status(Code::PermissionDenied, api::Exit::Rejected, text, Some(next))
         };
         match self {
-            Self::Stranger(why) => Err(stranger(why)),
-            Self::Plaintext => Err(stranger(PLAINTEXT)),
+            Self::Unauthenticated(why) => Err(unauthenticated(why)),
+            Self::Plaintext => Err(unauthenticated(PLAINTEXT_REFUSED)),
             Self::Person(person) => person.check(needs, service).map_err(|text| {
-                denied(text, &format!("on each host, give the role \"{needs}\" under `people` in the agent's configuration, and reload the agent"))
+                denied(text, &format!("on each host, grant the role \"{needs}\" under `people` in the agent's configuration, and reload the agent"))
             }),
             _ if needs <= self.role() => Ok(()),
             _ => Err(denied(format!("{self} is known here as viewer, and this needs {needs}"), api::SHOW_WHO_YOU_ARE)),
         }
     }
 
-    /// Refuses those who speak for a host that they are not.
+    /// Refuses a caller that acts on behalf of another host.
     pub(crate) fn check_is(&self, host: &str) -> Result<(), Status> {
         match self {
             Self::Anyone | Self::Plaintext => Ok(()),
-            Self::Host(own) if own.as_str() == host => Ok(()),
-            other => {
-                Err(Status::permission_denied(format!("this speaks for {host}, and comes from {other}")))
-            }
+            Self::Host(caller) if caller.as_str() == host => Ok(()),
+            other => Err(Status::permission_denied(format!(
+                "the request is on behalf of {host}, but was sent by {other}"
+            ))),
         }
     }
 }
@@ -152,35 +157,36 @@ impl std::fmt::Display for Principal {
             Self::Root => f.write_str("root on this host"),
             Self::Host(host) => write!(f, "host {host}"),
             Self::Person(person) => f.write_str(&person.name),
-            Self::Stranger(_) => f.write_str("a stranger"),
+            Self::Unauthenticated(_) => f.write_str("a stranger"),
         }
     }
 }
 
-/// Lets the agents of the fleet through.
-pub(crate) fn hosts(request: Request<()>) -> Result<Request<()>, Status> {
-    let request = known(request)?;
+/// An interceptor that accepts only the fleet's agents.
+pub(crate) fn require_agent(request: Request<()>) -> Result<Request<()>, Status> {
+    let request = require_authenticated(request)?;
     match Principal::of(&request) {
         Principal::Anyone | Principal::Plaintext | Principal::Host(_) => Ok(request),
-        other => Err(Status::permission_denied(format!("only agents may ask this, and this is {other}"))),
+        other => Err(Status::permission_denied(format!(
+            "only agents may make this call, and the caller is {other}"
+        ))),
     }
 }
 
-/// Lets everybody through who has shown who it is, and notes that.
-pub(crate) fn known(mut request: Request<()>) -> Result<Request<()>, Status> {
+/// An interceptor that accepts any authenticated caller, and attaches its [`Principal`] to the request.
+pub(crate) fn require_authenticated(mut request: Request<()>) -> Result<Request<()>, Status> {
     let Some(RemoteEnd { tcp, presented }) = request.extensions().get::<RemoteEnd>().cloned() else {
-        return Err(Status::internal("nobody knows where this call came from"));
+        return Err(Status::internal("the call has no connection information"));
     };
-    let who = presented.who();
-    if let Principal::Stranger(why) = &who {
-        return Err(stranger(why));
+    let principal = presented.principal();
+    if let Principal::Unauthenticated(why) = &principal {
+        return Err(unauthenticated(why));
     }
     request.extensions_mut().insert(tcp);
-    request.extensions_mut().insert(who);
+    request.extensions_mut().insert(principal);
     Ok(request)
 }
 
-/// The answer to those who have not shown who they are.
-fn stranger(why: &str) -> Status {
-    api::refusal::unknown(format!("this agent does not know who asks: {why}"), api::SHOW_WHO_YOU_ARE)
+fn unauthenticated(why: &str) -> Status {
+    api::refusal::unknown(format!("this agent cannot authenticate the caller: {why}"), api::SHOW_WHO_YOU_ARE)
 }

@@ -1,4 +1,4 @@
-//! Which agent may propose which command.
+//! Decides which agent may propose which command.
 
 use model::{
     HostId,
@@ -9,26 +9,28 @@ use tonic::Status;
 use super::principal::Principal;
 use crate::context::Membership;
 
-/// A host speaks for itself. What the leader proposes comes from a member only, as it may have lost the lead just now.
-pub(crate) fn check_speaker(
-    who: &Principal,
+/// A host may propose only on its own behalf. The leader's commands are accepted from any member, because the proposer
+/// may have just lost leadership.
+pub(crate) fn check_proposer(
+    principal: &Principal,
     command: &Command,
     membership: &Membership,
 ) -> Result<(), Status> {
     if matches!(
-        (who, &command.act),
+        (principal, &command.act),
         (
             Principal::Plaintext,
             Act::Key(_) | Act::Ban { .. } | Act::LiftBan { .. } | Act::RequireTls { required: true, .. }
         )
     ) {
-        return Err(Status::permission_denied("this is not taken in plaintext"));
+        return Err(Status::permission_denied("this command requires TLS"));
     }
-    let Principal::Host(host) = who else { return Ok(()) };
-    who.check_is(command.proposer.split_once('/').map_or("nobody", |(proposer, _)| proposer))?;
+    let Principal::Host(host) = principal else { return Ok(()) };
+    principal
+        .check_is(command.proposer.split_once('/').map_or("an unknown host", |(proposer, _)| proposer))?;
     match &command.act {
-        Act::Enrol(enrolment) => who.check_is(enrolment.host.as_str()),
-        Act::Report { host, .. } => who.check_is(host.as_str()),
+        Act::Enrol(enrolment) => principal.check_is(enrolment.host.as_str()),
+        Act::Report { host, .. } => principal.check_is(host.as_str()),
         Act::Ask { .. }
         | Act::DrainHost { .. }
         | Act::GiveWay { .. }
@@ -45,12 +47,15 @@ pub(crate) fn check_speaker(
             if membership.link.member_hosts().contains(host) {
                 return Ok(());
             }
-            Err(Status::permission_denied(format!("{host} is no member of the group, and leads nobody")))
+            Err(Status::permission_denied(format!(
+                "{host} is not a member of the cluster, so it cannot be the leader"
+            )))
         }
     }
 }
 
-/// No signature covers a backup, and a member's word is believed about a recovery anyway.
-pub(crate) fn is_members_own(act: &Act, host: &HostId, membership: &Membership) -> bool {
+/// Whether a member proposes to supersede the cluster with a backup. No signature covers a backup, and members are
+/// trusted about recoveries anyway.
+pub(crate) fn is_restore_by_member(act: &Act, host: &HostId, membership: &Membership) -> bool {
     matches!(act, Act::GiveWay { .. }) && membership.link.member_hosts().contains(host)
 }

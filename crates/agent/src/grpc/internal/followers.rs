@@ -1,6 +1,7 @@
-//! Streams of assignments to the hosts that have no replica.
+//! Streams assignments to the hosts that have no replica.
 //!
-//! One task finds out whom a change concerns. If each stream looked for itself, a rollout's work would grow with the square of the fleet.
+//! One task determines which hosts a change affects. If each stream did that itself, a rollout's work would grow with
+//! the square of the fleet size.
 
 use std::{
     collections::BTreeMap,
@@ -25,48 +26,48 @@ pub(crate) struct Followers(Arc<Mutex<BTreeMap<HostId, watch::Sender<()>>>>);
 impl Followers {
     pub(crate) fn of(mut state: watch::Receiver<Arc<Fleet>>, tasks: &Tasks) -> Self {
         let followers = Self::default();
-        let waiting = followers.clone();
+        let shared = followers.clone();
         tasks.spawn("followers", async move {
             let mut before: Option<Arc<Fleet>> = None;
             while state.changed().await.is_ok() {
                 let now = state.borrow_and_update().clone();
-                let is_followed = waiting.tell(before.as_deref(), &now);
-                let pace = Throttle::of(&now);
-                // A state that is kept is copied at the next entry.
+                let is_followed = shared.notify(before.as_deref(), &now);
+                let throttle = Throttle::of(&now);
+                // Keeping the state forces a copy when the next entry is applied.
                 before = Some(now).filter(|_| is_followed);
-                pace.wait().await;
+                throttle.wait().await;
             }
-            waiting.lock().clear();
+            shared.lock().clear();
         });
         followers
     }
 
-    /// Wakes the streams that a change concerns. Returns whether there are any streams.
-    fn tell(&self, before: Option<&Fleet>, now: &Fleet) -> bool {
-        let all = self.lock();
-        let hosts = before.map_or_else(|| all.keys().collect(), |before| now.reassigned_since(before));
-        hosts.into_iter().filter_map(|host| all.get(host)).for_each(|follower| follower.send_replace(()));
-        all.values().any(|follower| !follower.is_closed())
+    /// Wakes the streams that a change affects. Returns whether any stream is open.
+    fn notify(&self, before: Option<&Fleet>, now: &Fleet) -> bool {
+        let senders = self.lock();
+        let hosts = before.map_or_else(|| senders.keys().collect(), |before| now.reassigned_since(before));
+        hosts.into_iter().filter_map(|host| senders.get(host)).for_each(|follower| follower.send_replace(()));
+        senders.values().any(|follower| !follower.is_closed())
     }
 
-    /// A host's assignment: now, after each change, and often enough that silence means a broken stream.
+    /// Streams a host's assignment: at once, after each change, and often enough that silence means a broken stream.
     pub(crate) fn stream(
         &self,
         link: Link,
         relay: Relay,
         host: HostId,
     ) -> impl Stream<Item = Result<FollowResponse, Status>> + use<> {
-        let mut all = self.lock();
-        all.retain(|_, follower| !follower.is_closed());
-        let mut news = all.entry(host.clone()).or_default().subscribe();
-        news.mark_changed();
-        stream::unfold((link, relay, host, news), |(link, relay, host, mut news)| async move {
+        let mut senders = self.lock();
+        senders.retain(|_, follower| !follower.is_closed());
+        let mut changes = senders.entry(host.clone()).or_default().subscribe();
+        changes.mark_changed();
+        stream::unfold((link, relay, host, changes), |(link, relay, host, mut changes)| async move {
             tokio::select! {
-                changed = news.changed() => changed.ok()?,
+                changed = changes.changed() => changed.ok()?,
                 () = clock::tick(QUIET / 3) => (),
             }
             let response = link.is_member().then(|| response(&link, &relay, &host))?;
-            Some((response, (link, relay, host, news)))
+            Some((response, (link, relay, host, changes)))
         })
     }
 

@@ -1,4 +1,4 @@
-//! What the leader found out outside, for hosts that would all ask the same.
+//! Infrastructure queries that the leader answers, so that hosts do not all repeat the same request.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -12,7 +12,7 @@ use crate::{
     context::{Context, Membership},
 };
 
-/// What a target group says of the host that asks.
+/// The health of the calling host in a target group.
 pub(crate) async fn standing(
     context: &Context,
     membership: &Membership,
@@ -25,11 +25,11 @@ pub(crate) async fn standing(
         return Err(Status::invalid_argument(format!("{host} declares no service behind {group}")));
     }
     let Some(groups) = context.adapters.balancer_groups() else {
-        return Err(Status::unavailable("this agent does not ask AWS"));
+        return Err(Status::unavailable("this agent does not use AWS"));
     };
     let target = Target { host, address };
-    let told = groups.health(group, &target, Duration::from_millis(request.age_ms)).await;
-    let (standing, age) = told.map_err(|fault| match fault.kind {
+    let result = groups.health(group, &target, Duration::from_millis(request.age_ms)).await;
+    let (standing, age) = result.map_err(|fault| match fault.kind {
         FaultKind::Throttled => Status::resource_exhausted(Chain(&fault).to_string()),
         FaultKind::Transient | FaultKind::Permanent => Status::unavailable(Chain(&fault).to_string()),
     })?;
@@ -37,7 +37,7 @@ pub(crate) async fn standing(
     Ok(StandingResponse { standing, age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX) })
 }
 
-/// Which hosts the inventory lists.
+/// The addresses of the hosts in the inventory.
 pub(crate) async fn listed(context: &Context) -> Result<ListedResponse, Status> {
     let listed = context.inventory.list().await;
     let listed = listed.map_err(|fault| Status::unavailable(Chain(&fault).to_string()))?;
@@ -49,7 +49,7 @@ fn malformed(error: impl std::error::Error) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-/// Whether a service of the host is behind this target group, as the fleet knows it. AWS is asked about no others.
+/// Whether the host has declared a service behind this target group. AWS is never queried for other target groups.
 fn declares(fleet: &Fleet, host: &HostId, group: &str) -> bool {
     let services = fleet.hosts.get(host).into_iter().flat_map(|host| host.services.values());
     let balancers = services.filter_map(|service| service.declaration.balancer.as_deref());
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn aws_is_asked_about_the_groups_of_the_host_that_wants_to_know() {
+    fn only_target_groups_that_the_host_declares_are_queried() {
         let balancer = Some("arn:aws:web at 80, arn:aws:tls at 443".to_owned());
         let declaration = Declaration { port: 80, probe: None, balancer, channel: None };
         let act = Act::Enrol(Enrolment {

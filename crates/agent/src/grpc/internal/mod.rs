@@ -1,4 +1,4 @@
-//! The calls that agents make of each other.
+//! The agent-to-agent API.
 
 pub(crate) mod followers;
 pub(crate) mod leader_queries;

@@ -1,4 +1,4 @@
-//! How another agent is told to ask elsewhere.
+//! Errors that redirect the calling agent to another one.
 
 use tonic::{Status, metadata::MetadataValue};
 
@@ -11,7 +11,7 @@ use crate::{
     context::Membership,
 };
 
-pub(crate) fn not_here(redirect: Redirect) -> Status {
+pub(crate) fn redirect_status(redirect: Redirect) -> Status {
     let mut status = Status::failed_precondition(redirect.why);
     if let Some(leader) = redirect.leader.and_then(|leader| leader.to_string().parse().ok()) {
         status.metadata_mut().insert(LEADER_KEY, leader);
@@ -22,18 +22,19 @@ pub(crate) fn not_here(redirect: Redirect) -> Status {
     status
 }
 
-pub(crate) fn no_leader(membership: &Membership) -> Status {
+pub(crate) fn not_leader(membership: &Membership) -> Status {
     if !membership.link.is_member() {
-        return no_member(membership);
+        return not_member(membership);
     }
-    not_here(Redirect::new(membership.link.leader(), "this agent does not lead"))
+    redirect_status(Redirect::new(membership.link.leader(), "this agent is not the leader"))
 }
 
-/// Who follows, or has lost its group, names whom it would ask itself. A newcomer may know nobody else.
-pub(crate) fn no_member(membership: &Membership) -> Status {
-    let why = "this agent is no member of the group itself".to_owned();
+/// An agent that only follows, or has lost its cluster, names the agents that it would call itself. A new host may know
+/// no others.
+pub(crate) fn not_member(membership: &Membership) -> Status {
+    let why = "this agent is not a member of the cluster".to_owned();
     let leader = membership.link.leader().filter(|leader| *leader != membership.link.me());
-    let mut status = not_here(Redirect::new(leader, why));
+    let mut status = redirect_status(Redirect::new(leader, why));
     let members = membership.link.peers().members();
     let members = members.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     if let Ok(members) = members.parse() {

@@ -1,10 +1,12 @@
-//! A member's part in a large fleet: it passes on to the leader what the hosts that follow it would say there.
+//! Relaying in large fleets: a member forwards its followers' calls to the leader.
 //!
-//! A connection costs the leader more memory than all else that it keeps of a host, and each call a wake-up. So a host keeps only the
-//! connection to the member that it follows, and sightings go on in batches. This trusts members no further: each could lead, and write any entry.
+//! A connection costs the leader more memory than all its other state for a host, and each call costs a wake-up. So a
+//! host stays connected only to the member that it follows, and status reports are forwarded in batches. This puts no
+//! extra trust in members: any of them could become leader and write any entry.
 //!
-//! A member that cannot reach a leader that it hears stops relaying, and its hosts call the leader themselves. That covers a leader of an older
-//! release too. Through an election it goes on: otherwise every host would connect to every member.
+//! A member that hears from the leader but cannot call it stops relaying, and its hosts call the leader directly. That
+//! also covers a leader of an older release. Relaying continues during an election; otherwise every host would connect
+//! to every member.
 
 use std::{
     collections::BTreeMap,
@@ -27,21 +29,23 @@ use crate::cluster::link::{Link, Redirect, VERSION, within};
 use crate::grpc::auth::principal::Principal;
 use crate::tasks::Tasks;
 
-/// How long sightings are collected for one batch.
-const BATCH: Duration = Duration::from_millis(250);
-/// Longest wait until the leader has taken a batch. One that is only busy is not helped by more connections.
-const DELIVERY: Duration = Duration::from_secs(3);
-/// How long batches may fail. Hosts learn of a refusal before they count as silent; of calls that hang, perhaps a moment after.
-const GRACE: Duration = Duration::from_secs(1);
-/// Longest wait for the leader's answer to a host's call. The host asks again.
-const ANSWER: Duration = Duration::from_secs(2);
-/// Most reports on their way to the leader. All hosts report together that they have staged, and each call takes memory there.
-/// Also, h2 ends a connection on which more than 20 calls are given up before they were read.
-const REPORTS: usize = 16;
-/// Largest sighting in a batch. Otherwise one host could make the batch too large for the leader, and all others silent.
-pub(crate) const SIGHTING_BYTES: usize = 32 << 10;
+/// How long status reports are collected for one batch.
+const BATCH_INTERVAL: Duration = Duration::from_millis(250);
+/// The timeout for delivering a batch. It is long, because more connections would not help a leader that is only busy.
+const BATCH_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long batches may fail before relaying stops. If batches are refused, hosts find out before they count as silent;
+/// if the calls hang, possibly just after.
+const FAILURE_GRACE: Duration = Duration::from_secs(1);
+/// The timeout for a host's forwarded call. The host retries.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
+/// The limit of reports in flight to the leader. All hosts report at once that they have staged, and each call takes
+/// memory on the leader. Also, h2 closes a connection on which more than 20 calls are cancelled before they are read.
+const MAX_REPORTS_IN_FLIGHT: usize = 16;
+/// The largest status report in a batch. Without a limit, one host could make the batch too large for the leader, and
+/// all other hosts would count as silent.
+pub(crate) const MAX_STATUS_BYTES: usize = 32 << 10;
 
-/// The way to the leader for other hosts. Clones share it.
+/// Forwards other hosts' calls to the leader. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Relay(Arc<Inner>);
 
@@ -56,14 +60,14 @@ struct Inner {
 
 #[derive(Default)]
 struct Batch {
-    /// The newest sighting of each host.
+    /// The newest status report of each host.
     waiting: BTreeMap<String, SightRequest>,
-    /// A task sends them.
-    is_sent: bool,
+    /// Whether the sending task is running.
+    is_sending: bool,
     failing: Option<Failing>,
 }
 
-/// Batches do not arrive.
+/// A run of failed deliveries to one leader.
 #[derive(Clone, Copy)]
 struct Failing {
     leader: SocketAddr,
@@ -77,7 +81,7 @@ impl Relay {
             link,
             above,
             tasks,
-            reports: Semaphore::new(REPORTS),
+            reports: Semaphore::new(MAX_REPORTS_IN_FLIGHT),
             batch: Mutex::default(),
         }))
     }
@@ -85,39 +89,39 @@ impl Relay {
     /// Whether this agent relays now.
     pub(crate) fn is_on(&self) -> bool {
         let failing = self.lock().failing;
-        // One that has just started may be cut off, and not know it yet.
-        let has_met = self.0.link.node().leader_heard().is_some() || self.0.link.leads();
-        self.is_wanted() && has_met && !failing.is_some_and(|failing| self.is_cut_off(failing))
+        // An agent that has just started may be partitioned without knowing it yet.
+        let has_seen_leader = self.0.link.node().leader_heard().is_some() || self.0.link.leads();
+        self.is_wanted() && has_seen_leader && !failing.is_some_and(|failing| self.is_cut_off(failing))
     }
 
-    /// Whether the caller may speak for other hosts.
-    pub(crate) fn is_one(&self, who: &Principal) -> bool {
-        let is_member = || match who {
+    /// Whether the caller may act on behalf of other hosts.
+    pub(crate) fn may_relay(&self, principal: &Principal) -> bool {
+        let is_member = || match principal {
             Principal::Host(host) => self.0.link.member_hosts().contains(host),
-            // These may speak for any host anyway.
-            who => matches!(who, Principal::Anyone | Principal::Plaintext),
+            // These may act for any host anyway.
+            principal => matches!(principal, Principal::Anyone | Principal::Plaintext),
         };
         self.is_large() && is_member()
     }
 
-    /// Takes a sighting for the next batch.
-    pub(crate) fn sighting(&self, sighting: SightRequest) {
+    /// Queues a status report for the next batch.
+    pub(crate) fn enqueue(&self, sighting: SightRequest) {
         let mut batch = self.lock();
         batch.waiting.insert(sighting.host.clone(), sighting);
-        if !std::mem::replace(&mut batch.is_sent, true) {
+        if !std::mem::replace(&mut batch.is_sending, true) {
             self.0.tasks.spawn("relay", self.clone().send_batches());
         }
     }
 
-    /// Passes a report on. If the leader refuses it or cannot be reached, the host is sent there.
+    /// Forwards a report. If the leader refuses it or is unreachable, the host is redirected to the leader.
     pub(crate) async fn report(
         &self,
         request: ProposeRequest,
     ) -> Result<Response<ProposeResponse>, Redirect> {
         let link = &self.0.link;
         let leader = link.leader().ok_or_else(|| Redirect::new(None, "no leader is known"))?;
-        let answer = within(ANSWER, async {
-            let _turn = self.0.reports.acquire().await;
+        let answer = within(FORWARD_TIMEOUT, async {
+            let _permit = self.0.reports.acquire().await;
             self.client(leader).propose(request).await
         });
         answer.await.map_err(|status| {
@@ -127,19 +131,20 @@ impl Relay {
         })
     }
 
-    /// Passes a question on, and the answer or refusal back.
+    /// Forwards a query, and returns the leader's response or error.
     pub(crate) async fn ask<T, F>(&self, ask: impl FnOnce(AgentClient<Channel>) -> F) -> Result<T, Status>
     where
         F: Future<Output = Result<T, Status>>,
     {
         let leader = self.0.link.leader().ok_or_else(|| Status::failed_precondition("no leader is known"))?;
-        within(ANSWER, ask(self.client(leader))).await
+        within(FORWARD_TIMEOUT, ask(self.client(leader))).await
     }
 
-    /// Sends what waits, until nothing does. After a failure it goes on with empty batches, to learn when they arrive again.
+    /// Sends batches until the queue is empty. After a failure it keeps sending empty batches, to detect when delivery
+    /// works again.
     async fn send_batches(self) {
         loop {
-            sleep(BATCH).await;
+            sleep(BATCH_INTERVAL).await;
             let is_wanted = self.is_wanted();
             let sightings = {
                 let mut batch = self.lock();
@@ -149,38 +154,39 @@ impl Relay {
                 }
                 std::mem::take(&mut batch.waiting).into_values().collect()
             };
-            // A lost sighting is no harm: the next one is on its way.
+            // Losing a status report is harmless: the next one follows soon.
             let Some(leader) = self.0.link.leader() else { continue };
             let cluster = self.0.link.cluster().to_string();
             let request = RelaySightingsRequest { version: VERSION, cluster, sightings };
-            let began = Instant::now();
-            let answer = within(DELIVERY, self.client(leader).relay_sightings(request)).await;
-            self.note(leader, began, answer.err());
+            let started = Instant::now();
+            let answer = within(BATCH_TIMEOUT, self.client(leader).relay_sightings(request)).await;
+            self.record_delivery(leader, started, answer.err());
         }
     }
 
-    /// Takes note of what became of a batch.
-    fn note(&self, leader: SocketAddr, began: Instant, failure: Option<Status>) {
+    /// Records the result of a delivery.
+    fn record_delivery(&self, leader: SocketAddr, started: Instant, failure: Option<Status>) {
         let before = self.lock().failing;
         let Some(failure) = failure else {
             if before.is_some_and(|before| before.is_logged) {
-                info!(%leader, "this member relays again");
+                info!(%leader, "this member is relaying again");
             }
             self.lock().failing = None;
             return;
         };
-        let first = Failing { leader, since: began, is_logged: false };
+        let first = Failing { leader, since: started, is_logged: false };
         let mut failing = before.filter(|before| before.leader == leader).unwrap_or(first);
         if self.is_cut_off(failing) && !std::mem::replace(&mut failing.is_logged, true) {
-            warn!(%leader, why = failure.message(), "this member cannot relay; its hosts call the leader themselves");
+            warn!(%leader, why = failure.message(), "this member cannot relay; its hosts call the leader directly");
         }
         self.lock().failing = Some(failing);
     }
 
-    /// Whether the leader was there well after batches began to fail.
+    /// Whether the leader was still in contact well after batches began to fail.
     fn is_cut_off(&self, failing: Failing) -> bool {
         let link = &self.0.link;
-        link.leader() == Some(failing.leader) && Some(failing.since + GRACE) < link.node().leader_heard()
+        link.leader() == Some(failing.leader)
+            && Some(failing.since + FAILURE_GRACE) < link.node().leader_heard()
     }
 
     fn is_wanted(&self) -> bool {

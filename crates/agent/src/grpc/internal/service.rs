@@ -1,4 +1,4 @@
-//! What other agents ask of this one.
+//! Handles calls from other agents.
 
 use std::{
     pin::Pin,
@@ -25,14 +25,14 @@ use tonic::{Request, Response, Status};
 
 use super::{
     followers::Followers,
-    redirects::{no_leader, no_member, not_here},
-    relay::{Relay, SIGHTING_BYTES},
+    redirects::{not_leader, not_member, redirect_status},
+    relay::{MAX_STATUS_BYTES, Relay},
 };
 use crate::grpc::{
     Backend,
     auth::{
         principal::{Principal, RemoteEnd},
-        proposers::{check_speaker, is_members_own},
+        proposers::{check_proposer, is_restore_by_member},
         signed_calls,
     },
 };
@@ -47,12 +47,11 @@ use crate::{
 };
 use host::clock;
 
-/// Longest wait for a command to be committed here.
-const COMMIT: Duration = Duration::from_secs(3);
-/// Bounds what the leader keeps of a sighting.
-const SERVICES_KEPT: usize = 256;
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Bounds the memory that the leader uses for one status report.
+const MAX_SIGNED_SERVICES: usize = 256;
 
-/// What other agents ask of this one.
+/// The `Agent` gRPC service.
 pub(crate) struct InternalService {
     backend: Backend,
     followers: OnceLock<Followers>,
@@ -60,27 +59,26 @@ pub(crate) struct InternalService {
 }
 
 impl InternalService {
-    /// Of this agent.
     pub(crate) fn new(backend: Backend) -> Self {
         Self { backend, followers: OnceLock::new(), relay: OnceLock::new() }
     }
 
-    /// The core, for a sender of the same cluster and version.
+    /// This agent's [`Membership`], if the sender has the same cluster and protocol version.
     fn membership(&self, version: u32, cluster: &str) -> Result<Arc<Membership>, Status> {
         check_version(version)?;
         let membership = self
             .backend
             .handle
             .get()
-            .ok_or_else(|| Status::unavailable("this agent is in no cluster yet"))?;
+            .ok_or_else(|| Status::unavailable("this agent is not in a cluster yet"))?;
         if membership.link.cluster().as_str() != cluster {
             return Err(membership.refuse_other_cluster(cluster));
         }
         Ok(membership)
     }
 
-    fn check_leads(&self, membership: &Membership) -> Result<(), Status> {
-        if self.backend.handle.context().leadership.is_now() { Ok(()) } else { Err(no_leader(membership)) }
+    fn check_is_leader(&self, membership: &Membership) -> Result<(), Status> {
+        if self.backend.handle.context().leadership.is_now() { Ok(()) } else { Err(not_leader(membership)) }
     }
 
     fn relay(&self, membership: &Membership) -> &Relay {
@@ -90,33 +88,33 @@ impl InternalService {
         })
     }
 
-    /// The way to the leader, if a call is to be passed on.
+    /// The relay, if this call should be forwarded to the leader.
     fn relaying(&self, membership: &Membership, may_relay: bool) -> Option<&Relay> {
         Some(self.relay(membership)).filter(|relay| may_relay && !membership.link.leads() && relay.is_on())
     }
 
-    /// Takes note of a sighting. Returns whether this agent leads, so that it matters.
-    fn hear(&self, sighting: &SightRequest, key: Option<KeyId>) -> Result<bool, Status> {
+    /// Records a status report. Returns whether this agent is the leader; otherwise the report has no effect.
+    fn record_status(&self, sighting: &SightRequest, key: Option<KeyId>) -> Result<bool, Status> {
         let host: HostId = sighting
             .host
             .parse()
             .map_err(|error: model::ids::InvalidId| Status::invalid_argument(error.to_string()))?;
         let seen: ServiceReports = serde_json::from_slice(&sighting.sightings)
-            .map_err(|error| malformed("the sightings", &error))?;
+            .map_err(|error| malformed("status report", &error))?;
         let clock_ms = sighting.clock_ms;
         let ahead_ms = clock_ms.checked_signed_diff(clock::wall().0).filter(|_| clock_ms != 0);
         let expiry =
             |ms| Some(Expiry(UNIX_EPOCH + Duration::from_millis(ms))).filter(|it| ms != 0 && it.is_near());
-        let setup = HostProfile {
+        let profile = HostProfile {
             keys: key.into_iter().collect(),
             expiries: Expiries {
                 certificate: expiry(sighting.certificate_expires_ms),
                 ca: expiry(sighting.ca_expires_ms),
             },
-            signed_services: sighting.signed_services.iter().take(SERVICES_KEPT).cloned().collect(),
+            signed_services: sighting.signed_services.iter().take(MAX_SIGNED_SERVICES).cloned().collect(),
             ..HostProfile::new(sighting.roles.clone(), &sighting.notices, ahead_ms)
         };
-        Ok(self.backend.handle.context().leadership.hear(&host, seen, setup))
+        Ok(self.backend.handle.context().leadership.hear(&host, seen, profile))
     }
 
     fn check_name(&self, name: &str) -> Result<(), Status> {
@@ -125,12 +123,12 @@ impl InternalService {
             return Ok(());
         }
         Err(Status::permission_denied(format!(
-            "this agent is to form cluster {ours}, not {name}: list only hosts of one cluster, by inventory.tags or inventory.hosts"
+            "this agent is configured for cluster {ours}, not {name}: list the hosts of only one cluster in inventory.tags or inventory.hosts"
         )))
     }
 
-    /// Whom this host's inventory lists, where that costs others nothing.
-    async fn listed_here(&self) -> Vec<String> {
+    /// The hosts in this host's inventory. Empty for a shared inventory, where listing costs other hosts too.
+    async fn local_inventory(&self) -> Vec<String> {
         let inventory = &self.backend.handle.context().inventory;
         let listed = if inventory.is_shared() { None } else { inventory.list().await.ok() };
         listed.into_iter().flatten().map(|host| host.host.to_string()).collect()
@@ -142,47 +140,52 @@ fn check_version(version: u32) -> Result<(), Status> {
         return Ok(());
     }
     Err(Status::failed_precondition(format!(
-        "envelope version {version} is not known here, only {VERSION} is"
+        "unsupported envelope version {version}; this agent supports only {VERSION}"
     )))
 }
 
-fn malformed(what: &str, error: &serde_json::Error) -> Status {
-    Status::invalid_argument(format!("{what}: {error}"))
+fn malformed(field: &str, error: &serde_json::Error) -> Status {
+    Status::invalid_argument(format!("malformed {field}: {error}"))
 }
 
 #[tonic::async_trait]
 impl Agent for InternalService {
     async fn propose(&self, request: Request<ProposeRequest>) -> Result<Response<ProposeResponse>, Status> {
-        let who = Principal::of(&request);
+        let principal = Principal::of(&request);
         let request = request.into_inner();
         let membership = self.membership(request.version, &request.cluster)?;
         let mut command: Command =
-            serde_json::from_slice(&request.command).map_err(|error| malformed("the command", &error))?;
+            serde_json::from_slice(&request.command).map_err(|error| malformed("command", &error))?;
         let reporter = if let Act::Report { host, .. } = &command.act { Some(host) } else { None };
-        // A member that passes a report on has checked whose it is.
-        let relayed = reporter.filter(|_| !request.may_relay && self.relay(&membership).is_one(&who));
-        check_speaker(&relayed.cloned().map_or_else(|| who.clone(), Principal::Host), &command, &membership)?;
+        // A member that relays a report has already checked its sender.
+        let relayed =
+            reporter.filter(|_| !request.may_relay && self.relay(&membership).may_relay(&principal));
+        check_proposer(
+            &relayed.cloned().map_or_else(|| principal.clone(), Principal::Host),
+            &command,
+            &membership,
+        )?;
         if let Some(relay) = self.relaying(&membership, request.may_relay && reporter.is_some()) {
             let request = ProposeRequest { may_relay: false, ..request };
-            return relay.report(request).await.map_err(not_here);
+            return relay.report(request).await.map_err(redirect_status);
         }
         if !membership.link.is_member() {
-            return Err(no_member(&membership));
+            return Err(not_member(&membership));
         }
         let fleet = membership.link.node().state().borrow().clone();
         let (context, mut allowed) = (self.backend.handle.context(), fleet.check_proposer(&command));
-        if let Principal::Host(door) = &who
+        if let Principal::Host(proposer) = &principal
             && allowed.is_ok()
             && command.act.by().is_some()
-            && !is_members_own(&command.act, door, &membership)
+            && !is_restore_by_member(&command.act, proposer, &membership)
         {
-            // Roles are the leader's to check, and a new one has the whole keyring once a quorum has confirmed it.
-            self.check_leads(&membership)?;
-            let is_voter = membership.link.voter_hosts().contains(door);
+            // Only the leader checks roles. A new leader has the whole keyring once a quorum has confirmed it.
+            self.check_is_leader(&membership)?;
+            let is_voter = membership.link.voter_hosts().contains(proposer);
             allowed = signed_calls::apply(
                 context,
                 &fleet,
-                door,
+                proposer,
                 is_voter,
                 &mut command.act,
                 request.warrant.as_ref(),
@@ -190,9 +193,9 @@ impl Agent for InternalService {
         }
         let (revision, reply) = match allowed {
             Ok(()) => {
-                // Otherwise each call that waits keeps a copy of the fleet.
+                // Otherwise each waiting call would keep a copy of the fleet state.
                 drop(fleet);
-                membership.link.offer_here(&command, COMMIT).await.map_err(not_here)?
+                membership.link.offer_here(&command, COMMIT_TIMEOUT).await.map_err(redirect_status)?
             }
             Err(refused) => (fleet.revision, Reply::Refused(refused)),
         };
@@ -207,7 +210,7 @@ impl Agent for InternalService {
         let FollowRequest { version, cluster, host } = request.into_inner();
         let membership = self.membership(version, &cluster)?;
         if !membership.link.is_member() {
-            return Err(no_member(&membership));
+            return Err(not_member(&membership));
         }
         let host: HostId = host
             .parse()
@@ -233,16 +236,16 @@ impl Agent for InternalService {
             .chain(&sighting.signed_services)
             .chain([&sighting.roles, &sighting.host])
             .map(|text| text.len() + 2);
-        let fits = sighting.sightings.len() + texts.sum::<usize>() <= SIGHTING_BYTES;
+        let fits = sighting.sightings.len() + texts.sum::<usize>() <= MAX_STATUS_BYTES;
         if let Some(relay) = self.relaying(&membership, sighting.may_relay && fits) {
-            relay.sighting(sighting);
+            relay.enqueue(sighting);
             let leader = membership.link.leader().map(|leader| leader.to_string()).unwrap_or_default();
             return Ok(Response::new(SightResponse { leader: Some(leader) }));
         }
-        if self.hear(&sighting, key)? {
+        if self.record_status(&sighting, key)? {
             Ok(Response::new(SightResponse::default()))
         } else {
-            Err(no_leader(&membership))
+            Err(not_leader(&membership))
         }
     }
 
@@ -250,18 +253,22 @@ impl Agent for InternalService {
         &self,
         request: Request<RelaySightingsRequest>,
     ) -> Result<Response<RelaySightingsResponse>, Status> {
-        let who = Principal::of(&request);
+        let principal = Principal::of(&request);
         let RelaySightingsRequest { version, cluster, sightings } = request.into_inner();
         let membership = self.membership(version, &cluster)?;
-        if !self.relay(&membership).is_one(&who) {
+        if !self.relay(&membership).may_relay(&principal) {
             return Err(Status::permission_denied(format!(
-                "{who} may not relay: only members do, in a fleet with more hosts than the leader's cluster.relay_above"
+                "{principal} may not relay: only members do, in a fleet with more hosts than the leader's cluster.relay_above"
             )));
         }
-        self.check_leads(&membership)?;
+        self.check_is_leader(&membership)?;
         for sighting in &sightings {
-            if let Err(unread) = self.hear(sighting, None) {
-                tracing::debug!(host = sighting.host, why = unread.message(), "a sighting is left out");
+            if let Err(error) = self.record_status(sighting, None) {
+                tracing::debug!(
+                    host = sighting.host,
+                    why = error.message(),
+                    "skipped an invalid status report"
+                );
             }
         }
         Ok(Response::new(RelaySightingsResponse {}))
@@ -277,7 +284,7 @@ impl Agent for InternalService {
             let request = StandingRequest { may_relay: false, ..request };
             return relay.ask(|mut leader| async move { leader.standing(request).await }).await;
         }
-        self.check_leads(&membership)?;
+        self.check_is_leader(&membership)?;
         super::leader_queries::standing(self.backend.handle.context(), &membership, &request)
             .await
             .map(Response::new)
@@ -290,25 +297,24 @@ impl Agent for InternalService {
             let request = ListedRequest { may_relay: false, ..request };
             return relay.ask(|mut leader| async move { leader.listed(request).await }).await;
         }
-        self.check_leads(&membership)?;
+        self.check_is_leader(&membership)?;
         super::leader_queries::listed(self.backend.handle.context()).await.map(Response::new)
     }
 
     async fn keys(&self, request: Request<KeysRequest>) -> Result<Response<KeysResponse>, Status> {
-        let (Principal::Host(asker), Some(trust)) =
+        let (Principal::Host(caller), Some(trust)) =
             (Principal::of(&request), &self.backend.handle.context().trust)
         else {
-            return Err(Status::permission_denied("keys are not spoken of in plaintext"));
+            return Err(Status::permission_denied("key queries require TLS"));
         };
         let KeysRequest { version, cluster, question } = request.into_inner();
         let membership = self.membership(version, &cluster)?;
-        let question =
-            serde_json::from_slice(&question).map_err(|error| malformed("the question", &error))?;
+        let question = serde_json::from_slice(&question).map_err(|error| malformed("query", &error))?;
         let answer = trust
             .keys
-            .answer(&membership.link, &asker, &question)
+            .answer(&membership.link, &caller, &question)
             .await
-            .ok_or_else(|| no_leader(&membership))?;
+            .ok_or_else(|| not_leader(&membership))?;
         let answer = serde_json::to_vec(&answer).map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(KeysResponse { answer }))
     }
@@ -323,25 +329,25 @@ impl Agent for InternalService {
         let membership = self.membership(version, &cluster)?;
         if membership.link.host().as_str() != host {
             let ours = membership.link.host();
-            return Err(Status::failed_precondition(format!("this is the agent of {ours}, not of {host}")));
+            return Err(Status::failed_precondition(format!("this agent runs on {ours}, not on {host}")));
         }
         Ok(Response::new(crate::grpc::public::logs::this_host(&self.backend, request)?))
     }
 
     async fn form(&self, request: Request<FormRequest>) -> Result<Response<FormResponse>, Status> {
-        let who = Principal::of(&request);
+        let principal = Principal::of(&request);
         let FormRequest { version, name, question, wants_list } = request.into_inner();
         check_version(version)?;
         self.check_name(&name)?;
-        let ask: Ask =
-            serde_json::from_slice(&question).map_err(|error| malformed("the question", &error))?;
-        who.check_is(ask.from.host.as_str())?;
+        let ask: Ask = serde_json::from_slice(&question).map_err(|error| malformed("query", &error))?;
+        principal.check_is(ask.from.host.as_str())?;
         let (reply, answer) = oneshot::channel();
         let closed = || Status::unavailable("this agent is stopping");
         self.backend.requests.send(FormingRequest::Asked(ask, reply)).await.map_err(|_| closed())?;
-        let answer = answer.await.map_err(|_| Status::unavailable("the question was not answered"))?;
+        let answer =
+            answer.await.map_err(|_| Status::unavailable("this agent dropped the forming request"))?;
         let answer = serde_json::to_vec(&answer).map_err(|error| Status::internal(error.to_string()))?;
-        let listed = if wants_list { self.listed_here().await } else { Vec::new() };
+        let listed = if wants_list { self.local_inventory().await } else { Vec::new() };
         Ok(Response::new(FormResponse { answer, listed }))
     }
 
@@ -357,7 +363,7 @@ impl Agent for InternalService {
         check_version(version)?;
         self.check_name(&name)?;
         let succession =
-            serde_json::from_slice(&succession).map_err(|error| malformed("the succession", &error))?;
+            serde_json::from_slice(&succession).map_err(|error| malformed("succession", &error))?;
         let members = members.iter().filter_map(|address| address.parse().ok()).collect();
         let (reply, answer) = oneshot::channel();
         let stopping = || Status::unavailable("this agent is stopping");

@@ -1,4 +1,4 @@
-//! Connections from others, so many at a time that this agent always has files left for its own work.
+//! Accepts connections, and limits their number so that the agent always has file descriptors for its own work.
 
 use std::{
     fs, io, net::SocketAddr, os::unix::fs::PermissionsExt as _, path::Path, sync::Arc, time::Duration,
@@ -15,55 +15,48 @@ use tracing::warn;
 
 use super::connection::{Connection, Reception};
 
-/// Files that this agent keeps for itself: its state, its keepers, its calls to others.
-const OWN_FILES: u64 = 256;
-/// Least and most connections at a time.
-const CONNECTIONS: (u64, u64) = (64, 16_384);
-/// Most files that an agent asks for.
-const FILES_WANTED: u64 = 65_536;
-/// Most connections at a time by the socket.
-const LOCAL: usize = 64;
-/// Pause after a connection could not be taken.
-const PAUSE: Duration = Duration::from_millis(100);
+/// File descriptors reserved for the agent's state, its keepers and its outgoing calls.
+const RESERVED_FILES: u64 = 256;
+/// Lower and upper bound of the connection limit.
+const CONNECTION_LIMIT_RANGE: (u64, u64) = (64, 16_384);
+/// The highest open file limit that the agent requests.
+const MAX_OPEN_FILES: u64 = 65_536;
+/// The limit of concurrent connections on the Unix socket.
+const MAX_LOCAL_CONNECTIONS: usize = 64;
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Raises this process's limit of open files as far as it may. Returns what it was before: whatever it starts is to have that.
+/// Raises this process's open file limit as far as allowed. Returns the previous limit, which child processes must get.
 pub(crate) fn raise_open_files() -> Option<u64> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let before = current?;
-    let wanted = maximum.map_or(FILES_WANTED, |most| most.min(FILES_WANTED));
+    let wanted = maximum.map_or(MAX_OPEN_FILES, |hard_limit| hard_limit.min(MAX_OPEN_FILES));
     if before < wanted
         && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum })
     {
-        warn!(%error, before, wanted, "raise the limit of open files");
+        warn!(%error, before, wanted, "cannot raise the open file limit");
     }
     Some(before)
 }
 
-/// Takes back what [`raise_open_files`] did, before this process becomes another run of the agent: what that one starts is to have the limit
-/// that this one was given.
+/// Undoes [`raise_open_files`] before the agent re-executes itself, so that the new agent's child processes get the
+/// original limit.
 pub(crate) fn lower_open_files(before: Option<u64>) {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     if let Some(before) = before
         && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: Some(before), maximum })
     {
-        warn!(%error, before, "lower the limit of open files");
+        warn!(%error, before, "cannot restore the open file limit");
     }
 }
 
-/// Takes the address; nothing is taken from it yet.
-///
-/// # Errors
-/// It is taken, or is not this machine's.
+/// Binds the address without accepting connections yet.
 pub(crate) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let listener = std::net::TcpListener::bind(address)?;
     listener.set_nonblocking(true)?;
     TcpListener::from_std(listener)
 }
 
-/// Takes the socket that only this agent's user and root can open. One that an earlier run left is removed.
-///
-/// # Errors
-/// It cannot be made there.
+/// Binds the Unix socket, which only the agent's user and root can open. Removes a socket left by an earlier run.
 pub(crate) fn bind_local(path: &Path) -> io::Result<UnixListener> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -74,69 +67,75 @@ pub(crate) fn bind_local(path: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Takes connections until nobody wants them any more.
+/// Accepts connections until the returned stream is dropped.
 pub(crate) fn accept(
     listener: TcpListener,
     local: Option<UnixListener>,
     reception: Reception,
 ) -> impl Stream<Item = io::Result<Connection>> {
-    let files = getrlimit(Resource::Nofile).current.unwrap_or(FILES_WANTED);
-    let room = files.saturating_sub(OWN_FILES).clamp(CONNECTIONS.0, CONNECTIONS.1);
-    let room = Arc::new(Semaphore::new(usize::try_from(room).unwrap_or(Semaphore::MAX_PERMITS)));
-    let (taken, stream) = mpsc::channel(1);
+    let files = getrlimit(Resource::Nofile).current.unwrap_or(MAX_OPEN_FILES);
+    let limit =
+        files.saturating_sub(RESERVED_FILES).clamp(CONNECTION_LIMIT_RANGE.0, CONNECTION_LIMIT_RANGE.1);
+    let permits = Arc::new(Semaphore::new(usize::try_from(limit).unwrap_or(Semaphore::MAX_PERMITS)));
+    let (accepted, stream) = mpsc::channel(1);
     tokio::spawn(async move {
         tokio::select! {
-            () = taken.closed() => (),
-            () = take(&listener, &reception, room, &taken) => (),
-            () = take_local(local, &reception, &taken) => (),
+            () = accepted.closed() => (),
+            () = accept_tcp(&listener, &reception, permits, &accepted) => (),
+            () = accept_local(local, &reception, &accepted) => (),
         }
     });
     ReceiverStream::new(stream)
 }
 
-type Taken = mpsc::Sender<io::Result<Connection>>;
+type ConnectionSender = mpsc::Sender<io::Result<Connection>>;
 
-async fn take(listener: &TcpListener, reception: &Reception, room: Arc<Semaphore>, taken: &Taken) {
-    let mut told = false;
+async fn accept_tcp(
+    listener: &TcpListener,
+    reception: &Reception,
+    permits: Arc<Semaphore>,
+    accepted: &ConnectionSender,
+) {
+    let mut has_warned = false;
     loop {
-        if room.available_permits() == 0 && !std::mem::replace(&mut told, true) {
-            warn!("as many connections are open as this agent takes; others wait until one of them ends");
+        if permits.available_permits() == 0 && !std::mem::replace(&mut has_warned, true) {
+            warn!("the connection limit is reached; new connections wait until one closes");
         }
-        let Ok(room) = room.clone().acquire_owned().await else { return };
+        let Ok(permit) = permits.clone().acquire_owned().await else { return };
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                // Without a pause, one that stays would take all the time there is.
-                warn!(%error, "take a connection");
-                sleep(PAUSE).await;
+                // Without a pause, a persistent error would cause a busy loop.
+                warn!(%error, "cannot accept a connection");
+                sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
-        // One that is gone already is told by its first use.
+        // If the connection is already closed, its first use reports that.
         let _ = stream.set_nodelay(true);
-        // A handshake waits for its other end, and nobody else waits for that.
-        let (reception, taken) = (reception.clone(), taken.clone());
+        // A handshake waits for the remote end, and must not block other connections.
+        let (reception, accepted) = (reception.clone(), accepted.clone());
         tokio::spawn(async move {
-            if let Some(connection) = reception.receive(stream, room).await {
-                let _ = taken.send(Ok(connection)).await;
+            if let Some(connection) = reception.receive(stream, permit).await {
+                let _ = accepted.send(Ok(connection)).await;
             }
         });
     }
 }
 
-/// Room of its own: whoever looks after a host gets in while the network takes all there is.
-async fn take_local(listener: Option<UnixListener>, reception: &Reception, taken: &Taken) {
+/// The Unix socket has its own limit, so that the host's administrator can connect while TCP connections are exhausted.
+async fn accept_local(listener: Option<UnixListener>, reception: &Reception, accepted: &ConnectionSender) {
     let Some(listener) = listener else { return std::future::pending().await };
-    let room = Arc::new(Semaphore::new(LOCAL));
+    let permits = Arc::new(Semaphore::new(MAX_LOCAL_CONNECTIONS));
     loop {
-        let Ok(room) = room.clone().acquire_owned().await else { return };
+        let Ok(permit) = permits.clone().acquire_owned().await else { return };
         match listener.accept().await {
             Ok((stream, _)) => {
-                let _ = taken.send(Ok(reception.receive_local(stream, room))).await;
+                let _ = accepted.send(Ok(reception.receive_local(stream, permit))).await;
             }
             Err(error) => {
-                warn!(%error, "take a connection of this host");
-                sleep(PAUSE).await;
+                warn!(%error, "cannot accept a connection on the Unix socket");
+                sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }

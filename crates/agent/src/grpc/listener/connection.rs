@@ -1,4 +1,4 @@
-//! One connection from another end, from its first byte on.
+//! An incoming connection: its handshake, its authentication and its I/O.
 
 use std::{
     io,
@@ -21,7 +21,7 @@ use tokio_util::either::Either;
 use tonic::transport::server::{Connected, TcpConnectInfo};
 use tracing::{debug, info};
 
-use super::handshake_limits::{HandshakeLimits, Place};
+use super::handshake_limits::{HandshakeLimits, Permit};
 use crate::grpc::auth::{
     audit::Subject,
     principal::{Presented, Principal, RemoteEnd},
@@ -29,112 +29,117 @@ use crate::grpc::auth::{
 use crate::{cluster::peers::Peers, leader::Leadership};
 use host::checks;
 
-/// How long somebody is listened to who has not shown who it is: long enough to be told so.
-const STRANGER: Duration = Duration::from_secs(5);
+/// How long an unauthenticated connection stays open: long enough to deliver the refusal.
+const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How connections are received.
+/// Performs the handshake of incoming connections and authenticates them.
 #[derive(Clone)]
 pub(crate) struct Reception {
-    /// Who this agent is, and whom it trusts; without them it speaks plaintext with everybody.
+    /// This agent's identity and trust roots. Without them, all connections are plaintext.
     pub(crate) credentials: Option<Credentials>,
-    /// Who may do what, and whether hosts of the fleet may still speak plaintext.
+    /// Supplies the roles, and whether fleet hosts may still use plaintext.
     pub(crate) configuration: Configuration,
     /// The addresses of the fleet.
     pub(crate) peers: Peers,
-    /// Room for everybody else.
+    /// Limits the connections that are not authenticated.
     pub(crate) strangers: HandshakeLimits,
-    /// Is told of expired certificates.
+    /// Receives reports of expired certificates.
     pub(crate) leadership: Leadership,
 }
 
 impl Reception {
-    /// Takes a connection up to where it can be answered; none that breaks before, or that there is no room for.
-    pub(crate) async fn receive(&self, stream: TcpStream, room: OwnedSemaphorePermit) -> Option<Connection> {
+    /// Prepares a TCP connection for serving. Returns `None` if the handshake fails or the handshake limit is reached.
+    pub(crate) async fn receive(
+        &self,
+        stream: TcpStream,
+        permit: OwnedSemaphorePermit,
+    ) -> Option<Connection> {
         let tcp = stream.connect_info();
         if self.credentials.is_none()
             && self.configuration.settings().access.all_local_accounts != Some(false)
         {
             let end = RemoteEnd { tcp, presented: Presented::AnyAccount(self.configuration.clone()) };
-            return Some(Connection::of(Either::Left(Wire::Plain(stream)), end, room));
+            return Some(Connection::new(Either::Left(Wire::Plain(stream)), end, permit));
         }
         let address = stream.peer_addr().ok()?.ip().to_canonical();
-        let is_known = self.peers.has(address);
-        let place = self.strangers.enter(address, is_known)?;
+        let is_fleet_address = self.peers.has(address);
+        let handshake_permit = self.strangers.acquire(address, is_fleet_address)?;
         let (wire, presented) = match &self.credentials {
-            Some(credentials) => self.shake_hands(stream, credentials, is_known).await?,
-            None => by_account(stream).await?,
+            Some(credentials) => self.handshake(stream, credentials, is_fleet_address).await?,
+            None => authenticate_account(stream).await?,
         };
-        let why = if let Principal::Stranger(why) = presented.who() { Some(why) } else { None };
-        if let Some(why) = why.as_ref().filter(|_| self.strangers.is_worth_a_line()) {
-            info!(%address, %why, "refuse a caller");
+        let why = if let Principal::Unauthenticated(why) = presented.principal() { Some(why) } else { None };
+        if let Some(why) = why.as_ref().filter(|_| self.strangers.should_log()) {
+            info!(%address, %why, "refused an unauthenticated caller");
             let subject =
                 Subject { caller: Caller::at(address), identity: String::new(), key: presented.key() };
-            subject.note("Connect", None, None, &format!("refused: {why}"));
+            subject.write_line("Connect", None, None, &format!("refused: {why}"));
         }
-        let ends = why.is_some().then(|| Box::pin(sleep(STRANGER)));
-        let place = Some(place).filter(|_| why.is_some());
-        let connection = Connection::of(Either::Left(wire), RemoteEnd { tcp, presented }, room);
-        Some(Connection { ends, _place: place, ..connection })
+        let deadline = why.is_some().then(|| Box::pin(sleep(UNAUTHENTICATED_TIMEOUT)));
+        let handshake_permit = Some(handshake_permit).filter(|_| why.is_some());
+        let connection = Connection::new(Either::Left(wire), RemoteEnd { tcp, presented }, permit);
+        Some(Connection { deadline, _handshake_permit: handshake_permit, ..connection })
     }
 
-    async fn shake_hands(
+    async fn handshake(
         &self,
         stream: TcpStream,
         credentials: &Credentials,
-        is_known: bool,
+        is_fleet_address: bool,
     ) -> Option<(Wire, Presented)> {
         let address = stream.peer_addr().ok()?;
         let accepted = tls::accept(stream, credentials).await;
         let (wire, shown) =
-            accepted.inspect_err(|error| debug!(%address, %error, "a handshake failed")).ok()?;
+            accepted.inspect_err(|error| debug!(%address, %error, "TLS handshake failed")).ok()?;
         if let Some((host, expiry)) = shown.as_ref().and_then(tls::Shown::expired_host) {
             self.leadership.note_expired(host, expiry);
         }
         let presented = match shown {
             Some(shown) => Presented::Certificate(Arc::new(shown), self.configuration.clone()),
-            None if self.configuration.settings().transport.insecure && is_known => {
+            None if self.configuration.settings().transport.insecure && is_fleet_address => {
                 Presented::Address(credentials.clone())
             }
-            None => Presented::TooLittle,
+            None => Presented::Insufficient,
         };
         Some((wire, presented))
     }
 
-    /// Takes a connection of somebody on this host who can open the agent's socket.
-    pub(crate) fn receive_local(&self, stream: UnixStream, room: OwnedSemaphorePermit) -> Connection {
+    /// Prepares a connection on the agent's Unix socket for serving.
+    pub(crate) fn receive_local(&self, stream: UnixStream, permit: OwnedSemaphorePermit) -> Connection {
         let presented = if self.credentials.is_some() { Presented::Root } else { Presented::Nothing };
         let tcp = TcpConnectInfo { local_addr: None, remote_addr: None };
-        Connection::of(Either::Right(stream), RemoteEnd { tcp, presented }, room)
+        Connection::new(Either::Right(stream), RemoteEnd { tcp, presented }, permit)
     }
 }
 
-/// Judges a connection on loopback by the account that owns its other end.
-async fn by_account(stream: TcpStream) -> Option<(Wire, Presented)> {
+/// Authenticates a loopback connection by the account that owns its remote end.
+async fn authenticate_account(stream: TcpStream) -> Option<(Wire, Presented)> {
     let (theirs, ours) = (stream.peer_addr().ok()?, stream.local_addr().ok()?);
     let uid = tokio::task::spawn_blocking(move || checks::owner_of(theirs, ours)).await.ok()?;
     let is_admin = uid.is_some_and(|uid| uid == 0 || uid == rustix::process::geteuid().as_raw());
     Some((Wire::Plain(stream), if is_admin { Presented::Nothing } else { Presented::OtherAccount }))
 }
 
-/// A connection, with its place among those that may be open.
+/// An open connection, with the permits that count it against the limits.
 pub(crate) struct Connection {
     wire: Either<Wire, UnixStream>,
     end: RemoteEnd,
-    /// When it is cut.
-    ends: Option<Pin<Box<Sleep>>>,
-    _place: Option<Place>,
-    _room: OwnedSemaphorePermit,
+    /// The deadline at which an unauthenticated connection is closed.
+    deadline: Option<Pin<Box<Sleep>>>,
+    _handshake_permit: Option<Permit>,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Connection {
-    fn of(wire: Either<Wire, UnixStream>, end: RemoteEnd, room: OwnedSemaphorePermit) -> Self {
-        Self { wire, end, ends: None, _place: None, _room: room }
+    fn new(wire: Either<Wire, UnixStream>, end: RemoteEnd, permit: OwnedSemaphorePermit) -> Self {
+        Self { wire, end, deadline: None, _handshake_permit: None, _permit: permit }
     }
 
-    /// Whoever does not read what it is told must not be able to stay for that.
-    fn check_time(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        let is_over = self.ends.as_mut().is_some_and(|ends| ends.as_mut().poll(context).is_ready());
-        if is_over { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) }
+    /// Also checked on writes, so that a client cannot keep the connection open by not reading.
+    fn check_deadline(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        let is_expired =
+            self.deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(context).is_ready());
+        if is_expired { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) }
     }
 }
 
@@ -152,9 +157,11 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.check_time(context)?;
-        // A key or certificate that has ended takes its streams with it. Its owner comes back, and proves another one or is told why not.
-        if self.ends.is_none() && matches!(self.end.presented.who(), Principal::Stranger(_)) {
+        self.check_deadline(context)?;
+        // An expired key or certificate closes its streams. The client reconnects, and either proves another key or
+        // learns why it is refused.
+        if self.deadline.is_none() && matches!(self.end.presented.principal(), Principal::Unauthenticated(_))
+        {
             return Poll::Ready(Err(io::ErrorKind::PermissionDenied.into()));
         }
         Pin::new(&mut self.wire).poll_read(context, buffer)
@@ -167,12 +174,12 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         buffer: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.check_time(context)?;
+        self.check_deadline(context)?;
         Pin::new(&mut self.wire).poll_write(context, buffer)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.check_time(context)?;
+        self.check_deadline(context)?;
         Pin::new(&mut self.wire).poll_flush(context)
     }
 
@@ -185,7 +192,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         buffers: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.check_time(context)?;
+        self.check_deadline(context)?;
         Pin::new(&mut self.wire).poll_write_vectored(context, buffers)
     }
 

@@ -1,4 +1,4 @@
-//! How many connections those may have who have not shown who they are: too few to keep anybody else waiting.
+//! Limits unauthenticated connections, so that they cannot crowd out other callers.
 
 use std::{
     collections::HashMap,
@@ -7,76 +7,76 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// For all of them together.
-const ALL: usize = 1024;
-/// For one address.
-const EACH: usize = 64;
-/// For one address of the fleet, beside all others.
-const HOST: usize = 4096;
-/// Time between two lines in the log about refused callers: who writes them should not be a stranger.
-const LINE: Duration = Duration::from_secs(1);
+/// The limit for all addresses outside the fleet together.
+const MAX_TOTAL: usize = 1024;
+/// The limit for one address outside the fleet.
+const MAX_PER_ADDRESS: usize = 64;
+/// The limit for one fleet address, which does not count towards [`MAX_TOTAL`].
+const MAX_PER_FLEET_ADDRESS: usize = 4096;
+/// The minimum time between log lines about refused callers, so that they cannot flood the log.
+const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Room for those who have not shown who they are. Clones share it.
+/// Counts unauthenticated connections. Clones share the counts.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct HandshakeLimits {
-    /// By whether it is an address of the fleet.
-    inside: Arc<Mutex<HashMap<(bool, IpAddr), usize>>>,
-    told: Arc<Mutex<Option<Instant>>>,
+    /// Keyed by whether the address belongs to the fleet, and by the address.
+    counts: Arc<Mutex<HashMap<(bool, IpAddr), usize>>>,
+    last_logged: Arc<Mutex<Option<Instant>>>,
 }
 
-/// A place among them. It is free again when this is dropped.
+/// Counts one connection until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Place {
-    of: HandshakeLimits,
-    at: (bool, IpAddr),
+pub(crate) struct Permit {
+    limits: HandshakeLimits,
+    key: (bool, IpAddr),
 }
 
 impl HandshakeLimits {
-    /// A place for somebody at this address, if there is one left. Hosts of the fleet have places of their own.
-    pub(crate) fn enter(&self, address: IpAddr, is_host: bool) -> Option<Place> {
-        // A program on this host can call from millions of addresses.
-        let is_here = address.is_loopback() && !is_host;
-        let at @ (is_host, _) =
-            if is_here { (true, Ipv4Addr::LOCALHOST.into()) } else { (is_host, network(address)) };
-        let mut inside = self.inside.lock().unwrap_or_else(PoisonError::into_inner);
-        let strangers =
-            inside.iter().filter(|((is_host, _), _)| !is_host).map(|(_, count)| count).sum::<usize>();
-        if !is_host && ALL <= strangers {
+    /// Returns a permit for this address, unless a limit is reached. Fleet hosts have reserved capacity.
+    pub(crate) fn acquire(&self, address: IpAddr, is_host: bool) -> Option<Permit> {
+        // A local program can connect from millions of loopback addresses, so they share one count.
+        let is_local = address.is_loopback() && !is_host;
+        let key @ (is_host, _) =
+            if is_local { (true, Ipv4Addr::LOCALHOST.into()) } else { (is_host, network(address)) };
+        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let outside_fleet =
+            counts.iter().filter(|((is_host, _), _)| !is_host).map(|(_, count)| count).sum::<usize>();
+        if !is_host && MAX_TOTAL <= outside_fleet {
             return None;
         }
-        let own = inside.entry(at).or_default();
-        let most = if is_host { HOST } else { EACH };
-        if most <= *own {
+        let count = counts.entry(key).or_default();
+        let limit = if is_host { MAX_PER_FLEET_ADDRESS } else { MAX_PER_ADDRESS };
+        if limit <= *count {
             return None;
         }
-        *own += 1;
-        Some(Place { of: self.clone(), at })
+        *count += 1;
+        Some(Permit { limits: self.clone(), key })
     }
 
-    /// Whether it is time for another line in the log.
-    pub(crate) fn is_worth_a_line(&self) -> bool {
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_time = told.is_none_or(|last| LINE <= last.elapsed());
-        if is_time {
-            *told = Some(Instant::now());
+    /// Rate-limits the log lines about refused callers.
+    pub(crate) fn should_log(&self) -> bool {
+        let mut last_logged = self.last_logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_due = last_logged.is_none_or(|last| LOG_INTERVAL <= last.elapsed());
+        if is_due {
+            *last_logged = Some(Instant::now());
         }
-        is_time
+        is_due
     }
 }
 
-impl Drop for Place {
+impl Drop for Permit {
     fn drop(&mut self) {
-        let mut inside = self.of.inside.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(own) = inside.get_mut(&self.at) {
-            *own -= 1;
-            if *own == 0 {
-                inside.remove(&self.at);
+        let mut counts = self.limits.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(count) = counts.get_mut(&self.key) {
+            *count -= 1;
+            if *count == 0 {
+                counts.remove(&self.key);
             }
         }
     }
 }
 
-/// Whoever has one address of IPv6 has the 2^64 beside it as well.
+/// Groups IPv6 addresses by /64, because the owner of one address controls the whole prefix.
 fn network(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
@@ -89,37 +89,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_has_its_share_and_gives_it_back() {
-        let strangers = HandshakeLimits::default();
-        let [one, beside, other] =
+    fn each_address_is_limited_and_dropped_permits_are_freed() {
+        let limits = HandshakeLimits::default();
+        let [one, neighbour, other] =
             ["2001:db8::1", "2001:db8::2", "10.0.0.9"].map(|text| text.parse().unwrap());
-        let mut places: Vec<_> = (0..EACH).map(|_| strangers.enter(one, false).unwrap()).collect();
-        assert!(strangers.enter(beside, false).is_none(), "its neighbour is the same one");
-        assert!(strangers.enter(other, false).is_some());
-        places.pop();
-        assert!(strangers.enter(beside, false).is_some());
-        drop(places);
-        assert!(strangers.inside.lock().unwrap().is_empty());
+        let mut permits: Vec<_> = (0..MAX_PER_ADDRESS).map(|_| limits.acquire(one, false).unwrap()).collect();
+        assert!(limits.acquire(neighbour, false).is_none(), "addresses in one /64 share a limit");
+        assert!(limits.acquire(other, false).is_some());
+        permits.pop();
+        assert!(limits.acquire(neighbour, false).is_some());
+        drop(permits);
+        assert!(limits.counts.lock().unwrap().is_empty());
     }
 
     #[test]
-    fn programs_on_this_host_have_one_share_and_take_no_place_of_others() {
-        let strangers = HandshakeLimits::default();
-        let here = (0x7f00_0002..).take(HOST + 1).map(Ipv4Addr::from_bits);
-        let places: Vec<_> = here.filter_map(|address| strangers.enter(address.into(), false)).collect();
-        assert_eq!(places.len(), HOST);
-        assert!(strangers.enter("10.9.9.9".parse().unwrap(), false).is_some());
+    fn loopback_addresses_share_one_separate_limit() {
+        let limits = HandshakeLimits::default();
+        let local = (0x7f00_0002..).take(MAX_PER_FLEET_ADDRESS + 1).map(Ipv4Addr::from_bits);
+        let permits: Vec<_> = local.filter_map(|address| limits.acquire(address.into(), false)).collect();
+        assert_eq!(permits.len(), MAX_PER_FLEET_ADDRESS);
+        assert!(limits.acquire("10.9.9.9".parse().unwrap(), false).is_some());
     }
 
     #[test]
-    fn all_together_have_an_end_too() {
-        let strangers = HandshakeLimits::default();
-        let address = |number: usize| IpAddr::from([10, 0, 0, u8::try_from(number / EACH).unwrap()]);
-        let places: Vec<_> =
-            (0..ALL).map(|number| strangers.enter(address(number), false).unwrap()).collect();
+    fn the_total_is_limited_except_for_fleet_hosts() {
+        let limits = HandshakeLimits::default();
+        let address =
+            |number: usize| IpAddr::from([10, 0, 0, u8::try_from(number / MAX_PER_ADDRESS).unwrap()]);
+        let permits: Vec<_> =
+            (0..MAX_TOTAL).map(|number| limits.acquire(address(number), false).unwrap()).collect();
         let other = "10.9.9.9".parse().unwrap();
-        assert!(strangers.enter(other, false).is_none());
-        assert!(strangers.enter(other, true).is_some(), "a host has its own");
-        drop(places);
+        assert!(limits.acquire(other, false).is_none());
+        assert!(limits.acquire(other, true).is_some(), "fleet hosts have reserved capacity");
+        drop(permits);
     }
 }

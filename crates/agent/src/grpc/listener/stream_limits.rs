@@ -1,18 +1,18 @@
-//! Room for so many streams and no more: each takes memory, and whoever asks for one too many is sent to another agent.
+//! Limits the number of open streams, because each takes memory. A caller over the limit is referred to another agent.
 
 use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
-/// Watches and streams of events that an agent has open at once, those that it passes on to another one among them.
-const WATCHERS: usize = 2048;
-/// Callers that an agent puts output together for at once.
-const CALLERS: usize = 32;
-/// Agents that read this host's output at once.
-const READERS: usize = 256;
+/// The limit of open watches and event streams, including forwarded ones.
+const MAX_WATCHERS: usize = 2048;
+/// The limit of log streams that merge the output of all hosts.
+const MAX_LOG_CALLERS: usize = 32;
+/// The limit of agents that read this host's output at once.
+const MAX_LOG_READERS: usize = 256;
 
-/// Room for so many streams and no more. Clones share it.
+/// The permits for each kind of stream. Clones share them.
 #[derive(Debug, Clone)]
 pub(crate) struct StreamLimits {
     watchers: Arc<Semaphore>,
@@ -20,51 +20,46 @@ pub(crate) struct StreamLimits {
     readers: Arc<Semaphore>,
 }
 
-/// A place among those that there are, for as long as it is kept.
+/// Counts one stream until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Place(
-    #[expect(dead_code, reason = "it is kept, and given back when it is dropped")] OwnedSemaphorePermit,
+pub(crate) struct Permit(
+    #[expect(dead_code, reason = "held only to be released on drop")] OwnedSemaphorePermit,
 );
 
 impl Default for StreamLimits {
     fn default() -> Self {
-        let of = |places| Arc::new(Semaphore::new(places));
-        Self { watchers: of(WATCHERS), callers: of(CALLERS), readers: of(READERS) }
+        let semaphore = |permits| Arc::new(Semaphore::new(permits));
+        Self {
+            watchers: semaphore(MAX_WATCHERS),
+            callers: semaphore(MAX_LOG_CALLERS),
+            readers: semaphore(MAX_LOG_READERS),
+        }
     }
 }
 
 impl StreamLimits {
-    /// A place for somebody who watches a rollout or follows events.
-    ///
-    /// # Errors
-    /// There is none.
-    pub(crate) fn watcher(&self) -> Result<Place, Status> {
-        take(&self.watchers, WATCHERS, "watches and streams of events")
+    /// A permit to watch a rollout or follow events.
+    pub(crate) fn watcher(&self) -> Result<Permit, Status> {
+        acquire(&self.watchers, MAX_WATCHERS, "watches and event streams")
     }
 
-    /// A place for a caller who is shown the output of all hosts.
-    ///
-    /// # Errors
-    /// There is none.
-    pub(crate) fn caller(&self) -> Result<Place, Status> {
-        take(&self.callers, CALLERS, "streams of logs")
+    /// A permit to stream the output of all hosts to a client.
+    pub(crate) fn caller(&self) -> Result<Permit, Status> {
+        acquire(&self.callers, MAX_LOG_CALLERS, "log streams")
     }
 
-    /// A place for an agent that reads this host's output.
-    ///
-    /// # Errors
-    /// There is none.
-    pub(crate) fn reader(&self) -> Result<Place, Status> {
-        take(&self.readers, READERS, "streams of this host's output")
+    /// A permit to stream this host's output to another agent.
+    pub(crate) fn reader(&self) -> Result<Permit, Status> {
+        acquire(&self.readers, MAX_LOG_READERS, "streams of this host's output")
     }
 }
 
-fn take(places: &Arc<Semaphore>, most: usize, what: &str) -> Result<Place, Status> {
+fn acquire(permits: &Arc<Semaphore>, limit: usize, kind: &str) -> Result<Permit, Status> {
     let text = || {
-        format!("{most} {what} are open at this agent, and it opens no more; ask another agent, or end some")
+        format!("{limit} {kind} are open on this agent, which is the limit; use another agent, or close some")
     };
-    let place = places.clone().try_acquire_owned();
-    place.map(Place).map_err(|_| Status::resource_exhausted(text()))
+    let permit = permits.clone().try_acquire_owned();
+    permit.map(Permit).map_err(|_| Status::resource_exhausted(text()))
 }
 
 #[cfg(test)]
@@ -74,16 +69,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_asks_for_one_too_many_is_sent_to_another_agent() {
+    fn a_caller_over_the_limit_is_referred_to_another_agent() {
         let stream_limits = StreamLimits::default();
-        let mut taken: Vec<Place> = (0..WATCHERS).map(|_| stream_limits.watcher().unwrap()).collect();
+        let mut permits: Vec<Permit> = (0..MAX_WATCHERS).map(|_| stream_limits.watcher().unwrap()).collect();
         let refused = stream_limits.clone().watcher().unwrap_err();
         assert_eq!(refused.code(), Code::ResourceExhausted);
         assert!(
-            refused.message().starts_with("2048 watches") && refused.message().contains("ask another agent")
+            refused.message().starts_with("2048 watches") && refused.message().contains("use another agent")
         );
-        assert!(stream_limits.caller().is_ok(), "logs have places of their own");
-        taken.pop();
-        assert!(stream_limits.watcher().is_ok(), "the place of a stream that has ended is free");
+        assert!(stream_limits.caller().is_ok(), "log streams have a separate limit");
+        permits.pop();
+        assert!(stream_limits.watcher().is_ok(), "a closed stream frees its permit");
     }
 }

@@ -1,32 +1,35 @@
-//! The calls about bans. They are enforced where a caller is identified: in `who`, `warrants` and the crate `tls`.
+//! The calls for managing bans. Bans are enforced where callers are identified: in `auth::principal`,
+//! `auth::signed_calls` and the `tls` crate.
 
 use api::{Call, Stale, refusal, v1};
 use model::fleet::{Ban, Banned, Fleet};
 use tonic::Status;
 
 use super::{
-    dispatch::{Asked, Dispatcher},
+    dispatch::{Dispatcher, Incoming},
     routing::Client,
 };
 
 impl Dispatcher {
-    /// Refuses a ban that plaintext would get around.
+    /// Refuses a ban that a plaintext connection could bypass.
     pub(crate) async fn check_enforceable(&self, ban: &Ban) -> Result<(), Status> {
         let refused = |why: String, next| {
             Err(refusal::rejected(format!("the ban would have no effect: {why}"), Some(next)))
         };
         let Some(trust) = &self.context().trust else {
             return refused(
-                "without TLS, agents do not know who calls".into(),
+                "without TLS, agents cannot identify callers".into(),
                 "set transport.tls on all hosts",
             );
         };
-        let plaintext =
-            self.ask_status(self.own(Call::Status, v1::StatusRequest::default())).await?.plaintext;
+        let plaintext = self
+            .query_status(self.internal_call(Call::Status, v1::StatusRequest::default()))
+            .await?
+            .plaintext;
         if !plaintext.is_empty() {
             return refused(
-                format!("{} let anyone in without TLS", plaintext.join(", ")),
-                "set transport.tls there",
+                format!("callers can connect to {} without TLS", plaintext.join(", ")),
+                "set transport.tls on those hosts",
             );
         }
         if matches!(ban, Ban::Host(_))
@@ -34,19 +37,19 @@ impl Dispatcher {
             && !trust.credentials.is_tls_only()
         {
             return refused(
-                "agents still take plaintext from hosts".into(),
+                "agents still accept plaintext from hosts".into(),
                 "run `deployinator cluster require-tls` first",
             );
         }
         Ok(())
     }
 
-    pub(crate) async fn ask_bans(
+    pub(crate) async fn query_bans(
         &self,
-        asked: Asked<v1::ListBansRequest>,
+        incoming: Incoming<v1::ListBansRequest>,
     ) -> Result<v1::ListBansResponse, Status> {
-        let pass = async |mut agent: Client, request| Ok(agent.list_bans(request).await?.into_inner());
-        self.answer(&asked, pass, async |membership, source| {
+        let forward = async |mut agent: Client, request| Ok(agent.list_bans(request).await?.into_inner());
+        self.route(&incoming, forward, async |membership, source| {
             let fleet = membership.link.node().state().borrow().clone();
             let (stale, stale_reason, missing) = Stale::fields(source.into_parts().1);
             let bans =

@@ -1,9 +1,10 @@
-//! The one door: every call of people and tools comes in here, and [`api::Call`] says what holds for it.
+//! The entry point of every public API call. [`api::Call`] defines the rules for each call.
 //!
-//! The door notes who asks, sees to it that a reason is there where one is owed, has the fleet do what was asked, and says in one way that it may
-//! still be done. Questions are answered here or passed on: see `route`. What is behind the door only knows its own answer.
+//! The [`Dispatcher`] records the caller, checks that a reason is given where one is required, proposes changes, and
+//! reports an unknown outcome in one uniform way. Queries are answered locally or forwarded: see [`super::routing`].
+//! Handlers only compute their own response.
 //!
-//! Absent on purpose: who is at the other end of a connection. `who` finds that out.
+//! Connections are authenticated earlier, in [`crate::grpc::auth::principal`].
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,7 +15,7 @@ use api::{
 };
 use model::{
     Revision, Role,
-    fleet::{Act, Caller, Operator, Refusal, Reply, Request as Wanted},
+    fleet::{Act, Caller, Operator, Refusal, Reply, Request as FleetRequest},
     key::KeyId,
 };
 use tonic::{Request, Response, Status};
@@ -33,43 +34,53 @@ use crate::{
     context::{Context, Membership},
 };
 
-/// Longest wait for a proposal: within five seconds the caller knows that there is no quorum.
-const PROPOSAL: Duration = Duration::from_millis(3500);
+/// Short enough that the caller learns within five seconds that there is no quorum.
+const PROPOSAL_TIMEOUT: Duration = Duration::from_millis(3500);
 
-/// The door of this agent. Clones are the same one.
+/// Authorises, audits and dispatches public API calls. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Dispatcher {
     backend: Backend,
     pub(crate) fetches: RecentFetches,
 }
 
-/// A call that was let in.
+/// An incoming call: its message, and everything known about its caller.
 #[derive(Debug, Clone)]
-pub(crate) struct Asked<M> {
+pub(crate) struct Incoming<M> {
     pub(crate) call: Call,
     pub(crate) caller: Caller,
-    pub(crate) who: Principal,
+    pub(crate) principal: Principal,
     pub(crate) key: Option<KeyId>,
-    /// What another agent is shown, where the caller has signed the call.
+    /// The caller's signature, if any, to present to other agents.
     pub(crate) warrant: Option<Warrant>,
-    /// What the caller has signed, if it is known by that and not by its connection.
+    /// The signed call, if the caller was identified by its signature rather than by its connection.
     pub(crate) signed: Option<Signed>,
-    pub(crate) passed: Forwarded,
+    pub(crate) forwarded: Forwarded,
     pub(crate) audit: Audit,
     pub(crate) message: M,
 }
 
-impl<M> Asked<M> {
-    /// Reads the message. What is read keeps who made the call.
-    pub(crate) fn read<T, E>(self, read: impl FnOnce(M) -> Result<T, E>) -> Result<Asked<T>, E> {
-        let Self { call, caller, who, key, warrant, signed, passed, audit, message } = self;
-        Ok(Asked { call, caller, who, key, warrant, signed, passed, audit, message: read(message)? })
+impl<M> Incoming<M> {
+    /// Converts the message, and keeps the caller's details.
+    pub(crate) fn try_map<T, E>(self, convert: impl FnOnce(M) -> Result<T, E>) -> Result<Incoming<T>, E> {
+        let Self { call, caller, principal, key, warrant, signed, forwarded, audit, message } = self;
+        Ok(Incoming {
+            call,
+            caller,
+            principal,
+            key,
+            warrant,
+            signed,
+            forwarded,
+            audit,
+            message: convert(message)?,
+        })
     }
 
-    /// The same call with what became of its message.
-    pub(crate) fn with<T>(self, message: T) -> Asked<T> {
-        let Ok(asked) = self.read(|_| Ok::<_, std::convert::Infallible>(message));
-        asked
+    /// Replaces the message.
+    pub(crate) fn with<T>(self, message: T) -> Incoming<T> {
+        let Ok(incoming) = self.try_map(|_| Ok::<_, std::convert::Infallible>(message));
+        incoming
     }
 
     /// Refuses a request that the forwarding agent has altered.
@@ -77,27 +88,27 @@ impl<M> Asked<M> {
         if self.signed.as_ref().is_none_or(is_signed) {
             return Ok(());
         }
-        Err(refusal::refused(&Refusal::NotAllowed("the caller has signed another request".into())))
+        Err(refusal::refused(&Refusal::NotAllowed("the caller signed a different request".into())))
     }
 
-    /// Hides tokens in an answer, unless it goes to another agent, which may need the whole address.
+    /// Redacts tokens in a response, unless it goes to another agent, which may need the full URL.
     pub(crate) fn redactor<R: Texts>(&self) -> impl Fn(R) -> R + use<M, R> {
-        let is_for_agent = self.passed != Forwarded::Not
-            && matches!(self.who, Principal::Host(_) | Principal::Plaintext | Principal::Anyone);
-        move |mut answer| {
+        let is_for_agent = self.forwarded != Forwarded::Not
+            && matches!(self.principal, Principal::Host(_) | Principal::Plaintext | Principal::Anyone);
+        move |mut response| {
             if !is_for_agent {
-                answer.redact();
+                response.redact();
             }
-            answer
+            response
         }
     }
 
-    /// Whether the caller's role is for some services only.
+    /// Whether the caller's role is limited to certain services.
     pub(crate) fn is_limited(&self) -> bool {
-        matches!(&self.who, Principal::Person(person) if !person.services.is_empty())
+        matches!(&self.principal, Principal::Person(person) if !person.services.is_empty())
     }
 
-    /// Who asks, for the record, and why.
+    /// Checks the reason, and adds the authenticated caller for the record.
     pub(crate) fn by(&self, by: Operator) -> Result<Operator, Status> {
         self.check_reason(&by.reason)?;
         Ok(Operator { caller: Some(Box::new(self.caller.clone())), ..by })
@@ -112,7 +123,6 @@ impl<M> Asked<M> {
 }
 
 impl Dispatcher {
-    /// Of this agent.
     pub(crate) fn new(backend: Backend) -> Self {
         Self { backend, fetches: RecentFetches::default() }
     }
@@ -125,48 +135,49 @@ impl Dispatcher {
         self.backend.handle.context()
     }
 
-    /// What an agent has once it is in a cluster.
+    /// Fails until this agent is in a cluster.
     pub(crate) fn membership(&self) -> Result<Arc<Membership>, Status> {
         self.backend.handle.get().ok_or_else(|| refusals::not_formed(&self.backend.forming.borrow()))
     }
 
-    /// Answers a call that is about no one service, if its caller may make it.
+    /// Like [`Self::handle_for`], for a call that is not specific to a service.
     pub(crate) async fn handle<M, R, F: Future<Output = Result<R, Status>>>(
         &self,
         call: Call,
         request: Request<M>,
-        answer: impl FnOnce(Asked<M>) -> F,
+        handler: impl FnOnce(Incoming<M>) -> F,
     ) -> Result<Response<R>, Status> {
-        self.handle_for(call, request, |_| None, answer).await
+        self.handle_for(call, request, |_| None, handler).await
     }
 
-    /// Answers a call, if its caller may make it about the service that it names, and writes its audit line.
+    /// Authorises a call for the service that it names, runs its handler, and writes its audit line.
     pub(crate) async fn handle_for<M, R, F: Future<Output = Result<R, Status>>>(
         &self,
         call: Call,
         request: Request<M>,
         service: fn(&M) -> Option<&str>,
-        answer: impl FnOnce(Asked<M>) -> F,
+        handler: impl FnOnce(Incoming<M>) -> F,
     ) -> Result<Response<R>, Status> {
-        let (asked, proven) = self.identify(call, request);
-        let audit = asked.audit.clone();
-        let answered = match proven.and_then(|()| check_role(&asked, service(&asked.message))) {
-            Ok(()) => answer(asked).await,
+        let (incoming, proven) = self.identify(call, request);
+        let audit = incoming.audit.clone();
+        let result = match proven.and_then(|()| check_role(&incoming, service(&incoming.message))) {
+            Ok(()) => handler(incoming).await,
             Err(refusal) => Err(refusal),
         };
-        audit.end(None, &answered);
-        answered.map(Response::new)
+        audit.finish(None, &result);
+        result.map(Response::new)
     }
 
-    /// Finds out whose call it is. A forwarded call that needs more than a viewer fails unless its caller has signed it.
-    fn identify<M>(&self, call: Call, request: Request<M>) -> (Asked<M>, Result<(), Status>) {
-        let (mut who, passed, rules) = (Principal::of(&request), Forwarded::of(&request), call.rules());
+    /// Identifies the caller. A forwarded call that needs more than the viewer role fails unless its caller signed it.
+    fn identify<M>(&self, call: Call, request: Request<M>) -> (Incoming<M>, Result<(), Status>) {
+        let (mut principal, forwarded, rules) =
+            (Principal::of(&request), Forwarded::of(&request), call.rules());
         let mut subject =
             recorded_caller::of(request.extensions(), Some(&self.context().settings.agent.host));
         let (mut warrant, mut signed, mut proven) = (warrant::of(request.metadata()), None, Ok(()));
-        let is_forwarded = passed != Forwarded::Not
+        let is_forwarded = forwarded != Forwarded::Not
             && call.is_forwarded()
-            && matches!(who, Principal::Host(_) | Principal::Plaintext);
+            && matches!(principal, Principal::Host(_) | Principal::Plaintext);
         if is_forwarded && call.is_signed() {
             let fleet =
                 self.backend.handle.get().map(|membership| membership.link.node().state().borrow().clone());
@@ -174,7 +185,7 @@ impl Dispatcher {
                 self.context(),
                 &fleet.unwrap_or_default(),
                 call,
-                &who,
+                &principal,
                 warrant.as_ref(),
             )
             .map(|(call, person)| {
@@ -183,7 +194,7 @@ impl Dispatcher {
                     identity: person.identity.clone(),
                     key: Some(call.key),
                 };
-                (who, signed) = (Principal::Person(person), Some(call));
+                (principal, signed) = (Principal::Person(person), Some(call));
             });
         } else {
             warrant = match request.extensions().get() {
@@ -196,68 +207,80 @@ impl Dispatcher {
         let (caller, key) = (subject.caller.clone(), subject.key);
         let audit = Audit::new(rules.name, subject, Role::Viewer < rules.role);
         (
-            Asked { call, caller, who, key, warrant, signed, passed, audit, message: request.into_inner() },
+            Incoming {
+                call,
+                caller,
+                principal,
+                key,
+                warrant,
+                signed,
+                forwarded,
+                audit,
+                message: request.into_inner(),
+            },
             proven,
         )
     }
 
-    /// Has the fleet do what a caller asks for, and writes down what came of it.
-    pub(crate) async fn carry_out(&self, asked: Asked<Act>) -> Result<(Revision, Reply), Status> {
-        asked.check_reason(asked.message.by().map_or("", |by| &by.reason))?;
-        let Asked { caller, who, warrant, audit, message, .. } = asked;
-        let (door, act) = (self.clone(), message.asked_by(|| caller));
-        // A caller who hangs up does not get out of the audit trail by that.
-        let done = tokio::spawn(async move {
-            let done = match door.check_root(&who, &act) {
-                Ok(()) => door.propose(act.clone(), warrant.as_ref()).await,
+    /// Proposes the caller's act, and audits the result.
+    pub(crate) async fn execute(&self, incoming: Incoming<Act>) -> Result<(Revision, Reply), Status> {
+        incoming.check_reason(incoming.message.by().map_or("", |by| &by.reason))?;
+        let Incoming { caller, principal, warrant, audit, message, .. } = incoming;
+        let (dispatcher, act) = (self.clone(), message.asked_by(|| caller));
+        // A separate task, so that a caller cannot avoid the audit trail by disconnecting.
+        let task = tokio::spawn(async move {
+            let result = match dispatcher.check_root(&principal, &act) {
+                Ok(()) => dispatcher.propose(act.clone(), warrant.as_ref()).await,
                 Err(refusal) => Err(refusal),
             };
-            audit.end(Some(&act), &done);
-            done
+            audit.finish(Some(&act), &result);
+            result
         });
-        done.await.map_err(|ended| Status::internal(ended.to_string()))?
+        task.await.map_err(|error| Status::internal(error.to_string()))?
     }
 
-    /// Root's socket may drain and admit its own host, and on a voter lift a ban.
-    fn check_root(&self, who: &Principal, act: &Act) -> Result<(), Status> {
-        let own = &self.context().settings.agent.host;
+    /// Root on the Unix socket may drain and admit its own host, and may lift a ban on a voter.
+    fn check_root(&self, principal: &Principal, act: &Act) -> Result<(), Status> {
+        let this_host = &self.context().settings.agent.host;
         match act {
-            _ if *who != Principal::Root => Ok(()),
-            Act::Ask { request: Wanted::Drain { host } | Wanted::Admit { host }, .. } if host == own => {
+            _ if *principal != Principal::Root => Ok(()),
+            Act::Ask { request: FleetRequest::Drain { host } | FleetRequest::Admit { host }, .. }
+                if host == this_host =>
+            {
                 Ok(())
             }
-            Act::LiftBan { .. } if self.membership()?.link.voter_hosts().contains(own) => Ok(()),
+            Act::LiftBan { .. } if self.membership()?.link.voter_hosts().contains(this_host) => Ok(()),
             Act::LiftBan { .. } => {
-                let text = format!("root may lift a ban only on a voter, and {own} is none");
-                Err(refusal::rejected(text, Some("`deployinator cluster show` names the voters")))
+                let text = format!("root may lift a ban only on a voter, and {this_host} is not a voter");
+                Err(refusal::rejected(text, Some("`deployinator cluster show` lists the voters")))
             }
-            _ => who.check_role(Role::Operator, None),
+            _ => principal.check_role(Role::Operator, None),
         }
     }
 
-    /// What this agent wants to know itself.
-    pub(crate) fn own<M>(&self, call: Call, message: M) -> Asked<M> {
+    /// Builds a call that this agent makes on its own behalf.
+    pub(crate) fn internal_call<M>(&self, call: Call, message: M) -> Incoming<M> {
         let host = &self.context().settings.agent.host;
-        let (caller, who) = (Caller::agent(host), Principal::Host(host.clone()));
+        let (caller, principal) = (Caller::agent(host), Principal::Host(host.clone()));
         let audit = Audit::new(
             call.rules().name,
             Subject { caller: caller.clone(), identity: String::new(), key: None },
             false,
         );
-        Asked {
+        Incoming {
             call,
             caller,
-            who,
+            principal,
             key: None,
             warrant: None,
             signed: None,
-            passed: Forwarded::Not,
+            forwarded: Forwarded::Not,
             audit,
             message,
         }
     }
 
-    /// Has the fleet do it, or says why not; also that it may still be done.
+    /// Proposes an act. An error says why it failed, or that it may still take effect.
     pub(crate) async fn propose(
         &self,
         act: Act,
@@ -265,7 +288,7 @@ impl Dispatcher {
     ) -> Result<(Revision, Reply), Status> {
         let membership = self.membership()?;
         let service = if let Act::Ask { service, .. } = &act { Some(service.clone()) } else { None };
-        match membership.link.submit_for(&membership.link.command(act), warrant, PROPOSAL).await {
+        match membership.link.submit_for(&membership.link.command(act), warrant, PROPOSAL_TIMEOUT).await {
             Ok((_, Reply::Refused(refused @ Refusal::NotAllowed(_)))) if warrant.is_none() => {
                 let refused = refusal::refused(&refused);
                 Err(membership
@@ -278,7 +301,7 @@ impl Dispatcher {
                 Some(service) => refusal::refused_of(&service, &refused),
                 None => refusal::refused(&refused),
             }),
-            Ok(done) => Ok(done),
+            Ok(committed) => Ok(committed),
             Err(LinkError::AnswerLost { last }) => {
                 Err(refusals::answer_lost(&last, &stale(&membership).await))
             }
@@ -287,15 +310,15 @@ impl Dispatcher {
     }
 }
 
-fn check_role<M>(asked: &Asked<M>, service: Option<&str>) -> Result<(), Status> {
-    let Asked { call, who, passed, .. } = asked;
-    match who {
-        // While a fleet goes over to TLS, its older agents forward what any host may see.
-        Principal::Plaintext if *passed != Forwarded::Not && call.is_forwarded() && !call.is_signed() => {
+fn check_role<M>(incoming: &Incoming<M>, service: Option<&str>) -> Result<(), Status> {
+    let Incoming { call, principal, forwarded, .. } = incoming;
+    match principal {
+        // While a fleet switches to TLS, its older agents forward the queries that any host may make.
+        Principal::Plaintext if *forwarded != Forwarded::Not && call.is_forwarded() && !call.is_signed() => {
             Ok(())
         }
-        // `check_root` looks at the request.
+        // `check_root` checks the request itself.
         Principal::Root if matches!(call, Call::DrainHost | Call::AdmitHost | Call::LiftBan) => Ok(()),
-        _ => who.check_role(call.rules().role, service),
+        _ => principal.check_role(call.rules().role, service),
     }
 }

@@ -1,4 +1,5 @@
-//! What a push would do. The leader plays it ahead, as it alone knows who is silent; any other agent passes the question on.
+//! Previews a push. The leader simulates it, because only the leader knows which hosts are silent. Other agents forward
+//! the call.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -13,92 +14,93 @@ use model::{
 use tonic::Status;
 
 use super::{
-    dispatch::{Asked, Dispatcher},
+    dispatch::{Dispatcher, Incoming},
     forwarded::Forwarded,
     routing::{Client, Source},
 };
 use crate::{context::Membership, leader::View};
 
 pub(crate) async fn push(
-    door: &Dispatcher,
-    asked: Asked<v1::PreviewPushRequest>,
+    dispatcher: &Dispatcher,
+    incoming: Incoming<v1::PreviewPushRequest>,
 ) -> Result<v1::PreviewPushResponse, Status> {
-    asked.check_unaltered(|signed| {
-        signed.is_for(&v1::PreviewPushRequest { release: None, ..asked.message.clone() })
+    incoming.check_unaltered(|signed| {
+        signed.is_for(&v1::PreviewPushRequest { release: None, ..incoming.message.clone() })
     })?;
 
-    let push = Push::try_from(asked.message.clone())?;
-    let is_first = asked.passed == Forwarded::Not;
-    let release = match asked.message.release.clone().filter(|_| !is_first) {
+    let push = Push::try_from(incoming.message.clone())?;
+    let is_direct = incoming.forwarded == Forwarded::Not;
+    let release = match incoming.message.release.clone().filter(|_| !is_direct) {
         Some(resolved) => Release::try_from(resolved)?,
-        None => door.named(&asked, &push).await?,
+        None => dispatcher.resolve_release(&incoming, &push).await?,
     };
-    let own = if is_first { own_obstacle(door, &push, &release).await } else { None };
-    let message = v1::PreviewPushRequest { release: Some(release.clone().into()), ..asked.message };
-    let asked = Asked { message, ..asked };
-    let pass = async |mut agent: Client, request| Ok(agent.preview_push(request).await?.into_inner());
-    let here = async |membership: Arc<Membership>, source: Source| {
-        let Some(view) = source.into_parts().0 else { return Err(no_longer()) };
-        play(door, &membership, push, release, &view).await
+    let obstacle = if is_direct { local_obstacle(dispatcher, &push, &release).await } else { None };
+    let message = v1::PreviewPushRequest { release: Some(release.clone().into()), ..incoming.message };
+    let incoming = Incoming { message, ..incoming };
+    let forward = async |mut agent: Client, request| Ok(agent.preview_push(request).await?.into_inner());
+    let local = async |membership: Arc<Membership>, source: Source| {
+        let Some(view) = source.into_parts().0 else { return Err(lost_leadership()) };
+        simulate(dispatcher, &membership, push, release, &view).await
     };
-    Ok(held_by(door.answer(&asked, pass, here).await?, own))
+    Ok(with_obstacles(dispatcher.route(&incoming, forward, local).await?, obstacle))
 }
 
-fn no_longer() -> Status {
-    refusal::no_quorum(&Stale { reason: "this agent leads no more".into(), missing: Vec::new() })
+fn lost_leadership() -> Status {
+    refusal::no_quorum(&Stale { reason: "this agent has lost leadership".into(), missing: Vec::new() })
 }
 
-/// Plays it, aside: a large fleet takes a while.
-async fn play(
-    door: &Dispatcher,
+/// Simulates the push on a blocking thread, because a large fleet takes a while.
+async fn simulate(
+    dispatcher: &Dispatcher,
     membership: &Membership,
     push: Push,
     release: Release,
     view: &View,
 ) -> Result<v1::PreviewPushResponse, Status> {
-    let (sightings, now) = door.context().leadership.sightings().ok_or_else(no_longer)?;
+    let (sightings, now) = dispatcher.context().leadership.sightings().ok_or_else(lost_leadership)?;
     let fleet = membership.link.node().state().borrow().clone();
     let (revision, service) = (fleet.revision, push.service.clone());
     let beside = push.policy.as_ref().is_none_or(|policy| policy.beside);
-    let played_on = fleet.clone();
-    let played = tokio::task::spawn_blocking(move || {
-        preview(&played_on, &sightings, now, &push.service, &release, push.policy.as_ref())
+    let snapshot = fleet.clone();
+    let simulated = tokio::task::spawn_blocking(move || {
+        preview(&snapshot, &sightings, now, &push.service, &release, push.policy.as_ref())
     });
-    let played = match played.await {
-        Ok(Ok(played)) => played,
+    let simulated = match simulated.await {
+        Ok(Ok(simulated)) => simulated,
         Ok(Err(refused)) => return Err(refusal::refused(&refused)),
-        Err(broken) => return Err(Status::internal(format!("play the push ahead: {broken}"))),
+        Err(error) => return Err(Status::internal(format!("cannot simulate the push: {error}"))),
     };
     let preview = v1::PreviewPushResponse {
         answered_by: membership.link.host().to_string(),
         revision: revision.0,
-        holds: played.holds.into_iter().map(hold).collect(),
+        holds: simulated.holds.into_iter().map(hold).collect(),
         troubles: reasons(troubles(view, &service)),
-        ..played.ahead.into()
+        ..simulated.ahead.into()
     };
     let takes_part = |host: &HostId| {
-        let here = fleet.hosts.get(host).and_then(|known| known.services.get(&service));
-        here.is_some_and(|here| here.excluded.is_none() && here.parked.is_none())
+        let on_host = fleet.hosts.get(host).and_then(|known| known.services.get(&service));
+        on_host.is_some_and(|on_host| on_host.excluded.is_none() && on_host.parked.is_none())
     };
     let obstacles = view.hosts.iter().filter(|(host, _)| takes_part(host));
     let obstacles = obstacles.filter_map(|(host, (_, seen))| {
         let seen = seen.get(&service)?;
         Some((host.clone(), seen.obstacle.clone().or(seen.obstacle_beside.clone().filter(|_| beside))?))
     });
-    Ok(held_by(preview, obstacles))
+    Ok(with_obstacles(preview, obstacles))
 }
 
-/// What this host finds in the way of the release now: its last sighting may be some seconds old, and did not know the release.
-async fn own_obstacle(door: &Dispatcher, push: &Push, release: &Release) -> Option<(HostId, String)> {
-    let settings = door.context().settings.clone();
+/// Checks whether anything on this host blocks the release now. Its last status report may be seconds old, and did not
+/// consider this release.
+async fn local_obstacle(dispatcher: &Dispatcher, push: &Push, release: &Release) -> Option<(HostId, String)> {
+    let settings = dispatcher.context().settings.clone();
     let (service, root, migrates) = (push.service.clone(), PathBuf::from(&release.source), release.migrates);
     let host = settings.agent.host.clone();
-    let look = move || host::checks::service::obstacle(&settings, &service, &root, migrates);
-    Some((host, tokio::task::spawn_blocking(look).await.ok()??))
+    let check = move || host::checks::service::obstacle(&settings, &service, &root, migrates);
+    Some((host, tokio::task::spawn_blocking(check).await.ok()??))
 }
 
-/// The push would wait for each host that could not start it, unless there is nothing to do.
-fn held_by(
+/// Adds a hold for each host that could not start the release, unless the push has nothing to do.
+fn with_obstacles(
     mut preview: v1::PreviewPushResponse,
     obstacles: impl IntoIterator<Item = (HostId, String)>,
 ) -> v1::PreviewPushResponse {
@@ -121,11 +123,11 @@ fn hold((hold, ends_in): (Hold, Option<Duration>)) -> v1::Hold {
     v1::Hold::from(&TimedHold { hold, lasted: Duration::ZERO, ends_in })
 }
 
-/// What hosts say of themselves: a balancer that does not answer, a probe that does not pass.
+/// Problems that hosts report, such as an unreachable balancer or a failing probe.
 fn troubles(view: &View, service: &ServiceName) -> Vec<(HostId, String)> {
-    let said = view.hosts.iter().filter_map(|(host, (_, seen))| {
+    let reported = view.hosts.iter().filter_map(|(host, (_, seen))| {
         let trouble = seen.get(service)?.trouble.clone()?;
         Some((host.clone(), trouble))
     });
-    said.collect()
+    reported.collect()
 }

@@ -1,5 +1,5 @@
-//! Who is listed and who answers, for whoever asks for the cluster before there is one. Each listed host is asked anew: while a cluster
-//! forms, an agent asks only some of the others by itself.
+//! Diagnoses a cluster that has not formed yet: which hosts are listed, and which respond. Every listed host is queried
+//! afresh, because a forming agent contacts only some of them on its own.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,103 +29,108 @@ use crate::{
     context::Context,
 };
 
-/// Longest wait for one host, first for a connection and then for its answer.
-const ANSWER: Duration = Duration::from_secs(2);
-/// Longest wait for all of them: whoever called waits for 5 s.
-const ALL: Duration = Duration::from_secs(4);
-/// So many are asked at once.
-const AT_ONCE: usize = 128;
-/// What is wrong is told of so many hosts: a refusal has a limited length.
-const TOLD: usize = 20;
-/// Whoever calls while another call is answered is told what the agent knows by itself.
-static TURN: Semaphore = Semaphore::const_new(1);
+/// The timeout for one host, applied to the connection and again to the response.
+const HOST_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout for all hosts together. The caller waits for 5 s.
+const TOTAL_TIMEOUT: Duration = Duration::from_secs(4);
+const MAX_CONCURRENT_QUERIES: usize = 128;
+/// Limits how many hosts' problems are listed, because an error message has a size limit.
+const MAX_PROBLEMS_SHOWN: usize = 20;
+/// Allows one diagnosis at a time. Concurrent callers get only the agent's own forming holds.
+static DIAGNOSIS_LOCK: Semaphore = Semaphore::const_new(1);
 
-/// What became of a question to a host.
+/// The result of querying one host.
 #[derive(Debug, PartialEq, Eq)]
-enum Found {
-    /// It is ready to form a cluster.
-    Answers,
-    /// It answers, and something is not as it should be.
-    Answer(String),
-    /// It does not take part: why.
-    Trouble(String),
+enum Finding {
+    /// The host is ready to form a cluster.
+    Ready,
+    /// The host responds, but its cluster or its inventory differs.
+    Mismatch(String),
+    /// The host cannot take part, for this reason.
+    Failed(String),
 }
 
-/// Why there is no cluster yet, host by host.
+/// Explains, host by host, why the cluster has not formed.
 pub(crate) async fn not_formed(backend: &Backend) -> Status {
     let (context, holds) = (backend.handle.context(), backend.forming.borrow().clone());
-    let Ok(_turn) = TURN.try_acquire() else { return refusals::not_formed(&holds) };
-    let deadline = Instant::now() + ALL;
+    let Ok(_permit) = DIAGNOSIS_LOCK.try_acquire() else { return refusals::not_formed(&holds) };
+    let deadline = Instant::now() + TOTAL_TIMEOUT;
     let listed = match timeout_at(deadline, context.inventory.list()).await {
         Ok(Ok(listed)) => listed,
         Err(_) => return refusals::not_formed(&holds),
         Ok(Err(error)) => {
-            return refusals::not_formed_as(&holds, &format!("list the inventory: {}", Chain(&error)));
+            return refusals::not_formed_because(
+                &holds,
+                &format!("cannot list the inventory: {}", Chain(&error)),
+            );
         }
     };
-    let here: Vec<Listed> = listed.into_iter().filter(|host| host.state != ListedState::Terminated).collect();
-    let names: BTreeSet<String> = here.iter().map(|host| host.host.to_string()).collect();
+    let live: Vec<Listed> = listed.into_iter().filter(|host| host.state != ListedState::Terminated).collect();
+    let names: BTreeSet<String> = live.iter().map(|host| host.host.to_string()).collect();
     let me = &context.settings.agent.host;
-    let others: Vec<&Listed> = here.iter().filter(|host| host.host != *me).collect();
-    let mut said = BTreeMap::new();
+    let others: Vec<&Listed> = live.iter().filter(|host| host.host != *me).collect();
+    let mut findings = BTreeMap::new();
     let names = &names;
     let questions: Vec<(HostId, SocketAddr)> =
         others.iter().map(|host| (host.host.clone(), host.address)).collect();
-    let ask = |(host, address): (HostId, SocketAddr)| async move {
-        let found = ask(context, &host, address, names).await;
+    let query = |(host, address): (HostId, SocketAddr)| async move {
+        let found = query(context, &host, address, names).await;
         (host, found)
     };
-    let mut asked = stream::iter(questions).map(ask).buffer_unordered(AT_ONCE);
-    while let Ok(Some((host, found))) = timeout_at(deadline, asked.next()).await {
-        said.insert(host, found);
+    let mut pending = stream::iter(questions).map(query).buffer_unordered(MAX_CONCURRENT_QUERIES);
+    while let Ok(Some((host, found))) = timeout_at(deadline, pending.next()).await {
+        findings.insert(host, found);
     }
-    let late = || Found::Trouble("has not answered in time".into());
-    let of = |host: &&Listed| (host.host.clone(), host.address, said.remove(&host.host).unwrap_or_else(late));
-    let mut found: Vec<_> = others.iter().map(of).collect();
+    let late = || Finding::Failed("did not answer in time".into());
+    let row =
+        |host: &&Listed| (host.host.clone(), host.address, findings.remove(&host.host).unwrap_or_else(late));
+    let mut found: Vec<_> = others.iter().map(row).collect();
     found.sort_by(|one, other| one.0.cmp(&other.0));
-    refusals::not_formed_as(&holds, &told(me, &found, &holds))
+    refusals::not_formed_because(&holds, &summary(me, &found, &holds))
 }
 
-fn told(me: &HostId, found: &[(HostId, SocketAddr, Found)], holds: &[FormingHold]) -> String {
-    let answering = found.iter().filter(|(_, _, found)| !matches!(found, Found::Trouble(_)));
+fn summary(me: &HostId, found: &[(HostId, SocketAddr, Finding)], holds: &[FormingHold]) -> String {
+    let answering = found.iter().filter(|(_, _, found)| !matches!(found, Finding::Failed(_)));
     let mut names: Vec<&str> = answering.map(|(host, _, _)| host.as_str()).chain([me.as_str()]).collect();
     names.sort_unstable();
-    let mut told = Vec::new();
+    let mut parts = Vec::new();
     let mut more = 0;
     for (host, address, found) in found {
         match found {
-            Found::Answer(_) | Found::Trouble(_) if told.len() == TOLD => more += 1,
-            Found::Answer(what) | Found::Trouble(what) => told.push(format!("{host} at {address} {what}")),
-            Found::Answers => {}
+            Finding::Mismatch(_) | Finding::Failed(_) if parts.len() == MAX_PROBLEMS_SHOWN => more += 1,
+            Finding::Mismatch(problem) | Finding::Failed(problem) => {
+                parts.push(format!("{host} at {address} {problem}"));
+            }
+            Finding::Ready => {}
         }
     }
     if 0 < more {
-        told.push(format!("{more} more hosts are in trouble"));
+        parts.push(format!("{more} more hosts have problems"));
     }
-    // Who is silent has been said, with more.
+    // Silent hosts are already listed above, in more detail.
     let others = holds.iter().filter(|hold| !matches!(hold, FormingHold::NoAnswer { .. }));
-    told.extend(others.map(ToString::to_string));
-    told.push(format!(
+    parts.extend(others.map(ToString::to_string));
+    parts.push(format!(
         "{} of {} listed hosts answer: {}",
         names.len(),
         found.len() + 1,
         forming::some_of(names.iter().copied())
     ));
-    told.join("; ")
+    parts.join("; ")
 }
 
-async fn ask(context: &Context, host: &HostId, address: SocketAddr, names: &BTreeSet<String>) -> Found {
+async fn query(context: &Context, host: &HostId, address: SocketAddr, names: &BTreeSet<String>) -> Finding {
     let from = source(context.settings.agent.listen.ip(), address.ip());
-    match timeout(ANSWER, connect(from, address)).await {
+    match timeout(HOST_TIMEOUT, connect(from, address)).await {
         Ok(Ok(_)) => {}
         Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => {
-            let why = "refuses the connection: its agent does not run, or listens elsewhere";
-            return Found::Trouble(why.into());
+            let why = "refuses the connection: its agent is not running, or listens elsewhere";
+            return Finding::Failed(why.into());
         }
-        Ok(Err(error)) => return Found::Trouble(format!("cannot be reached: {error}")),
+        Ok(Err(error)) => return Finding::Failed(format!("cannot be reached: {error}")),
         Err(_) => {
-            let why = "does not answer: its machine is off, or a firewall closes the port";
-            return Found::Trouble(why.into());
+            let why = "does not answer: its machine is off, or a firewall blocks the port";
+            return Finding::Failed(why.into());
         }
     }
     let from = Identity {
@@ -140,23 +145,25 @@ async fn ask(context: &Context, host: &HostId, address: SocketAddr, names: &BTre
         wants_list: true,
     };
     let mut client = AgentClient::new(context.connections.to(address));
-    match timeout(ANSWER, client.form(request)).await {
+    match timeout(HOST_TIMEOUT, client.form(request)).await {
         Ok(Ok(answer)) => {
             let answer = answer.into_inner();
             match serde_json::from_slice::<Answer>(&answer.answer) {
-                Ok(said) => judged(host, &said, &answer.listed.into_iter().collect(), names),
-                Err(error) => Found::Trouble(format!("gives an answer that is not understood: {error}")),
+                Ok(said) => classify(host, &said, &answer.listed.into_iter().collect(), names),
+                Err(error) => Finding::Failed(format!("sent an invalid response: {error}")),
             }
         }
         Ok(Err(status)) if matches!(status.code(), Code::PermissionDenied | Code::FailedPrecondition) => {
-            Found::Trouble(format!("refuses: {}", status.message()))
+            Finding::Failed(format!("refuses: {}", status.message()))
         }
-        Ok(Err(status)) => Found::Trouble(format!("accepts the connection, then: {}", status.message())),
-        Err(_) => Found::Trouble("accepts the connection and does not answer".into()),
+        Ok(Err(status)) => {
+            Finding::Failed(format!("accepts the connection, then fails: {}", status.message()))
+        }
+        Err(_) => Finding::Failed("accepts the connection but does not answer".into()),
     }
 }
 
-/// Connects as the agent does, as a firewall may admit only that.
+/// Connects from the agent's usual source address, because a firewall may allow only that one.
 async fn connect(from: Option<IpAddr>, to: SocketAddr) -> io::Result<TcpStream> {
     let socket = if to.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     if let Some(from) = from {
@@ -165,23 +172,25 @@ async fn connect(from: Option<IpAddr>, to: SocketAddr) -> io::Result<TcpStream> 
     socket.connect(to).await
 }
 
-/// `theirs` is its list, or nothing where it costs others something to say it.
-fn judged(host: &HostId, answer: &Answer, theirs: &BTreeSet<String>, ours: &BTreeSet<String>) -> Found {
+/// `theirs` is the host's inventory. It is empty for a shared inventory, where listing costs other hosts too.
+fn classify(host: &HostId, answer: &Answer, theirs: &BTreeSet<String>, ours: &BTreeSet<String>) -> Finding {
     if answer.from.host != *host {
-        return Found::Trouble(format!("is {}: correct the inventory", answer.from.host));
+        return Finding::Failed(format!("is {}: correct the inventory", answer.from.host));
     }
     if let Said::Group { cluster } = &answer.said {
-        return Found::Answer(format!("is in cluster {cluster}"));
+        return Finding::Mismatch(format!("is in cluster {cluster}"));
     }
     let without = |these: &BTreeSet<String>, those: &BTreeSet<String>| {
         these.difference(those).cloned().collect::<Vec<_>>().join(", ")
     };
     let (missing, more) = (without(ours, theirs), without(theirs, ours));
     match (missing.is_empty() || theirs.is_empty(), more.is_empty()) {
-        (true, true) => Found::Answers,
-        (false, true) => Found::Answer(format!("has another list, without {missing}")),
-        (true, false) => Found::Answer(format!("has another list, with {more}")),
-        (false, false) => Found::Answer(format!("has another list, with {more} and without {missing}")),
+        (true, true) => Finding::Ready,
+        (false, true) => Finding::Mismatch(format!("has a different inventory, without {missing}")),
+        (true, false) => Finding::Mismatch(format!("has a different inventory, with {more}")),
+        (false, false) => {
+            Finding::Mismatch(format!("has a different inventory, with {more} and without {missing}"))
+        }
     }
 }
 
@@ -199,34 +208,34 @@ mod tests {
     }
 
     #[test]
-    fn what_a_host_answers_is_judged_by_table() {
+    fn responses_are_classified() {
         let free = || Said::NoGroup { round: 0, agreed: None };
         let group = Said::Group { cluster: "c9".parse().unwrap() };
-        let other = |what: &str| Found::Answer(format!("has another list, {what}"));
+        let other = |problem: &str| Finding::Mismatch(format!("has a different inventory, {problem}"));
         for (host, said, theirs, expected) in [
-            ("h2", free(), "h1 h2", Found::Answers),
-            ("h2", free(), "", Found::Answers),
+            ("h2", free(), "h1 h2", Finding::Ready),
+            ("h2", free(), "", Finding::Ready),
             ("h2", free(), "h2", other("without h1")),
             ("h2", free(), "h1 h2 h3", other("with h3")),
             ("h2", free(), "h2 h3", other("with h3 and without h1")),
-            ("h2", group, "h2", Found::Answer("is in cluster c9".into())),
-            ("h7", free(), "h1 h2", Found::Trouble("is h7: correct the inventory".into())),
+            ("h2", group, "h2", Finding::Mismatch("is in cluster c9".into())),
+            ("h7", free(), "h1 h2", Finding::Failed("is h7: correct the inventory".into())),
         ] {
-            let found = judged(&"h2".parse().unwrap(), &answer(host, said), &set(theirs), &set("h1 h2"));
+            let found = classify(&"h2".parse().unwrap(), &answer(host, said), &set(theirs), &set("h1 h2"));
             assert_eq!(found, expected, "{host} with the list {theirs:?}");
         }
     }
 
     #[test]
-    fn who_does_not_answer_comes_first_and_everybody_is_named() {
+    fn the_summary_lists_unreachable_hosts_first_and_names_all_hosts() {
         let host = |name: &str| name.parse::<HostId>().unwrap();
         let at = |last: u8| SocketAddr::from(([10, 0, 0, last], 7100));
         let found =
-            [(host("h2"), at(2), Found::Answers), (host("h3"), at(3), Found::Trouble("is off".into()))];
+            [(host("h2"), at(2), Finding::Ready), (host("h3"), at(3), Finding::Failed("is off".into()))];
         let silent = FormingHold::NoAnswer { host: host("h3"), since: model::Timestamp(0) };
         let few = FormingHold::WaitingForHosts { listed: 3, needed: 4 };
         assert_eq!(
-            told(&host("h1"), &found, &[silent, few]),
+            summary(&host("h1"), &found, &[silent, few]),
             "h3 at 10.0.0.3:7100 is off; 3 of 4 hosts are listed; 2 of 3 listed hosts answer: h1, h2"
         );
     }

@@ -1,33 +1,33 @@
-//! How an agent marks a call that it passes on to another one. The mark only routes the call: it gives no role.
+//! Marks a call that an agent forwards to another one. The mark affects only routing: it grants no role.
 
 use api::{v1::Warrant, warrant};
 use tonic::{Request, metadata::MetadataValue};
 
-/// Metadata key of a call that was passed on. Its value says to whom.
-const KEY: &str = "deployinator-forwarded";
+/// The metadata key of a forwarded call. Its value says which agents may answer.
+const FORWARDED_KEY: &str = "deployinator-forwarded";
 
-/// Whether a call was passed on by another agent. It is not passed on further, so that no two ask each other in circles.
+/// Whether another agent forwarded a call. A forwarded call is not forwarded again, which prevents loops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Forwarded {
-    /// A client asks.
+    /// The call comes directly from a client.
     Not,
-    /// To be answered only by who has a part in the group.
+    /// Only a cluster member may answer.
     ToMember,
-    /// To be answered by whoever has a replica, however old: nobody else answered.
+    /// Any agent with a replica may answer, however stale, because no other agent did.
     ToAnyone,
 }
 
 impl Forwarded {
-    /// How this call came here.
+    /// Reads the mark of a request.
     pub(crate) fn of<T>(request: &Request<T>) -> Self {
-        match request.metadata().get(KEY) {
+        match request.metadata().get(FORWARDED_KEY) {
             None => Self::Not,
             Some(value) if value == "anyone" => Self::ToAnyone,
             Some(_) => Self::ToMember,
         }
     }
 
-    /// A call that is passed on like this, with its caller's signature.
+    /// Builds a request with this mark and the caller's signature.
     pub(crate) fn mark<T>(self, message: T, signed: Option<&Warrant>) -> Request<T> {
         let mut request = Request::new(message);
         if let Some(signed) = signed {
@@ -38,7 +38,7 @@ impl Forwarded {
             Self::ToMember => "member",
             Self::ToAnyone => "anyone",
         };
-        request.metadata_mut().insert(KEY, MetadataValue::from_static(value));
+        request.metadata_mut().insert(FORWARDED_KEY, MetadataValue::from_static(value));
         request
     }
 }

@@ -1,6 +1,6 @@
-//! Streams of what programs wrote: of this host for another agent, of all hosts for a caller.
+//! Streams the output of services: this host's to another agent, or all hosts' to a client.
 //!
-//! Any agent puts them together. Which hosts there are it knows from its replica, or from the leader's status.
+//! Any agent can merge the streams. It gets the list of hosts from its replica, or from the leader's status.
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -16,39 +16,42 @@ use tokio::{
 use tokio_stream::{StreamExt as _, wrappers::ReceiverStream};
 use tonic::Status;
 
-use super::{answers::known, dispatch::Dispatcher, refusals, routing::Streamed, staleness::stale};
+use super::{answers::find_service, dispatch::Dispatcher, refusals, routing::Streamed, staleness::stale};
 use crate::grpc::backend::Backend;
 use crate::{
     context::Membership,
     services::logs::{AllPlaces, Channel, Gone, Host, Own, Sender, Turns},
 };
 
-/// Time between two looks for hosts that have joined or left.
-const HOSTS: Duration = Duration::from_secs(1);
+/// How often to check for hosts that have joined or left.
+const HOST_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-type Answers = Streamed<v1::LogsResponse>;
+type LogStream = Streamed<v1::LogsResponse>;
 
-/// What programs wrote on this host.
-pub(crate) fn this_host(backend: &Backend, request: Option<v1::LogsRequest>) -> Result<Answers, Status> {
+/// Streams this host's output.
+pub(crate) fn this_host(backend: &Backend, request: Option<v1::LogsRequest>) -> Result<LogStream, Status> {
     let request = request.unwrap_or_default();
     let service = request.check()?;
     let context = backend.handle.context();
-    let place = context.stream_limits.reader()?;
+    let permit = context.stream_limits.reader()?;
     let own = Own::of(context, &service);
     let (to, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
         own.send(request, to).await;
-        drop(place);
+        drop(permit);
     });
-    Ok(answers(receiver))
+    Ok(into_stream(receiver))
 }
 
-/// What programs wrote on all hosts.
-pub(crate) async fn all_hosts(door: &Dispatcher, mut request: LogsRequest) -> Result<Answers, Status> {
-    let membership = door.membership()?;
+/// Streams the merged output of all hosts.
+pub(crate) async fn all_hosts(
+    dispatcher: &Dispatcher,
+    mut request: LogsRequest,
+) -> Result<LogStream, Status> {
+    let membership = dispatcher.membership()?;
     let service = request.check()?;
-    let place = door.context().stream_limits.caller()?;
-    let hosts = hosts_of(door, &membership, &service, &request.hosts).await?;
+    let permit = dispatcher.context().stream_limits.caller()?;
+    let hosts = hosts_of(dispatcher, &membership, &service, &request.hosts).await?;
     for host in request.hosts.iter().filter_map(|named| named.parse().ok()) {
         if !hosts.contains_key(&host) {
             return Err(refusal::refused(&Refusal::UnknownHost { host }));
@@ -56,33 +59,33 @@ pub(crate) async fn all_hosts(door: &Dispatcher, mut request: LogsRequest) -> Re
     }
     let (to, receiver) = mpsc::channel(1);
     let places = AllPlaces::new(&std::mem::take(&mut request.after));
-    let caller = Caller {
-        door: door.clone(),
+    let merger = Merger {
+        dispatcher: dispatcher.clone(),
         membership,
         service,
         request,
         to,
         places,
-        asked: BTreeMap::new(),
+        readers: BTreeMap::new(),
         running: JoinSet::new(),
         turns: Turns::default(),
     };
     tokio::spawn(async move {
-        // The reader has gone, or has all.
-        let _ = caller.run(hosts).await;
-        drop(place);
+        // Ends when the client disconnects or has received everything.
+        let _ = merger.run(hosts).await;
+        drop(permit);
     });
-    Ok(answers(receiver))
+    Ok(into_stream(receiver))
 }
 
-fn answers(receiver: mpsc::Receiver<Result<Item, Status>>) -> Answers {
+fn into_stream(receiver: mpsc::Receiver<Result<Item, Status>>) -> LogStream {
     let message = |item| v1::LogsResponse { item: Some(item) };
     Box::pin(ReceiverStream::new(receiver).map(move |item| item.map(message)))
 }
 
-/// The hosts that are asked, and where their agents listen.
+/// The hosts to read from, with their agents' addresses.
 async fn hosts_of(
-    door: &Dispatcher,
+    dispatcher: &Dispatcher,
     membership: &Membership,
     service: &ServiceName,
     named: &[String],
@@ -90,12 +93,12 @@ async fn hosts_of(
     let mut hosts = BTreeMap::new();
     if membership.link.is_member() {
         let fleet = membership.link.node().state().borrow().clone();
-        known(&fleet, service)?;
+        find_service(&fleet, service)?;
         for (host, _) in fleet.declaring(service) {
             hosts.extend(fleet.hosts.get(host).map(|record| (host.clone(), record.address)));
         }
     } else {
-        let status = door.own_status(service.to_string()).await?;
+        let status = dispatcher.own_status(service.to_string()).await?;
         let Some(service) = status.services.into_iter().next() else {
             return Err(refusals::no_quorum("no member answers", &stale(membership).await));
         };
@@ -106,84 +109,84 @@ async fn hosts_of(
     Ok(hosts)
 }
 
-/// A host that is asked.
-struct Asked {
+/// The task that reads one host's output.
+struct HostReader {
     address: SocketAddr,
     running: AbortHandle,
 }
 
-struct Caller {
-    door: Dispatcher,
+struct Merger {
+    dispatcher: Dispatcher,
     membership: Arc<Membership>,
     service: ServiceName,
     request: LogsRequest,
     to: Sender,
-    /// Also of hosts that have left: they may return.
+    /// Includes the positions of hosts that have left, because they may return.
     places: AllPlaces,
-    asked: BTreeMap<HostId, Asked>,
+    readers: BTreeMap<HostId, HostReader>,
     running: JoinSet<Result<(), Gone>>,
     turns: Turns,
 }
 
-impl Caller {
+impl Merger {
     async fn run(mut self, hosts: BTreeMap<HostId, SocketAddr>) -> Result<(), Gone> {
-        self.ask(hosts).await?;
+        self.read_from(hosts).await?;
         if !self.request.follow {
-            while let Some(ended) = self.running.join_next().await {
-                ended.unwrap_or(Err(Gone))?;
+            while let Some(result) = self.running.join_next().await {
+                result.unwrap_or(Err(Gone))?;
             }
             return Ok(());
         }
         loop {
             tokio::select! {
                 () = self.to.closed() => return Err(Gone),
-                () = tokio::time::sleep(HOSTS) => (),
+                () = tokio::time::sleep(HOST_REFRESH_INTERVAL) => (),
             }
-            // Without an answer the hosts are those that they were.
+            // On an error, keep the current set of hosts.
             if let Ok(hosts) =
-                hosts_of(&self.door, &self.membership, &self.service, &self.request.hosts).await
+                hosts_of(&self.dispatcher, &self.membership, &self.service, &self.request.hosts).await
             {
-                self.ask(hosts).await?;
+                self.read_from(hosts).await?;
             }
         }
     }
 
-    /// Asks these hosts, and no others any more.
-    async fn ask(&mut self, hosts: BTreeMap<HostId, SocketAddr>) -> Result<(), Gone> {
+    /// Starts reading from these hosts, and stops reading from all others.
+    async fn read_from(&mut self, hosts: BTreeMap<HostId, SocketAddr>) -> Result<(), Gone> {
         let left: Vec<HostId> =
-            self.asked.keys().filter(|host| !hosts.contains_key(*host)).cloned().collect();
+            self.readers.keys().filter(|host| !hosts.contains_key(*host)).cloned().collect();
         for host in left {
-            if let Some(asked) = self.asked.remove(&host) {
-                asked.running.abort();
+            if let Some(reader) = self.readers.remove(&host) {
+                reader.running.abort();
             }
             let reason = format!("it no longer declares {}", self.service);
             let left = Item::Host(LogHost { host: host.into(), reason, ..LogHost::default() });
             self.to.send(Ok(left)).await.map_err(|_| Gone)?;
         }
         for (host, address) in hosts {
-            if let Some(known) = self.asked.get(&host) {
+            if let Some(known) = self.readers.get(&host) {
                 if known.address == address {
                     continue;
                 }
                 known.running.abort();
             }
-            let asked = Host {
+            let reader = Host {
                 host: host.clone(),
                 channel: self.channel(&host, address),
-                // Whom else the caller names is nothing to this host.
+                // The host filter is irrelevant to a single host.
                 request: LogsRequest { hosts: Vec::new(), ..self.request.clone() },
                 places: self.places.of(&host),
                 turns: self.turns.clone(),
             };
             let to = self.to.clone();
-            let running = self.running.spawn(async move { asked.run(&to).await });
-            self.asked.insert(host, Asked { address, running });
+            let running = self.running.spawn(async move { reader.run(&to).await });
+            self.readers.insert(host, HostReader { address, running });
         }
         Ok(())
     }
 
     fn channel(&self, host: &HostId, address: SocketAddr) -> Channel {
-        let context = self.door.context();
+        let context = self.dispatcher.context();
         if host == self.membership.link.host() {
             return Channel::Own(Own::of(context, &self.service));
         }

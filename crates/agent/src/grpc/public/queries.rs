@@ -1,4 +1,4 @@
-//! Questions that any agent takes: what is asked, who may answer it, and what this agent answers.
+//! Read-only calls that any agent accepts. Each defines how to forward the call and how to answer it locally.
 
 use api::{Call, v1};
 use tonic::Status;
@@ -8,64 +8,69 @@ use super::{
         backup::{Backup, backup},
         cluster::cluster,
         history::history,
-        name,
+        service_name,
         status::status,
     },
-    dispatch::{Asked, Dispatcher},
+    dispatch::{Dispatcher, Incoming},
     forming_status,
     routing::{Client, Streamed},
 };
 
 impl Dispatcher {
-    /// How the cluster is now.
-    pub(crate) async fn ask_status(
+    /// The current status of one service, or of all.
+    pub(crate) async fn query_status(
         &self,
-        asked: Asked<v1::StatusRequest>,
+        incoming: Incoming<v1::StatusRequest>,
     ) -> Result<v1::StatusResponse, Status> {
-        let only = api::service(asked.message.service.as_deref())?;
-        let pass = async |mut agent: Client, request| Ok(agent.status(request).await?.into_inner());
-        self.answer(&asked, pass, async |membership, source| status(&membership, only.as_ref(), source)).await
-    }
-
-    /// The same, because this agent has to know it.
-    pub(crate) async fn own_status(&self, service: String) -> Result<v1::StatusResponse, Status> {
-        self.ask_status(self.own(Call::Status, v1::StatusRequest { service: Some(service) })).await
-    }
-
-    /// The rollouts of a service.
-    pub(crate) async fn ask_history(
-        &self,
-        asked: Asked<v1::HistoryRequest>,
-    ) -> Result<v1::HistoryResponse, Status> {
-        let (service, limit) = (name(&asked.message.service)?, asked.message.limit);
-        let pass = async |mut agent: Client, request| Ok(agent.history(request).await?.into_inner());
-        self.answer(&asked, pass, async |membership, source| history(&membership, &service, limit, source))
+        let only = api::service(incoming.message.service.as_deref())?;
+        let forward = async |mut agent: Client, request| Ok(agent.status(request).await?.into_inner());
+        self.route(&incoming, forward, async |membership, source| status(&membership, only.as_ref(), source))
             .await
     }
 
-    /// Who makes up the cluster; or, while there is none, who is listed and who answers.
-    pub(crate) async fn ask_cluster(
+    /// Queries a service's status on this agent's own behalf.
+    pub(crate) async fn own_status(&self, service: String) -> Result<v1::StatusResponse, Status> {
+        self.query_status(self.internal_call(Call::Status, v1::StatusRequest { service: Some(service) }))
+            .await
+    }
+
+    /// The rollouts of a service.
+    pub(crate) async fn query_history(
         &self,
-        asked: Asked<v1::ClusterShowRequest>,
+        incoming: Incoming<v1::HistoryRequest>,
+    ) -> Result<v1::HistoryResponse, Status> {
+        let (service, limit) = (service_name(&incoming.message.service)?, incoming.message.limit);
+        let forward = async |mut agent: Client, request| Ok(agent.history(request).await?.into_inner());
+        self.route(&incoming, forward, async |membership, source| {
+            history(&membership, &service, limit, source)
+        })
+        .await
+    }
+
+    /// The cluster's members. Before it has formed, fails with the listed hosts and which of them respond.
+    pub(crate) async fn query_cluster(
+        &self,
+        incoming: Incoming<v1::ClusterShowRequest>,
     ) -> Result<v1::ClusterShowResponse, Status> {
         if self.backend().handle.get().is_none() {
             return Err(forming_status::not_formed(self.backend()).await);
         }
-        let pass = async |mut agent: Client, request| Ok(agent.cluster_show(request).await?.into_inner());
-        self.answer(&asked, pass, async |membership, source| Ok(cluster(&membership, source))).await
+        let forward = async |mut agent: Client, request| Ok(agent.cluster_show(request).await?.into_inner());
+        self.route(&incoming, forward, async |membership, source| Ok(cluster(&membership, source))).await
     }
 
-    /// What a recovery needs.
-    pub(crate) async fn ask_backup(
+    /// Streams a backup of the cluster's state.
+    pub(crate) async fn query_backup(
         &self,
-        asked: Asked<v1::ClusterBackupRequest>,
+        incoming: Incoming<v1::ClusterBackupRequest>,
     ) -> Result<Streamed<v1::ClusterBackupResponse>, Status> {
         let name = self.context().settings.cluster.name.as_str();
-        let pass = async |mut agent: Client, request| {
+        let forward = async |mut agent: Client, request| {
             Backup::read(agent.cluster_backup(request).await?.into_inner()).await
         };
-        let backup =
-            self.answer(&asked, pass, async |membership, source| backup(name, &membership, source)).await?;
+        let backup = self
+            .route(&incoming, forward, async |membership, source| backup(name, &membership, source))
+            .await?;
         Ok(backup.into_stream())
     }
 }

@@ -1,4 +1,4 @@
-//! What a caller is told when the answer is no, beyond what the fleet machine says itself.
+//! Errors for callers, other than the refusals of the fleet state machine.
 
 use api::{Stale, exit::Exit, refusal};
 use model::{
@@ -8,17 +8,17 @@ use model::{
 use ports::{fault::Chain, store::NotARelease};
 use tonic::{Code, Status};
 
-/// What was pushed is not a release.
+/// The pushed source could not be resolved to a release.
 pub(crate) fn not_a_release(error: &NotARelease) -> Status {
     let text = Chain(error).to_string();
     match error {
-        // Nobody knows yet whether it is one; another agent's store may do better.
+        // The source may still be a valid release, and another agent's store may be able to read it.
         NotARelease::Fault(_) => refusal::status(
             Code::Unavailable,
             Exit::Unavailable,
             text,
             Some(
-                "nothing was changed: push again, or ask another agent with --agent; the disk of the one that was asked, or its way to the release, may be in trouble",
+                "nothing was changed: push again, or use another agent with --agent; this agent may have a disk problem, or be unable to reach the release",
             ),
         ),
         NotARelease::Invalid { next, .. } => {
@@ -27,52 +27,52 @@ pub(crate) fn not_a_release(error: &NotARelease) -> Status {
     }
 }
 
-/// The rollout that is asked for is none.
 pub(crate) fn no_such_rollout(service: &ServiceName, rollout: RolloutId) -> Status {
-    let text = format!("{service} has no rollout {rollout}, or has it no longer");
-    let next = format!("`deployinator history --service {service}` shows those that are kept");
+    let text = format!("{service} has no rollout {rollout}, or it was dropped from the history");
+    let next = format!("`deployinator history --service {service}` lists the retained rollouts");
     refusal::status(Code::NotFound, Exit::Rejected, text, Some(&next))
 }
 
-/// The replica here has yet to see what is asked about; with `stale`, because no leader answers.
+/// This agent's replica has not reached the required revision. `stale` is set if the cause is an unreachable leader.
 pub(crate) fn behind(has: Revision, needs: Revision, stale: Option<&Stale>) -> Status {
     let why = stale.map(|stale| format!(": {}", stale.reason)).unwrap_or_default();
-    refusal::behind(format!("this agent has seen revision {}, and not yet {}{why}", has.0, needs.0))
+    refusal::behind(format!("this agent is at revision {}, and has not reached {} yet{why}", has.0, needs.0))
 }
 
-/// A proposal found no leader in time.
+/// A proposal did not reach a leader in time.
 pub(crate) fn no_quorum(last: &str, stale: &Stale) -> Status {
-    let text = format!("no majority of the voters answers{} (last: {last})", silent(stale));
+    let text =
+        format!("no majority of the voters is reachable{} (last error: {last})", missing_suffix(stale));
     let next = refusal::without_majority(&stale.missing);
     refusal::status(Code::Unavailable, Exit::Unavailable, text, Some(&next))
 }
 
-/// A leader may have taken a proposal, and its answer was lost.
+/// A leader may have accepted a proposal, but its response was lost.
 pub(crate) fn answer_lost(last: &str, stale: &Stale) -> Status {
     refusal::answer_lost(format!(
-        "a leader was given it and nobody saw it committed, so that it may still be done{} (last: {last})",
-        silent(stale)
+        "the request reached a leader, but its commit was not confirmed; it may still take effect{} (last error: {last})",
+        missing_suffix(stale)
     ))
 }
 
-fn silent(Stale { missing, .. }: &Stale) -> String {
+fn missing_suffix(Stale { missing, .. }: &Stale) -> String {
     if missing.is_empty() { String::new() } else { format!("; no answer from {}", missing.join(", ")) }
 }
 
-/// There is no cluster here yet.
+/// The cluster has not formed yet.
 pub(crate) fn not_formed(holds: &[FormingHold]) -> Status {
     let why: Vec<String> = forming::told(holds).into_iter().map(|(text, _)| text).collect();
-    let why = if why.is_empty() { "it is forming".to_owned() } else { why.join("; ") };
-    not_formed_as(holds, &why)
+    let why = if why.is_empty() { "the cluster is forming".to_owned() } else { why.join("; ") };
+    not_formed_because(holds, &why)
 }
 
-/// The same with the reason in other words.
-pub(crate) fn not_formed_as(holds: &[FormingHold], why: &str) -> Status {
+/// Like [`not_formed`], with a custom reason.
+pub(crate) fn not_formed_because(holds: &[FormingHold], why: &str) -> Status {
     let next = match holds.first() {
-        Some(first) => format!("it goes on when {}", api::advised(&first.ends_when())),
-        None => "wait; this agent's log says what it does".to_owned(),
+        Some(first) => format!("forming continues when {}", api::advised(&first.ends_when())),
+        None => "wait; this agent's log shows its progress".to_owned(),
     };
-    let text = format!("this agent is in no cluster yet: {why}");
+    let text = format!("this agent is not in a cluster yet: {why}");
     refusal::status(Code::Unavailable, Exit::Unavailable, text, Some(&next))
 }
 
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fault_of_the_store_rejects_nothing_and_may_be_asked_again() {
+    fn a_store_fault_is_retryable_and_not_a_rejection() {
         let fault = NotARelease::Fault(Fault::new(
             FaultKind::Transient,
             "read /srv/releases/42",

@@ -1,4 +1,4 @@
-//! Which release a push is for, and whether anybody wants it.
+//! Resolves the source of a push to a release, and checks that a host declares the service.
 
 use std::{
     collections::HashMap,
@@ -13,18 +13,18 @@ use ports::ReleaseStore as _;
 use tonic::Status;
 
 use super::{
-    dispatch::{Asked, Dispatcher},
+    dispatch::{Dispatcher, Incoming},
     refusals,
 };
 use crate::context::Membership;
 use host::store::sources;
 
-/// Longest wait for an archive before its caller is told how far it is.
-const FETCH: Duration = Duration::from_secs(1);
-/// A caller asks each second how far its fetch is. That gets one audit line in this time.
+/// How long to wait for an archive before reporting progress to the caller.
+const FETCH_WAIT: Duration = Duration::from_secs(1);
+/// A caller polls its fetch every second. The polls get one audit line per interval.
 const AUDIT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The callers and sources that were audited lately.
+/// The recently audited pairs of caller and source.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RecentFetches(Arc<Mutex<HashMap<(String, String), Instant>>>);
 
@@ -39,60 +39,69 @@ impl RecentFetches {
 }
 
 impl Dispatcher {
-    /// The release that a push is for.
-    pub(crate) async fn named<M>(&self, asked: &Asked<M>, push: &Push) -> Result<Release, Status> {
-        asked.audit.reads(&push.source);
+    pub(crate) async fn resolve_release<M>(
+        &self,
+        incoming: &Incoming<M>,
+        push: &Push,
+    ) -> Result<Release, Status> {
+        incoming.audit.set_source(&push.source);
         check_declared(&*self.membership()?, push)?;
-        if let Some(release) = self.known(&push.service, &push.source).await? {
+        if let Some(release) = self.find_in_history(&push.service, &push.source).await? {
             return Ok(release);
         }
-        self.check_source(asked, push)?;
+        self.check_source(incoming, push)?;
         self.context().store.resolve(&push.source).await.map_err(|error| refusals::not_a_release(&error))
     }
 
-    /// Fetches an archive, and says how far that is.
-    pub(crate) async fn prefetch(&self, asked: Asked<v1::FetchRequest>) -> Result<v1::FetchResponse, Status> {
-        let v1::FetchRequest { service, source } = asked.message.clone();
+    /// Fetches an archive, and reports the progress.
+    pub(crate) async fn prefetch(
+        &self,
+        incoming: Incoming<v1::FetchRequest>,
+    ) -> Result<v1::FetchResponse, Status> {
+        let v1::FetchRequest { service, source } = incoming.message.clone();
         let push = Push::try_from(v1::PushRequest { service, source, ..Default::default() })?;
-        asked.audit.reads(&push.source);
+        incoming.audit.set_source(&push.source);
         check_declared(&*self.membership()?, &push)?;
-        self.check_source(&asked, &push)?;
-        let so_far = self.context().store.prepare(&push.source, FETCH).await;
-        let so_far = so_far.map_err(|error| refusals::not_a_release(&error))?;
-        match so_far {
-            Some(_) if self.fetches.is_new(asked.caller.to_string(), push.source) => asked.audit.announce(),
-            Some(_) => asked.audit.repeats(),
+        self.check_source(&incoming, &push)?;
+        let progress = self.context().store.prepare(&push.source, FETCH_WAIT).await;
+        let progress = progress.map_err(|error| refusals::not_a_release(&error))?;
+        match progress {
+            Some(_) if self.fetches.is_new(incoming.caller.to_string(), push.source) => {
+                incoming.audit.announce();
+            }
+            Some(_) => incoming.audit.mark_repeat(),
             None => (),
         }
-        let fetched = so_far.map(|so_far| v1::Fetched { bytes_done: so_far.bytes_done, bytes: so_far.bytes });
+        let fetched =
+            progress.map(|progress| v1::Fetched { bytes_done: progress.bytes_done, bytes: progress.bytes });
         Ok(v1::FetchResponse { fetched })
     }
 
-    fn check_source<M>(&self, asked: &Asked<M>, push: &Push) -> Result<(), Status> {
+    fn check_source<M>(&self, incoming: &Incoming<M>, push: &Push) -> Result<(), Status> {
         sources::check(
             &self.context().configuration.settings(),
             &push.service,
             &push.source,
-            asked.is_limited(),
+            incoming.is_limited(),
         )
         .map_err(|error| refusals::not_a_release(&error))
     }
 
-    /// The release that a push names by its id, if the service has had a rollout to it: it may be wanted back when what it was made of is
-    /// gone, or has changed.
-    async fn known(&self, service: &ServiceName, source: &str) -> Result<Option<Release>, Status> {
+    /// Looks up a release id among the service's past rollouts. This lets a release be pushed again after its source
+    /// has changed or gone.
+    async fn find_in_history(&self, service: &ServiceName, source: &str) -> Result<Option<Release>, Status> {
         if source.contains('/') {
             return Ok(None);
         }
         let request = v1::HistoryRequest { service: service.to_string(), limit: 0 };
-        let history = self.ask_history(self.own(Call::History, request)).await?;
+        let history = self.query_history(self.internal_call(Call::History, request)).await?;
         let mut targets = history.rollouts.into_iter().filter_map(|rollout| rollout.target);
         Ok(targets.find(|target| target.id == source).map(Release::try_from).transpose()?)
     }
 }
 
-/// A rollout that is joined goes on to fetch the release from where it was pushed first. Whoever has made an archive because some host
-/// cannot is to know that.
+/// A joined rollout keeps fetching the release from its original source. Reports that to a caller who pushes an archive
+/// because a host cannot fetch from there.
 pub(crate) fn check_joined(
     membership: &Membership,
     service: &ServiceName,
@@ -105,15 +114,17 @@ pub(crate) fn check_joined(
     let source = source.filter(|source| **source != release.source && Archive::is_named(&release.source));
     let trouble = fleet
         .declaring(service)
-        .filter_map(|(host, here)| Some((host, here.stage_trouble.get(&release.id)?)))
+        .filter_map(|(host, on_host)| Some((host, on_host.stage_trouble.get(&release.id)?)))
         .find(|(_, why)| model::signature::shortfall(why).is_none());
     let (Some(source), Some((host, why))) = (source, trouble) else { return Ok(()) };
-    let text = format!("{rollout} is to bring this release from {source}, and {host} does not get it: {why}");
-    let next = format!("`deployinator abort --service {service}`, and push the archive again");
+    let text = format!(
+        "{rollout} is already deploying this release from {source}, and {host} cannot fetch it: {why}"
+    );
+    let next = format!("run `deployinator abort --service {service}`, then push the archive again");
     Err(refusal::rejected(text, Some(&next)))
 }
 
-/// Says no early, before a large directory is hashed for a service that nobody has.
+/// Fails early, before a large directory is hashed for a service that no host declares.
 fn check_declared(membership: &Membership, push: &Push) -> Result<(), Status> {
     let fleet = membership.link.node().state().borrow().clone();
     if !membership.link.is_member()

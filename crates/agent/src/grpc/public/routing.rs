@@ -1,4 +1,5 @@
-//! Who answers a question: this agent, or another one that it is passed on to. [`api::calls::Answers`] says which of them may.
+//! Routes a query: this agent answers it, or forwards it to another. [`api::calls::Answers`] says which agents may
+//! answer.
 
 use std::{collections::VecDeque, net::SocketAddr, pin::Pin, sync::Arc, time::Duration};
 
@@ -13,46 +14,47 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::{Request, Status, transport::Channel};
 
 use super::{
-    dispatch::{Asked, Dispatcher},
+    dispatch::{Dispatcher, Incoming},
     forwarded::Forwarded,
     refusals,
     staleness::stale,
 };
 use crate::{context::Membership, leader::View};
 
-/// Longest wait for the leader's answer where only it has one, however long the call may take: the leader may be frozen.
-const LEADER: Duration = Duration::from_secs(10);
-/// The same where an old answer is better than none.
-const LEADER_FIRST: Duration = Duration::from_secs(5);
-/// How long the leader is waited for alone. One that is frozen must not take all of the caller's time.
-const HEAD_START: Duration = Duration::from_millis(500);
-/// How long a member is waited for alone.
-const NEXT: Duration = Duration::from_millis(200);
-/// Longest wait for any member, by who may have an answer of its own.
-const MEMBERS: Duration = Duration::from_secs(1);
-/// The same for anyone with a replica.
-const ANYONE: Duration = Duration::from_secs(2);
-/// Most agents that are asked at once for what they know of a group without a leader.
-const OTHERS: usize = 8;
+/// The timeout for a query that only the leader can answer. It applies even if the call allows more, because the leader
+/// may be frozen.
+const LEADER_ONLY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout for the leader if a stale response is acceptable.
+const LEADER_PREFERRED_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for the leader before querying others too. A frozen leader must not use up the caller's time.
+const LEADER_HEAD_START: Duration = Duration::from_millis(500);
+/// How long to wait for one agent before querying the next too.
+const STAGGER_DELAY: Duration = Duration::from_millis(200);
+/// The timeout for a response from any member. It is short, because this agent may be able to answer itself.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout for a response from any agent with a replica.
+const ANY_REPLICA_TIMEOUT: Duration = Duration::from_secs(2);
+/// How many agents are queried at once when the cluster has no leader.
+const MAX_FAN_OUT: usize = 8;
 
-/// A connection to the agent that is asked.
+/// A client for the agent that a call is forwarded to.
 pub(crate) type Client = DeployinatorClient<Channel>;
 
-/// A stream of answers.
+/// A stream of responses.
 pub(crate) type Streamed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// From what an answer is given here.
+/// The data that a local response is built from.
 pub(crate) enum Source {
-    /// This agent leads, and a majority says so.
+    /// This agent is the leader, confirmed by a majority.
     Leader(View),
-    /// A replica that may be old, as no leader answers.
+    /// A replica that may be stale, because no leader responds.
     Stale(Stale),
-    /// What this agent has, which does for this call.
+    /// This agent's own state, which is sufficient for this call.
     Own,
 }
 
 impl Source {
-    /// What the leader has heard, and why the answer may be old.
+    /// The leader's view, and the reason that the response may be stale.
     pub(crate) fn into_parts(self) -> (Option<View>, Option<Stale>) {
         match self {
             Self::Leader(view) => (Some(view), None),
@@ -62,10 +64,10 @@ impl Source {
     }
 }
 
-/// An answer that another agent may have given from an old replica.
-pub(crate) trait Aged {
-    /// Whether it says something even where an agent has no replica at all: who is there, and who is not.
-    const IS_FOR_ALL: bool = false;
+/// A response that another agent may have built from a stale replica.
+pub(crate) trait Freshness {
+    /// Whether the response is useful even without a replica, because it shows which hosts are reachable.
+    const WORKS_WITHOUT_REPLICA: bool = false;
 
     fn is_stale(&self) -> bool {
         false
@@ -76,10 +78,10 @@ pub(crate) trait Aged {
     }
 }
 
-macro_rules! aged {
-    ($($answer:ident $for_all:literal),+) => {$(
-        impl Aged for v1::$answer {
-            const IS_FOR_ALL: bool = $for_all;
+macro_rules! impl_freshness {
+    ($($answer:ident $without_replica:literal),+) => {$(
+        impl Freshness for v1::$answer {
+            const WORKS_WITHOUT_REPLICA: bool = $without_replica;
 
             fn is_stale(&self) -> bool {
                 self.stale
@@ -92,63 +94,64 @@ macro_rules! aged {
     )+};
 }
 
-aged!(StatusResponse true, HistoryResponse false, ClusterShowResponse true, ListBansResponse false);
-impl Aged for v1::PreviewPushResponse {}
-impl<T> Aged for Streamed<T> {}
+impl_freshness!(StatusResponse true, HistoryResponse false, ClusterShowResponse true, ListBansResponse false);
+impl Freshness for v1::PreviewPushResponse {}
+impl<T> Freshness for Streamed<T> {}
 
-/// An answer, or somebody's own no; nothing from an agent that cannot say.
-type Heard<R> = Option<Result<R, Status>>;
+/// Another agent's response or definite refusal. `None` if it could not answer.
+type Reply<R> = Option<Result<R, Status>>;
 
 impl Dispatcher {
-    /// The answer to a question: `here` gives this agent's, `pass` asks another one.
-    pub(crate) async fn answer<M, R, P, H>(
+    /// Routes a query. `local` builds this agent's response, and `forward` calls another agent.
+    pub(crate) async fn route<M, R, P, H>(
         &self,
-        asked: &Asked<M>,
-        pass: impl Fn(Client, Request<M>) -> P,
-        here: impl FnOnce(Arc<Membership>, Source) -> H,
+        incoming: &Incoming<M>,
+        forward: impl Fn(Client, Request<M>) -> P,
+        local: impl FnOnce(Arc<Membership>, Source) -> H,
     ) -> Result<R, Status>
     where
         M: Clone,
-        R: Aged,
+        R: Freshness,
         P: Future<Output = Result<R, Status>>,
         H: Future<Output = Result<R, Status>>,
     {
         let membership = self.membership()?;
-        let rules = asked.call.rules();
+        let rules = incoming.call.rules();
         let needs_leader = rules.answers == Answers::Leader;
-        let most = match asked.passed {
-            // Whoever asks has waited for the leader already, and does not wait long for this.
-            Forwarded::ToAnyone => HEAD_START,
-            _ if needs_leader => LEADER,
-            _ => LEADER_FIRST,
+        let max_wait = match incoming.forwarded {
+            // The forwarding agent has already waited for the leader, and will not wait long for this response.
+            Forwarded::ToAnyone => LEADER_HEAD_START,
+            _ if needs_leader => LEADER_ONLY_TIMEOUT,
+            _ => LEADER_PREFERRED_TIMEOUT,
         };
-        let others = Others { membership: &membership, asked, pass, limit: most.min(rules.limit / 2) };
+        let forwarder =
+            Forwarder { membership: &membership, incoming, forward, limit: max_wait.min(rules.limit / 2) };
         match rules.answers {
-            Answers::Asked => return here(membership, Source::Own).await,
+            Answers::Asked => return local(membership, Source::Own).await,
             Answers::Member => {
-                return match others.member().await? {
+                return match forwarder.member().await? {
                     Some(answer) => Ok(answer),
-                    None => here(membership, Source::Own).await,
+                    None => local(membership, Source::Own).await,
                 };
             }
             Answers::Leader | Answers::LeaderOrStale => (),
         }
-        if let Some(view) = self.leads(&membership, others.limit).await {
-            return here(membership, Source::Leader(view)).await;
+        if let Some(view) = self.confirmed_view(&membership, forwarder.limit).await {
+            return local(membership, Source::Leader(view)).await;
         }
-        let (led, other) = match (asked.passed, membership.link.is_member()) {
-            (Forwarded::ToMember, false) if !needs_leader => return Err(no_member()),
+        let (from_leader, other) = match (incoming.forwarded, membership.link.is_member()) {
+            (Forwarded::ToMember, false) if !needs_leader => return Err(not_member()),
             (Forwarded::ToMember, _) => (None, None),
-            (Forwarded::Not, false) if !needs_leader => others.leader_or_newest().await,
-            _ => (others.leader().await, None),
+            (Forwarded::Not, false) if !needs_leader => forwarder.leader_or_newest().await,
+            _ => (forwarder.leader().await, None),
         };
-        if let Some(answer) = led {
+        if let Some(answer) = from_leader {
             return answer;
         }
         let has_replica = membership.link.has_replica();
         match other {
-            // Any old answer is better than none, and the newest of them the best.
-            Some(Ok(other)) if !has_replica || mine_is_older(&membership, &other) => return Ok(other),
+            // A stale response is better than none, and the newest is best.
+            Some(Ok(other)) if !has_replica || is_better_than_local(&membership, &other) => return Ok(other),
             Some(Err(refused)) if !has_replica => return Err(refused),
             _ => (),
         }
@@ -156,47 +159,47 @@ impl Dispatcher {
         if needs_leader {
             return Err(refusals::no_quorum("no leader answers", &stale));
         }
-        if !has_replica && !R::IS_FOR_ALL {
-            // What was never here would pass for what there is.
+        if !has_replica && !R::WORKS_WITHOUT_REPLICA {
+            // Without a replica, the empty state would be mistaken for the real one.
             return Err(refusals::no_quorum("no member answers", &stale));
         }
-        here(membership, Source::Stale(stale)).await
+        local(membership, Source::Stale(stale)).await
     }
 
-    /// The leader's view, if this agent leads and a majority says so.
-    async fn leads(&self, membership: &Membership, limit: Duration) -> Option<View> {
+    /// The leader's view, if a majority confirms that this agent is the leader.
+    async fn confirmed_view(&self, membership: &Membership, limit: Duration) -> Option<View> {
         let view = self.context().leadership.view()?;
         membership.link.node().confirm_leader(limit).await.then_some(view)
     }
 }
 
-fn mine_is_older<R: Aged>(membership: &Membership, other: &R) -> bool {
+fn is_better_than_local<R: Freshness>(membership: &Membership, other: &R) -> bool {
     membership.link.node().state().borrow().revision.0 < other.revision() || !other.is_stale()
 }
 
-/// The other agents, and what they are asked.
-struct Others<'a, M, F> {
+/// Forwards one query to other agents.
+struct Forwarder<'a, M, F> {
     membership: &'a Membership,
-    asked: &'a Asked<M>,
-    pass: F,
+    incoming: &'a Incoming<M>,
+    forward: F,
     limit: Duration,
 }
 
-impl<M, R, P, F> Others<'_, M, F>
+impl<M, R, P, F> Forwarder<'_, M, F>
 where
     M: Clone,
-    R: Aged,
+    R: Freshness,
     P: Future<Output = Result<R, Status>>,
     F: Fn(Client, Request<M>) -> P,
 {
-    fn ask(&self, address: SocketAddr, passed: Forwarded) -> P {
+    fn ask(&self, address: SocketAddr, forwarded: Forwarded) -> P {
         let client = DeployinatorClient::new(self.membership.link.connections().to(address))
             .max_decoding_message_size(api::MESSAGE_LIMIT_BYTES);
-        (self.pass)(client, passed.mark(self.asked.message.clone(), self.asked.warrant.as_ref()))
+        (self.forward)(client, forwarded.mark(self.incoming.message.clone(), self.incoming.warrant.as_ref()))
     }
 
-    async fn heard(&self, address: SocketAddr, passed: Forwarded) -> Heard<R> {
-        match timeout(self.limit, self.ask(address, passed)).await.ok()? {
+    async fn try_ask(&self, address: SocketAddr, forwarded: Forwarded) -> Reply<R> {
+        match timeout(self.limit, self.ask(address, forwarded)).await.ok()? {
             Ok(answer) => Some(Ok(answer)),
             Err(refused) if refusal::exit_of(&refused) == Some(Exit::Rejected) => Some(Err(refused)),
             Err(_) => None,
@@ -208,51 +211,55 @@ where
         self.membership.link.askable().into_iter().filter(move |address| *address != me)
     }
 
-    /// What the leader says, if it answers as such.
-    async fn leader(&self) -> Heard<R> {
+    /// The leader's response, unless it is stale.
+    async fn leader(&self) -> Reply<R> {
         let leader = self.membership.link.leader().filter(|leader| *leader != self.membership.link.me())?;
-        let heard = self.heard(leader, Forwarded::ToMember).await;
-        heard.filter(|heard| !heard.as_ref().is_ok_and(Aged::is_stale))
+        let reply = self.try_ask(leader, Forwarded::ToMember).await;
+        reply.filter(|reply| !reply.as_ref().is_ok_and(Freshness::is_stale))
     }
 
-    /// The leader's answer; where it is long in coming, what others know as well.
-    async fn leader_or_newest(&self) -> (Heard<R>, Heard<R>) {
-        let (led, others) = (self.leader(), self.newest());
-        tokio::pin!(led, others);
-        match timeout(HEAD_START, &mut led).await {
+    /// The leader's response and, if the leader is slow, the newest response of the other agents.
+    async fn leader_or_newest(&self) -> (Reply<R>, Reply<R>) {
+        let (from_leader, others) = (self.leader(), self.newest());
+        tokio::pin!(from_leader, others);
+        match timeout(LEADER_HEAD_START, &mut from_leader).await {
             Ok(Some(answer)) => return (Some(answer), None),
             Ok(None) => return (None, others.await),
             Err(_) => (),
         }
         tokio::select! {
-            led = &mut led => match led {
+            from_leader = &mut from_leader => match from_leader {
                 Some(answer) => (Some(answer), None),
                 None => (None, others.await),
             },
             other = &mut others => match other {
                 Some(Ok(fresh)) if !fresh.is_stale() => (None, Some(Ok(fresh))),
-                other => (led.await, other),
+                other => (from_leader.await, other),
             },
         }
     }
 
-    /// What others know: the first fresh answer, else the newest one of those that come in time.
-    async fn newest(&self) -> Heard<R> {
-        let ends = Instant::now() + ANYONE;
-        let mut asked: FuturesUnordered<_> =
-            self.addresses().take(OTHERS).map(|address| self.heard(address, Forwarded::ToAnyone)).collect();
-        let mut newest: Heard<R> = None;
+    /// The first fresh response of the other agents, or else the newest that arrives in time.
+    async fn newest(&self) -> Reply<R> {
+        let deadline = Instant::now() + ANY_REPLICA_TIMEOUT;
+        let mut pending: FuturesUnordered<_> = self
+            .addresses()
+            .take(MAX_FAN_OUT)
+            .map(|address| self.try_ask(address, Forwarded::ToAnyone))
+            .collect();
+        let mut newest: Reply<R> = None;
         loop {
             let answer = tokio::select! {
-                answer = asked.next() => answer,
-                // One that is frozen keeps nobody from what the others have said.
-                () = sleep_until(ends) => None,
+                answer = pending.next() => answer,
+                // A frozen agent must not delay the responses of the others.
+                () = sleep_until(deadline) => None,
             };
             match answer {
                 None => return newest,
                 Some(Some(Ok(answer))) if !answer.is_stale() => return Some(Ok(answer)),
                 Some(Some(Ok(answer))) => {
-                    let known = newest.as_ref().and_then(|known| known.as_ref().ok()).map(Aged::revision);
+                    let known =
+                        newest.as_ref().and_then(|known| known.as_ref().ok()).map(Freshness::revision);
                     if known.is_none_or(|known| known < answer.revision()) {
                         newest = Some(Ok(answer));
                     }
@@ -263,21 +270,23 @@ where
         }
     }
 
-    /// The answer of a member, where this agent is none; nothing where it is the one to answer. If no member answers, an old replica is better
-    /// than nothing: this one's, else that of any other.
+    /// A member's response, or `None` if this agent should answer itself. If no member responds, a stale replica is
+    /// better than nothing: this agent's first, then any other.
     async fn member(&self) -> Result<Option<R>, Status> {
         let link = &self.membership.link;
         if link.is_member() {
             return Ok(None);
         }
-        match self.asked.passed {
+        match self.incoming.forwarded {
             Forwarded::ToAnyone if link.has_replica() => return Ok(None),
-            Forwarded::ToAnyone | Forwarded::ToMember => return Err(no_member()),
+            Forwarded::ToAnyone | Forwarded::ToMember => return Err(not_member()),
             Forwarded::Not => (),
         }
-        let mut last = no_member();
-        for (passed, limit) in [(Forwarded::ToMember, MEMBERS), (Forwarded::ToAnyone, ANYONE)] {
-            match self.first(passed, limit).await {
+        let mut last = not_member();
+        for (forwarded, limit) in
+            [(Forwarded::ToMember, MEMBER_TIMEOUT), (Forwarded::ToAnyone, ANY_REPLICA_TIMEOUT)]
+        {
+            match self.first(forwarded, limit).await {
                 Ok(answer) => return Ok(Some(answer)),
                 Err(refused) => last = refused.unwrap_or(last),
             }
@@ -288,24 +297,24 @@ where
         Err(last)
     }
 
-    /// The first answer of any, each asked a little after the one before: a frozen one keeps nobody from asking the next. Else the last refusal,
-    /// if there was any.
-    async fn first(&self, passed: Forwarded, limit: Duration) -> Result<R, Option<Status>> {
-        let ends = Instant::now() + limit;
+    /// The first successful response, or else the last error, if any. Requests are staggered, so that a frozen agent
+    /// does not block the next.
+    async fn first(&self, forwarded: Forwarded, limit: Duration) -> Result<R, Option<Status>> {
+        let deadline = Instant::now() + limit;
         let mut others: VecDeque<SocketAddr> = self.addresses().collect();
-        let (mut asked, mut last) = (FuturesUnordered::new(), None);
+        let (mut pending, mut last) = (FuturesUnordered::new(), None);
         loop {
             if let Some(address) = others.pop_front() {
-                asked.push(self.ask(address, passed));
+                pending.push(self.ask(address, forwarded));
             }
-            let heard = tokio::select! {
-                heard = asked.next() => heard,
-                () = sleep(NEXT), if !others.is_empty() => continue,
-                () = sleep_until(ends) => {
+            let reply = tokio::select! {
+                reply = pending.next() => reply,
+                () = sleep(STAGGER_DELAY), if !others.is_empty() => continue,
+                () = sleep_until(deadline) => {
                     return Err(last.or(Some(Status::unavailable("no other agent answered in time"))));
                 }
             };
-            match heard {
+            match reply {
                 Some(Ok(answer)) => return Ok(answer),
                 Some(Err(refused)) => last = Some(refused),
                 None => return Err(last),
@@ -314,6 +323,6 @@ where
     }
 }
 
-fn no_member() -> Status {
-    Status::unavailable("this agent follows, and knows no member of the group that answers")
+fn not_member() -> Status {
+    Status::unavailable("this agent is not a member of the cluster, and cannot reach one")
 }

@@ -1,4 +1,5 @@
-//! The calls that sign a release. No host relies on what is checked here: it tells the signer at once, and keeps junk out of the log.
+//! The calls for signing a release. Hosts do not rely on these checks: they give the signer immediate feedback, and
+//! keep invalid signatures out of the Raft log.
 
 use api::{refusal, v1};
 use model::{
@@ -13,31 +14,31 @@ use super::dispatch::Dispatcher;
 use host::signatures::keygen;
 
 impl Dispatcher {
-    pub(crate) async fn what_to_sign(
+    pub(crate) async fn statement_to_sign(
         &self,
-        asked: v1::StatementRequest,
+        request: v1::StatementRequest,
     ) -> Result<v1::StatementResponse, Status> {
         let settings = &self.context().settings;
-        let release =
-            ReleaseId::try_from(asked.release).map_err(|error| refusal::rejected(error.to_string(), None))?;
-        let content = match asked.content {
+        let release = ReleaseId::try_from(request.release)
+            .map_err(|error| refusal::rejected(error.to_string(), None))?;
+        let content = match request.content {
             Some(content) => content,
             None => self.context().store.content(&release).await.map_err(|fault| {
                 let next =
-                    "give the digest with --content, or ask an agent whose host has fetched the release";
+                    "pass the digest with --content, or use an agent whose host has fetched the release";
                 refusal::rejected(format!("{}: {}", settings.agent.host, Chain(&fault)), Some(next))
             })?,
         };
         Ok(v1::StatementResponse { cluster: settings.cluster.name.to_string(), content })
     }
 
-    /// Refuses a signature that this host's signers did not make.
+    /// Refuses a signature that is not from one of this host's allowed signers.
     pub(crate) async fn check_signature(&self, act: &Act) -> Result<(), Status> {
         let Act::Ask { service, request: Request::Sign { release, signature }, .. } = act else {
             return Ok(());
         };
         let settings = self.context().configuration.settings();
-        let Some(rule) = settings.services.get(service).and_then(|mine| mine.signatures.as_ref()) else {
+        let Some(rule) = settings.services.get(service).and_then(|config| config.signatures.as_ref()) else {
             return Ok(());
         };
         let statement = Statement {

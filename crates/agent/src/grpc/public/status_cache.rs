@@ -1,4 +1,4 @@
-//! How each service is now, drawn once for all who watch it here: a picture costs a question to the leader.
+//! Caches each service's status for all watchers on this agent, because every refresh is a query to the leader.
 
 use std::{
     collections::BTreeMap,
@@ -16,117 +16,121 @@ use tonic::Status;
 
 use crate::context::Membership;
 
-/// Time between two pictures.
-const EVERY: Duration = Duration::from_millis(500);
-/// Least time between two pictures that follow changes.
-const PAUSE: Duration = Duration::from_millis(100);
-/// For so many watchers these times hold; for twice as many they are twice as long, and so on.
-const WATCHERS: usize = 100;
-/// The same for hosts: a picture has a line for each.
-const HOSTS: usize = 200;
-/// Longest wait for a picture that is not older than something that was seen.
-const LATEST: Duration = Duration::from_secs(3);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
+/// The minimum time between refreshes that state changes trigger.
+const MIN_REFRESH_INTERVAL: Duration = Duration::from_millis(100);
+/// Both intervals grow by their base value for each this many watchers.
+const WATCHERS_PER_STEP: usize = 100;
+/// The same for hosts, because a status has a row for each.
+const HOSTS_PER_STEP: usize = 200;
+/// How long [`Subscription::latest`] waits for a sufficiently recent status.
+const LATEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A picture; none before the first.
-type Drawn = Option<Arc<v1::StatusResponse>>;
+/// `None` until the first refresh.
+type Cached = Option<Arc<v1::StatusResponse>>;
 
-/// The pictures that are watched. Clones share them.
+/// The status of each watched service. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct StatusCache {
-    shown: Arc<Mutex<BTreeMap<ServiceName, Shown>>>,
+    entries: Arc<Mutex<BTreeMap<ServiceName, Entry>>>,
 }
 
 #[derive(Clone)]
-struct Shown {
-    drawn: watch::Sender<Drawn>,
-    /// Somebody needs one at once.
-    wanted: Arc<Notify>,
+struct Entry {
+    status: watch::Sender<Cached>,
+    /// Requests an immediate refresh.
+    refresh_now: Arc<Notify>,
 }
 
-/// Looks at the pictures of one service.
-pub(crate) struct View {
-    drawn: watch::Receiver<Drawn>,
-    wanted: Arc<Notify>,
+/// A subscription to the status of one service.
+pub(crate) struct Subscription {
+    status: watch::Receiver<Cached>,
+    refresh_now: Arc<Notify>,
 }
 
 impl StatusCache {
-    /// Pictures of `service`, for as long as the view is kept.
-    /// `ask` finds out how it is now.
-    pub(crate) fn of<F, A>(&self, membership: &Membership, service: &ServiceName, ask: F) -> View
+    /// Keeps the status of `service` fresh until the subscription is dropped. `fetch` queries the current status.
+    pub(crate) fn subscribe<F, A>(
+        &self,
+        membership: &Membership,
+        service: &ServiceName,
+        fetch: F,
+    ) -> Subscription
     where
         F: Fn() -> A + Send + 'static,
         A: Future<Output = Result<v1::StatusResponse, Status>> + Send + 'static,
     {
-        let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = shown.get(service).filter(|known| 0 < known.drawn.receiver_count());
-        if let Some(Shown { drawn, wanted }) = known {
-            let mut drawn = drawn.subscribe();
-            // What there is already is news to whoever comes.
-            drawn.mark_changed();
-            return View { drawn, wanted: wanted.clone() };
+        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let existing = entries.get(service).filter(|existing| 0 < existing.status.receiver_count());
+        if let Some(Entry { status, refresh_now }) = existing {
+            let mut status = status.subscribe();
+            // A new subscriber gets the cached status at once.
+            status.mark_changed();
+            return Subscription { status, refresh_now: refresh_now.clone() };
         }
-        let (drawn, seen) = watch::channel(None);
-        let fresh = Shown { drawn, wanted: Arc::default() };
-        shown.insert(service.clone(), fresh.clone());
-        tokio::spawn(draw(membership.link.node().state(), ask, fresh.clone()));
-        View { drawn: seen, wanted: fresh.wanted }
+        let (status, receiver) = watch::channel(None);
+        let fresh = Entry { status, refresh_now: Arc::default() };
+        entries.insert(service.clone(), fresh.clone());
+        tokio::spawn(refresh(membership.link.node().state(), fetch, fresh.clone()));
+        Subscription { status: receiver, refresh_now: fresh.refresh_now }
     }
 }
 
-/// Draws until nobody looks any more.
-async fn draw<F, A>(mut state: watch::Receiver<Arc<Fleet>>, ask: F, Shown { drawn, wanted }: Shown)
+/// Refreshes the status until the last subscriber is gone.
+async fn refresh<F, A>(mut state: watch::Receiver<Arc<Fleet>>, fetch: F, Entry { status, refresh_now }: Entry)
 where
     F: Fn() -> A,
     A: Future<Output = Result<v1::StatusResponse, Status>>,
 {
-    while 0 < drawn.receiver_count() {
+    while 0 < status.receiver_count() {
         let hosts = state.borrow().present().count();
-        let pace = u32::try_from(1 + drawn.receiver_count() / WATCHERS + hosts / HOSTS).unwrap_or(u32::MAX);
-        let began = Instant::now();
+        let factor = u32::try_from(1 + status.receiver_count() / WATCHERS_PER_STEP + hosts / HOSTS_PER_STEP)
+            .unwrap_or(u32::MAX);
+        let started = Instant::now();
         state.mark_unchanged();
-        if let Ok(now) = ask().await {
-            drawn.send_if_modified(|last| {
-                let news = last.as_deref() != Some(&now);
-                if news {
+        if let Ok(now) = fetch().await {
+            status.send_if_modified(|last| {
+                let is_changed = last.as_deref() != Some(&now);
+                if is_changed {
                     *last = Some(Arc::new(now));
                 }
-                news
+                is_changed
             });
         }
         let changed = async {
             let changed = state.changed().await;
-            sleep_until(began + PAUSE * pace).await;
+            sleep_until(started + MIN_REFRESH_INTERVAL * factor).await;
             changed
         };
         tokio::select! {
-            () = drawn.closed() => return,
-            () = wanted.notified() => (),
-            () = sleep_until(began + EVERY * pace) => (),
+            () = status.closed() => return,
+            () = refresh_now.notified() => (),
+            () = sleep_until(started + REFRESH_INTERVAL * factor) => (),
             changed = changed => if changed.is_err() { return },
         }
     }
 }
 
-impl View {
-    /// The next picture that shows `revision` or what came after it: one that lags behind the events beside it would only confuse.
+impl Subscription {
+    /// The next status at `revision` or later. An older one would contradict the events that are shown with it.
     pub(crate) async fn next(&mut self, revision: Revision) -> Arc<v1::StatusResponse> {
         loop {
-            if self.drawn.changed().await.is_err() {
-                // Whoever drew them has ended with the agent.
+            if self.status.changed().await.is_err() {
+                // The refresh task ended because the agent is stopping.
                 std::future::pending::<()>().await;
             }
-            let seen = self.drawn.borrow_and_update().clone();
-            if let Some(seen) = seen.filter(|seen| revision.0 <= seen.revision) {
-                return seen;
+            let cached = self.status.borrow_and_update().clone();
+            if let Some(cached) = cached.filter(|cached| revision.0 <= cached.revision) {
+                return cached;
             }
         }
     }
 
-    /// A picture of how it is at `revision` or later, drawn for this if need be; none when nobody can draw it.
+    /// A status at `revision` or later, refreshed on demand. `None` if none arrives in time.
     pub(crate) async fn latest(&mut self, revision: Revision) -> Option<Arc<v1::StatusResponse>> {
-        self.wanted.notify_one();
-        let shows = |drawn: &Drawn| drawn.as_ref().is_some_and(|seen| revision.0 <= seen.revision);
-        let seen = timeout(LATEST, self.drawn.wait_for(shows)).await;
-        seen.ok()?.ok()?.clone()
+        self.refresh_now.notify_one();
+        let is_recent = |status: &Cached| status.as_ref().is_some_and(|cached| revision.0 <= cached.revision);
+        let cached = timeout(LATEST_TIMEOUT, self.status.wait_for(is_recent)).await;
+        cached.ok()?.ok()?.clone()
     }
 }

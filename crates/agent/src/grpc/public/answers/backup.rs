@@ -1,4 +1,4 @@
-//! `cluster backup`: what a recovery needs, as one file.
+//! `cluster backup`: the state that a recovery needs, as one file.
 
 use api::{
     Stale, refusal,
@@ -12,20 +12,19 @@ use super::cluster::member;
 use crate::{
     cluster::recovery::backup::{self, About, Unwritable, Voter},
     context::Membership,
-    grpc::public::routing::{Aged, Source, Streamed},
+    grpc::public::routing::{Freshness, Source, Streamed},
 };
 use host::clock;
 
-/// Size of the parts that it is sent in.
-const PART_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
-/// A backup on its way: what it is, and then the file.
+/// A backup in transit: its metadata, then the file's content.
 pub(in crate::grpc) struct Backup {
     about: v1::Backup,
-    context: Streamed<ClusterBackupResponse>,
+    content: Streamed<ClusterBackupResponse>,
 }
 
-impl Aged for Backup {
+impl Freshness for Backup {
     fn is_stale(&self) -> bool {
         self.about.stale
     }
@@ -36,24 +35,24 @@ impl Aged for Backup {
 }
 
 impl Backup {
-    /// Reads the beginning of another agent's.
-    pub(in crate::grpc) async fn read(mut context: Streaming<ClusterBackupResponse>) -> Result<Self, Status> {
-        match context.message().await?.and_then(|first| first.item) {
-            Some(Item::About(about)) => Ok(Self { about, context: Box::pin(context) }),
-            _ => Err(Status::unavailable("the answer does not say what it is")),
+    /// Reads the metadata from another agent's backup stream.
+    pub(in crate::grpc) async fn read(mut content: Streaming<ClusterBackupResponse>) -> Result<Self, Status> {
+        match content.message().await?.and_then(|first| first.item) {
+            Some(Item::About(about)) => Ok(Self { about, content: Box::pin(content) }),
+            _ => Err(Status::unavailable("the backup stream does not start with its metadata")),
         }
     }
 
     pub(in crate::grpc) fn into_stream(self) -> Streamed<ClusterBackupResponse> {
         let first = ClusterBackupResponse { item: Some(Item::About(self.about)) };
-        Box::pin(tokio_stream::once(Ok(first)).chain(self.context))
+        Box::pin(tokio_stream::once(Ok(first)).chain(self.content))
     }
 }
 
 pub(in crate::grpc) fn backup(name: &str, membership: &Membership, source: Source) -> Result<Backup, Status> {
     let (_, stale) = source.into_parts();
     let fleet = membership.link.node().state().borrow().clone();
-    let group = membership.link.node().status().borrow().clone();
+    let raft = membership.link.node().status().borrow().clone();
     let about = About {
         format: 0,
         name: name.to_string(),
@@ -61,7 +60,7 @@ pub(in crate::grpc) fn backup(name: &str, membership: &Membership, source: Sourc
         revision: fleet.revision,
         taken_at: clock::wall(),
         taken_by: membership.link.host().clone(),
-        voters: group.voters.into_iter().map(|(node, address)| Voter { node, address }).collect(),
+        voters: raft.voters.into_iter().map(|(node, address)| Voter { node, address }).collect(),
         stale: stale.as_ref().map(|stale| stale.reason.clone()),
         state_bytes: 0,
         state_checksum: String::new(),
@@ -79,10 +78,10 @@ pub(in crate::grpc) fn backup(name: &str, membership: &Membership, source: Sourc
         stale_reason,
         missing,
     };
-    let context: Vec<Vec<u8>> = file.chunks(PART_BYTES).map(<[u8]>::to_vec).collect();
-    let context =
-        context.into_iter().map(|part| Ok(ClusterBackupResponse { item: Some(Item::Content(part)) }));
-    Ok(Backup { about: first, context: Box::pin(tokio_stream::iter(context)) })
+    let chunks: Vec<Vec<u8>> = file.chunks(CHUNK_BYTES).map(<[u8]>::to_vec).collect();
+    let content =
+        chunks.into_iter().map(|chunk| Ok(ClusterBackupResponse { item: Some(Item::Content(chunk)) }));
+    Ok(Backup { about: first, content: Box::pin(tokio_stream::iter(content)) })
 }
 
 fn unwritable(error: &Unwritable) -> Status {

@@ -1,4 +1,4 @@
-//! Who makes up the cluster.
+//! `cluster show`: the cluster's members and hosts.
 
 use std::net::SocketAddr;
 
@@ -10,24 +10,24 @@ use crate::{context::Membership, grpc::public::routing::Source, host_of, leader:
 
 pub(in crate::grpc) fn cluster(membership: &Membership, source: Source) -> v1::ClusterShowResponse {
     let (view, stale) = source.into_parts();
-    let group = membership.link.node().status().borrow().clone();
+    let raft = membership.link.node().status().borrow().clone();
     let fleet = membership.link.node().state().borrow().clone();
     let silent = fleet.present().map(|(host, _)| host);
     let silent = silent.filter(|host| view.as_ref().is_some_and(|view| view.silent.contains_key(host)));
     let (stale, stale_reason, missing) = Stale::fields(stale);
     v1::ClusterShowResponse {
         cluster: membership.link.cluster().to_string(),
-        leader: group.leader.as_ref().and_then(|leader| host_of(leader.as_str())).map(Into::into),
+        leader: raft.leader.as_ref().and_then(|leader| host_of(leader.as_str())).map(Into::into),
         revision: fleet.revision.0,
         answered_by: membership.link.host().to_string(),
-        // Who is on the way out votes until that is committed: whoever ended it before would end the group with it.
-        voters: members(group.voters.iter().chain(&group.leaving)),
-        learners: members(group.learners.iter().filter(|(node, _)| !group.leaving.contains_key(node))),
+        // A leaving node votes until its removal is committed. Stopping it earlier could cost the cluster its quorum.
+        voters: members(raft.voters.iter().chain(&raft.leaving)),
+        learners: members(raft.learners.iter().filter(|(node, _)| !raft.leaving.contains_key(node))),
         silent: silent.map(ToString::to_string).collect(),
         stale,
         stale_reason,
         missing,
-        hosts: fleet.present().map(|(host, known)| fleet_host(host, known, view.as_ref())).collect(),
+        hosts: fleet.present().map(|(host, record)| fleet_host(host, record, view.as_ref())).collect(),
         fleet_level: fleet.level,
     }
 }
@@ -36,19 +36,20 @@ fn members<'a>(nodes: impl Iterator<Item = (&'a NodeId, &'a SocketAddr)>) -> Vec
     nodes.filter_map(|(node, address)| member(node, *address)).collect()
 }
 
-/// A node as answers have it.
+/// Converts a Raft node to its API form.
 pub(super) fn member(node: &NodeId, address: SocketAddr) -> Option<v1::Member> {
     let host = host_of(node.as_str())?.to_string();
     Some(v1::Member { host, node: node.to_string(), address: address.to_string() })
 }
 
-fn fleet_host(host: &HostId, known: &Host, view: Option<&View>) -> v1::FleetHost {
-    let heard = view.and_then(|view| view.hosts.get(host).map(|(quiet, _)| quiet).or(view.silent.get(host)));
+fn fleet_host(host: &HostId, record: &Host, view: Option<&View>) -> v1::FleetHost {
+    let quiet_for =
+        view.and_then(|view| view.hosts.get(host).map(|(quiet, _)| quiet).or(view.silent.get(host)));
     v1::FleetHost {
         host: host.to_string(),
-        address: known.address.to_string(),
-        zone: known.zone.clone(),
-        level: known.level,
-        quiet_ms: heard.copied().map(millis),
+        address: record.address.to_string(),
+        zone: record.zone.clone(),
+        level: record.level,
+        quiet_ms: quiet_for.copied().map(millis),
     }
 }

@@ -1,10 +1,10 @@
-//! The rollouts of a service.
+//! `history`: the rollouts of a service.
 
 use api::{Stale, v1};
 use model::{ServiceName, fleet::Rollout};
 use tonic::Status;
 
-use super::known;
+use super::find_service;
 use crate::{context::Membership, grpc::public::routing::Source};
 
 pub(in crate::grpc) fn history(
@@ -14,7 +14,7 @@ pub(in crate::grpc) fn history(
     source: Source,
 ) -> Result<v1::HistoryResponse, Status> {
     let fleet = membership.link.node().state().borrow().clone();
-    let service = known(&fleet, service)?;
+    let service = find_service(&fleet, service)?;
     let limit = if limit == 0 { usize::MAX } else { limit as usize };
     let rollouts = service.rollouts.values().rev().take(limit);
     let (stale, stale_reason, missing) = Stale::fields(source.into_parts().1);

@@ -1,4 +1,5 @@
-//! What this agent answers itself: from its replica, and from what it has heard if it leads. Who is to answer is decided at the [door](super::dispatch).
+//! Builds responses locally: from this agent's replica and, on the leader, from the hosts' status reports.
+//! [`super::routing`] decides which agent responds.
 
 pub(crate) mod backup;
 pub(crate) mod cluster;
@@ -11,13 +12,13 @@ use model::{
 };
 use tonic::Status;
 
-/// The service that a request names.
-pub(crate) fn name(field: &str) -> Result<ServiceName, Status> {
+/// Parses a request's required service name.
+pub(crate) fn service_name(field: &str) -> Result<ServiceName, Status> {
     let named = api::service(Some(field))?;
     named.ok_or_else(|| Status::invalid_argument("service: must be present"))
 }
 
-pub(crate) fn known<'a>(fleet: &'a Fleet, name: &ServiceName) -> Result<&'a Service, Status> {
+pub(crate) fn find_service<'a>(fleet: &'a Fleet, name: &ServiceName) -> Result<&'a Service, Status> {
     fleet.services.get(name).ok_or_else(|| {
         let declared = fleet.services.keys().cloned().collect();
         api::refusal::refused(&Refusal::UnknownService { service: name.clone(), declared })

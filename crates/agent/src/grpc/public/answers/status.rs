@@ -1,4 +1,4 @@
-//! How each service is, from the replica and from what the leader has heard.
+//! `status`: the state of each service, from the replica and the status reports that the leader has received.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use model::{
 };
 use tonic::Status;
 
-use super::known;
+use super::find_service;
 use crate::{
     context::Membership,
     grpc::public::routing::Source,
@@ -27,23 +27,25 @@ pub(in crate::grpc) fn status(
     source: Source,
 ) -> Result<v1::StatusResponse, Status> {
     let fleet = membership.link.node().state().borrow().clone();
-    let group = membership.link.node().status().borrow().clone();
+    let raft = membership.link.node().status().borrow().clone();
     let (view, stale) = source.into_parts();
     if let Some(service) = only.filter(|_| stale.is_none()) {
-        known(&fleet, service)?;
+        find_service(&fleet, service)?;
     }
     let services = fleet.services.iter().filter(|(name, _)| only.is_none_or(|only| only == *name));
     let (stale, stale_reason, missing) = Stale::fields(stale);
     let setups = view.as_ref().map(|view| view.setups.present(&fleet)).unwrap_or_default();
     Ok(v1::StatusResponse {
         cluster: membership.link.cluster().to_string(),
-        leader: group.leader.as_ref().and_then(|leader| host_of(leader.as_str())).map(Into::into),
+        leader: raft.leader.as_ref().and_then(|leader| host_of(leader.as_str())).map(Into::into),
         revision: fleet.revision.0,
         answered_by: membership.link.host().to_string(),
         stale,
         stale_reason,
         missing,
-        services: services.map(|(name, service)| of_service(&fleet, name, service, view.as_ref())).collect(),
+        services: services
+            .map(|(name, service)| service_status(&fleet, name, service, view.as_ref()))
+            .collect(),
         cursor: Some(v1::Cursor::end_of(fleet.revision)),
         plaintext: setups.plaintext(),
         other_roles: setups.other_roles(membership.link.host()),
@@ -53,14 +55,14 @@ pub(in crate::grpc) fn status(
     })
 }
 
-fn of_service(
+fn service_status(
     fleet: &Fleet,
     name: &ServiceName,
     service: &Service,
     view: Option<&View>,
 ) -> v1::ServiceStatus {
     let holds = view.iter().flat_map(|view| &view.holds).filter(|timed| timed.hold.service == *name);
-    let holders = fleet.declaring(name).filter(|(_, here)| here.change.is_some());
+    let holders = fleet.declaring(name).filter(|(_, on_host)| on_host.change.is_some());
     let quarantine = service.quarantine.iter().map(|(release, why)| v1::Quarantine {
         release: release.to_string(),
         reason: why.reason.clone(),
@@ -77,7 +79,7 @@ fn of_service(
         holds: holds.map(Into::into).collect(),
         hosts: fleet
             .declaring(name)
-            .map(|(host, here)| of_host(fleet, (name, service), (host, here), view))
+            .map(|(host, on_host)| host_status(fleet, (name, service), (host, on_host), view))
             .collect(),
         slots: Some(v1::Slots {
             limit: service.policy.max_unavailable.get(),
@@ -103,19 +105,19 @@ fn of_service(
     }
 }
 
-/// The channel that is followed: what the fleet remembers of it, and what the leader knows.
+/// The followed release channel: its replicated state, and the leader's current error for it.
 fn channel(fleet: &Fleet, name: &ServiceName, service: &Service, view: Option<&View>) -> Option<v1::Channel> {
     let url = leader::followed(fleet, name)?;
-    let heard = service.channels.get(&url);
+    let state = service.channels.get(&url);
     Some(v1::Channel {
-        release: heard.and_then(|heard| heard.release.clone()).map(Into::into),
-        refused: heard.and_then(|heard| heard.refused.clone()),
+        release: state.and_then(|state| state.release.clone()).map(Into::into),
+        refused: state.and_then(|state| state.refused.clone()),
         trouble: view.and_then(|view| view.troubles.get(name)).cloned(),
         url,
     })
 }
 
-/// When the entry that a fence is named after was proposed, if its events are still kept.
+/// When the fence's log entry was proposed, if its events are still retained.
 fn granted_at_ms(fleet: &Fleet, fence: Fence) -> Option<u64> {
     if fence.incarnation != fleet.incarnation {
         return None;
@@ -139,54 +141,56 @@ fn migrations(service: &Service) -> Vec<v1::Migration> {
         .collect()
 }
 
-fn of_host(
+fn host_status(
     fleet: &Fleet,
     (name, service): (&ServiceName, &Service),
-    (host, here): (&HostId, &HostService),
+    (host, on_host): (&HostId, &HostService),
     view: Option<&View>,
 ) -> v1::HostStatus {
     let record = fleet.hosts.get(host);
-    let heard = view.and_then(|view| view.hosts.get(host));
-    let seen = heard.and_then(|(_, seen)| seen.get(name)).map(|seen| &**seen);
-    let quiet = heard.map_or(Duration::ZERO, |(quiet, _)| *quiet);
-    // The host's own word is worth something only while it speaks of the same phase.
-    let phase = here.change.as_ref().map_or(PhaseKind::Steady, |change| change.phase);
-    let same = seen.filter(|seen| seen.phase == phase);
-    let said = same.and_then(|seen| seen.trouble.clone());
-    // The fleet counts a host that overlaps as out, to be safe. Whether it is, only the host knows.
-    let overlaps = here.change.as_ref().is_some_and(|change| !change.order.replaces());
-    let own_word = seen.filter(|_| overlaps && view.is_some_and(|view| !view.silent.contains_key(host)));
-    // After a reboot the fleet has not been told yet, and a host that cannot write never tells it.
-    let is_down = same.is_some_and(|seen| {
+    let last_report = view.and_then(|view| view.hosts.get(host));
+    let seen = last_report.and_then(|(_, seen)| seen.get(name)).map(|seen| &**seen);
+    let quiet = last_report.map_or(Duration::ZERO, |(quiet, _)| *quiet);
+    // The host's status report applies only while it refers to the same phase.
+    let phase = on_host.change.as_ref().map_or(PhaseKind::Steady, |change| change.phase);
+    let same_phase = seen.filter(|seen| seen.phase == phase);
+    let reported_trouble = same_phase.and_then(|seen| seen.trouble.clone());
+    // To be safe, the fleet counts a host with overlapping instances as out of service. Only the host knows whether it
+    // is.
+    let overlaps = on_host.change.as_ref().is_some_and(|change| !change.order.replaces());
+    let overlap_report =
+        seen.filter(|_| overlaps && view.is_some_and(|view| !view.silent.contains_key(host)));
+    // Just after a reboot the fleet state is out of date, and a host that cannot write never updates it.
+    let is_down = same_phase.is_some_and(|seen| {
         seen.availability == Availability::Out || seen.health.up() == 0 && !seen.health.instances.is_empty()
     });
-    let availability = match own_word {
+    let availability = match overlap_report {
         Some(seen) => seen.availability,
-        None if here.availability == Availability::In && is_down => Availability::Out,
-        None => here.availability,
+        None if on_host.availability == Availability::In && is_down => Availability::Out,
+        None => on_host.availability,
     };
     let active = service.active();
     let target = active.and_then(|active| active.target.as_ref());
-    let last_failure = here.failed.as_ref();
+    let last_failure = on_host.failed.as_ref();
     v1::HostStatus {
         host: host.to_string(),
         address: record.map(|record| record.address.to_string()).unwrap_or_default(),
         zone: record.and_then(|record| record.zone.clone()),
-        current: here.current.clone().map(Into::into),
-        change: here.change.as_ref().map(|change| of_change(fleet, change, same, quiet)),
+        current: on_host.current.clone().map(Into::into),
+        change: on_host.change.as_ref().map(|change| change_status(fleet, change, same_phase, quiet)),
         availability: v1::Availability::from(availability).into(),
-        counted: here.counted,
-        excluded: here.excluded.clone().map(Into::into),
-        parked: here.parked.clone().map(Into::into),
-        staged: here.staged.iter().map(ToString::to_string).collect(),
-        stage_trouble: target.and_then(|target| here.stage_trouble.get(&target.id)).cloned(),
+        counted: on_host.counted,
+        excluded: on_host.excluded.clone().map(Into::into),
+        parked: on_host.parked.clone().map(Into::into),
+        staged: on_host.staged.iter().map(ToString::to_string).collect(),
+        stage_trouble: target.and_then(|target| on_host.stage_trouble.get(&target.id)).cloned(),
         silent_ms: view.and_then(|view| view.silent.get(host)).copied().map(millis),
         pid: seen.and_then(|seen| seen.pid),
         restarts: seen.map(|seen| seen.restarts),
-        trouble: said
-            .or_else(|| here.out_reason.clone().filter(|_| here.change.is_none()))
+        trouble: reported_trouble
+            .or_else(|| on_host.out_reason.clone().filter(|_| on_host.change.is_none()))
             .unwrap_or_default(),
-        waits_for: same.and_then(|seen| seen.waits_for.clone()).unwrap_or_default(),
+        waits_for: same_phase.and_then(|seen| seen.waits_for.clone()).unwrap_or_default(),
         health: seen.map(|seen| health(&seen.health, quiet).into()),
         staging: seen.and_then(staging),
         last_failure: last_failure.map(|(release, failure)| failed(host, Some(release), failure)),
@@ -197,14 +201,19 @@ fn of_host(
     }
 }
 
-fn of_change(fleet: &Fleet, change: &Change, same: Option<&Sighting>, quiet: Duration) -> v1::Change {
+fn change_status(
+    fleet: &Fleet,
+    change: &Change,
+    same_phase: Option<&Sighting>,
+    quiet: Duration,
+) -> v1::Change {
     v1::Change {
         fence: Some(change.fence.into()),
         to: change.to.clone().map(Into::into),
         from: change.from.clone().map(Into::into),
         phase: v1::HostPhase::from(change.phase).into(),
-        // The host counted up to its last word; the leader counts on from there.
-        since_ms: same.map_or(0, |seen| millis(seen.since + quiet)),
+        // The host measured up to its last status report; add the time since then.
+        since_ms: same_phase.map_or(0, |seen| millis(seen.since + quiet)),
         revert: change.revert,
         rollout: change.purpose.rollout().map(|rollout| rollout.0),
         beside: !change.order.replaces(),
@@ -214,17 +223,17 @@ fn of_change(fleet: &Fleet, change: &Change, same: Option<&Sighting>, quiet: Dur
 }
 
 fn staging(seen: &Sighting) -> Option<v1::Staging> {
-    let (release, so_far) = (seen.staging.as_ref()?, seen.staging_progress?);
+    let (release, progress) = (seen.staging.as_ref()?, seen.staging_progress?);
     Some(v1::Staging {
         release: release.to_string(),
-        paths_done: so_far.paths_done,
-        paths: so_far.paths,
-        bytes_done: so_far.bytes_done,
-        bytes: so_far.bytes,
+        paths_done: progress.paths_done,
+        paths: progress.paths,
+        bytes_done: progress.bytes_done,
+        bytes: progress.bytes,
     })
 }
 
-/// The host counted up to its last word; the leader counts on from there.
+/// Adds the time since the host's last status report to the age of the probe.
 fn health(seen: &Health, quiet: Duration) -> Health {
     let probe = seen.probe.clone().map(|probe| Probe { ago: probe.ago + quiet, ..probe });
     Health { probe, ..seen.clone() }

@@ -1,4 +1,4 @@
-//! What stands against a recovery: what the agents that answer hold, and who does not answer.
+//! Evidence against a recovery: the logs of the reachable agents, and the voters that do not respond.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,59 +24,63 @@ use crate::{
     grpc::public::dispatch::Dispatcher,
 };
 
-/// What the agents that answer hold of a cluster; this one among them.
-pub(super) async fn heard(
-    door: &Dispatcher,
+/// Asks the agents, including this one, how much of a cluster's log they have.
+pub(super) async fn survey_agents(
+    dispatcher: &Dispatcher,
     membership: Option<&Membership>,
     cluster: &ClusterId,
     mut addresses: BTreeSet<SocketAddr>,
 ) -> Result<BTreeMap<SocketAddr, HoldsResponse>, Status> {
-    let context = door.context();
+    let context = dispatcher.context();
     let me = context.settings.agent.advertise;
     let own = membership.map(Membership::succession);
     addresses.remove(&me);
-    let mut heard = BTreeMap::new();
+    let mut responses = BTreeMap::new();
     for said in survey::ask(context, cluster, addresses).await {
         match said {
             Said::Holds { address, holds } => {
-                heard.insert(address, holds);
+                responses.insert(address, holds);
             }
-            // That one is looked at for itself.
+            // That cluster is checked separately.
             Said::Succeeded(successor) if is_own(&successor, own.as_ref()) => {}
             Said::Succeeded(Successor { succession, .. }) => {
-                let text = format!("rebuild {cluster}: it was rebuilt already, as {}", succession.cluster);
-                let next = "this agent goes over to it by itself; `deployinator cluster show` tells when";
+                let text =
+                    format!("cannot rebuild {cluster}: it was already rebuilt as {}", succession.cluster);
+                let next = "this agent switches to it automatically; check with `deployinator cluster show`";
                 return Err(refusal::rejected(text, Some(next)));
             }
         }
     }
     if let Some(membership) = membership.filter(|membership| membership.link.cluster() == cluster) {
-        heard.insert(me, survey::here(membership));
+        responses.insert(me, survey::here(membership));
     }
-    Ok(heard)
+    Ok(responses)
 }
 
-/// Whether this agent knows of that cluster itself: it is in it, or in one that took its place.
+/// Whether this agent is in the successor cluster, or in one that superseded it.
 fn is_own(successor: &Successor, own: Option<&Succession>) -> bool {
     own.is_some_and(|own| matches!(successor.succession.lineage(own), Lineage::Same | Lineage::Predecessor))
 }
 
-/// One row for each host, of rows for nodes. Of a host that was removed and came back as another node, both vote while the voters change: what
-/// counts is whether the node answers that the host is now (`true`), not whether the machine still runs that was removed. Where nobody knows which
-/// one that is, the host is there if either answers: it cannot be named as lost.
+/// Merges the rows of nodes into one row per host.
+///
+/// If a host was removed and rejoined as another node, both nodes vote during the membership change. Only the host's
+/// current node (`true`) counts, even if the removed machine is still running. If the current node is unknown, the host
+/// is reachable if either node responds, and cannot be named as lost.
 pub(super) fn by_host(rows: impl IntoIterator<Item = (bool, v1::RecoveredVoter)>) -> Vec<v1::RecoveredVoter> {
     let mut hosts: BTreeMap<String, (bool, v1::RecoveredVoter)> = BTreeMap::new();
-    for (is_now, row) in rows {
+    for (is_current, row) in rows {
         let known = hosts.get(&row.host);
-        if known.is_none_or(|(was_now, known)| (*was_now, known.answers) < (is_now, row.answers)) {
-            hosts.insert(row.host.clone(), (is_now, row));
+        if known.is_none_or(|(was_current, known)| (*was_current, known.answers) < (is_current, row.answers))
+        {
+            hosts.insert(row.host.clone(), (is_current, row));
         }
     }
     hosts.into_values().map(|(_, row)| row).collect()
 }
 
-/// Who is to be named and is not, or is named and is not to be. The voters named as lost are exactly those that do not answer. There is one row
-/// for each host ([`by_host`]): none is there and silent at once.
+/// Checks that the voters named as lost are exactly those that do not respond. With one row per host ([`by_host`]), no
+/// host is both reachable and silent.
 pub(super) fn check_lost(
     cluster: &ClusterId,
     voters: &[v1::RecoveredVoter],
@@ -85,23 +89,23 @@ pub(super) fn check_lost(
     let hosts = |answers: bool| -> BTreeSet<&str> {
         voters.iter().filter(|voter| voter.answers == answers).map(|voter| voter.host.as_str()).collect()
     };
-    let (there, silent) = (hosts(true), hosts(false));
+    let (reachable, silent) = (hosts(true), hosts(false));
     let lost: BTreeSet<&str> = lost.iter().map(HostId::as_str).collect();
-    let alive: BTreeSet<&str> = lost.intersection(&there).copied().collect();
+    let alive: BTreeSet<&str> = lost.intersection(&reachable).copied().collect();
     if !alive.is_empty() {
-        let text = format!("rebuild {cluster}: {} named as lost, and answers", names(&alive));
-        return Err(refusal::rejected(text, Some("leave it out of --lost")));
+        let text = format!("cannot rebuild {cluster}: {} named as lost, but reachable", names(&alive));
+        return Err(refusal::rejected(text, Some("remove it from --lost")));
     }
-    let strangers: BTreeSet<&str> = lost.difference(&silent).copied().collect();
-    if !strangers.is_empty() {
-        let text = format!("rebuild {cluster}: {} did not vote in it", names(&strangers));
-        let next = "name only voters; `deployinator hosts remove HOST --reason WHY` is for other hosts, once there is a majority";
+    let non_voters: BTreeSet<&str> = lost.difference(&silent).copied().collect();
+    if !non_voters.is_empty() {
+        let text = format!("cannot rebuild {cluster}: {} did not vote in it", names(&non_voters));
+        let next = "name only voters; `deployinator hosts remove HOST --reason WHY` removes other hosts once there is a majority again";
         return Err(refusal::rejected(text, Some(next)));
     }
     let unnamed: BTreeSet<&str> = silent.difference(&lost).copied().collect();
     if !unnamed.is_empty() {
-        let text = format!("rebuild {cluster}: no answer from {}, not named as lost", names(&unnamed));
-        let next = "bring it back, or name it with --lost if it is gone for good";
+        let text = format!("cannot rebuild {cluster}: no answer from {}, not named as lost", names(&unnamed));
+        let next = "bring it back, or name it with --lost if it is permanently gone";
         return Err(refusal::rejected(text, Some(next)));
     }
     Ok(())
@@ -119,49 +123,46 @@ mod tests {
         v1::RecoveredVoter { host: host.into(), answers, ..Default::default() }
     }
 
-    fn said(there: &str, silent: &str, lost: &str) -> Result<(), String> {
-        let there = there.split_whitespace().map(|host| voter(host, true));
+    fn check(reachable: &str, silent: &str, lost: &str) -> Result<(), String> {
+        let reachable = reachable.split_whitespace().map(|host| voter(host, true));
         let silent = silent.split_whitespace().map(|host| voter(host, false));
-        let voters: Vec<_> = there.chain(silent).collect();
+        let voters: Vec<_> = reachable.chain(silent).collect();
         let lost = lost.split_whitespace().map(|host| host.parse().unwrap()).collect();
         check_lost(&"c1-x".parse().unwrap(), &voters, &lost).map_err(|status| status.message().to_owned())
     }
 
     #[test]
     fn the_voters_named_as_lost_are_exactly_those_that_do_not_answer() {
-        assert_eq!(said("a b", "c d e", "c d e"), Ok(()));
-        assert_eq!(said("", "a b c", "a b c"), Ok(()));
-        for (there, silent, lost, expected) in [
-            ("a b", "c d e", "b c d e", "b named as lost, and answers"),
+        assert_eq!(check("a b", "c d e", "c d e"), Ok(()));
+        assert_eq!(check("", "a b c", "a b c"), Ok(()));
+        for (reachable, silent, lost, expected) in [
+            ("a b", "c d e", "b c d e", "b named as lost, but reachable"),
             ("a b", "c d e", "c d e f", "f did not vote in it"),
             ("a b", "c d e", "c d", "no answer from e, not named as lost"),
         ] {
-            let no = said(there, silent, lost).unwrap_err();
-            assert!(no.contains(expected), "{no}");
+            let error = check(reachable, silent, lost).unwrap_err();
+            assert!(error.contains(expected), "{error}");
         }
     }
 
     #[test]
-    fn a_host_that_came_back_as_another_node_is_there_or_lost_as_that_one() {
-        // Each node: whether the host is that one now, and whether it answers.
-        let is_there = |nodes: [(bool, bool); 2]| {
-            let rows = by_host(nodes.map(|(is_now, answers)| (is_now, voter("a", answers))));
+    fn a_host_that_rejoined_is_judged_by_its_current_node() {
+        // For each node: whether it is the host's current node, and whether it responds.
+        let is_reachable = |nodes: [(bool, bool); 2]| {
+            let rows = by_host(nodes.map(|(is_current, answers)| (is_current, voter("a", answers))));
             assert_eq!(rows.len(), 1, "{nodes:?}");
             rows[0].answers
         };
         for [one, other] in [[0, 1], [1, 0]] {
             let nodes = |nodes: [(bool, bool); 2]| [nodes[one], nodes[other]];
+            assert!(is_reachable(nodes([(false, false), (true, true)])), "the old disk is known to be gone");
             assert!(
-                is_there(nodes([(false, false), (true, true)])),
-                "its disk of before is gone, as is known"
+                !is_reachable(nodes([(false, true), (true, false)])),
+                "only the removed machine is running"
             );
-            assert!(
-                !is_there(nodes([(false, true), (true, false)])),
-                "only the machine runs that was removed"
-            );
-            // Nobody knows which one it is.
-            assert!(is_there(nodes([(false, true), (false, false)])));
-            assert!(!is_there(nodes([(false, false), (false, false)])));
+            // The current node is unknown.
+            assert!(is_reachable(nodes([(false, true), (false, false)])));
+            assert!(!is_reachable(nodes([(false, false), (false, false)])));
         }
         let rows = by_host([(true, voter("b", true)), (true, voter("a", false))]);
         let rows: Vec<_> = rows.iter().map(|row| (row.host.as_str(), row.answers)).collect();
@@ -169,21 +170,21 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_this_agent_is_in_or_that_was_lost_since_is_no_news() {
+    fn the_current_cluster_and_its_predecessors_are_recognised() {
         let succession = |cluster: &str, predecessors: &[&str]| Succession {
             cluster: cluster.parse().unwrap(),
             predecessors: predecessors.iter().map(|cluster| cluster.parse().unwrap()).collect(),
         };
-        let news = |succession| Successor { succession, members: Vec::new() };
+        let successor = |succession| Successor { succession, members: Vec::new() };
         let own = succession("r3-z", &["c1-x", "r2-y"]);
-        for (told, known) in [
+        for (reported, known) in [
             (succession("r3-z", &["c1-x", "r2-y"]), true),
             (succession("r2-y", &["c1-x"]), true),
             (succession("r4-w", &["c1-x", "r2-y", "r3-z"]), false),
             (succession("r2-v", &["c1-x"]), false),
         ] {
-            assert_eq!(is_own(&news(told.clone()), Some(&own)), known, "{told:?}");
-            assert!(!is_own(&news(told), None));
+            assert_eq!(is_own(&successor(reported.clone()), Some(&own)), known, "{reported:?}");
+            assert!(!is_own(&successor(reported), None));
         }
     }
 }

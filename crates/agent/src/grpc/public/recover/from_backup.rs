@@ -1,4 +1,4 @@
-//! A cluster is rebuilt from a backup, where nobody who answers holds anything of its log.
+//! Rebuilds a cluster from a backup, if no reachable agent has any of its log.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,10 +13,10 @@ use model::ClusterId;
 use tonic::Status;
 
 use super::{
-    Asked,
-    evidence::{by_host, check_lost, heard},
-    silent_voters::unheard,
-    under_way, unusable,
+    Recovery, active_rollouts,
+    evidence::{by_host, check_lost, survey_agents},
+    silent_voters::unreachable_voters,
+    unusable,
 };
 use crate::{
     cluster::recovery::{
@@ -29,52 +29,52 @@ use crate::{
     node_id,
 };
 
-/// From a backup, where no voter's disk is left.
+/// Plans a recovery from a backup, for when no voter's disk has survived.
 pub(super) async fn from_backup(
-    door: &Dispatcher,
-    asked: &Asked,
+    dispatcher: &Dispatcher,
+    recovery: &Recovery,
     file: &[u8],
 ) -> Result<(ClusterRecoverResponse, Founding), Status> {
-    let context = door.context();
+    let context = dispatcher.context();
     let backup = backup::read(file).map_err(|error| unusable(&error))?;
     let (about, ours) = (&backup.about, &context.settings.cluster.name);
     let cluster = about.cluster.clone();
     if about.name != ours.as_str() {
         let text = format!(
-            "rebuild {cluster}: the backup is of a cluster named {}, this agent's is named {ours}",
+            "cannot rebuild {cluster}: the backup is of a cluster named {}, but this agent's cluster is named {ours}",
             about.name
         );
-        return Err(refusal::rejected(text, Some("use the backup of this cluster")));
+        return Err(refusal::rejected(text, Some("use a backup of this cluster")));
     }
-    let membership = door.backend().handle.get();
+    let membership = dispatcher.backend().handle.get();
     let other = match membership.as_deref() {
-        Some(membership) => gives_way(door, membership, &cluster).await?,
+        Some(membership) => other_cluster(dispatcher, membership, &cluster).await?,
         None => None,
     };
     let mut addresses: BTreeSet<SocketAddr> = context.peers.all().into_iter().collect();
     addresses.extend(about.voters.iter().map(|voter| voter.address));
-    let heard = heard(door, membership.as_deref(), &cluster, addresses).await?;
-    if let Some(holder) = heard.values().find(|holds| holds.holds) {
+    let responses = survey_agents(dispatcher, membership.as_deref(), &cluster, addresses).await?;
+    if let Some(holder) = responses.values().find(|holds| holds.holds) {
         let text = format!(
-            "rebuild {cluster}: {} holds its log as it was at revision {}, which is better than any backup",
+            "cannot rebuild {cluster}: {} still has its log at revision {}, which takes precedence over any backup",
             holder.host, holder.revision
         );
-        return Err(refusal::rejected(text, Some("leave --from out")));
+        return Err(refusal::rejected(text, Some("omit --from")));
     }
     let closes = other.as_ref().is_some_and(|other| !other.is_lost);
-    // Who is still in the lost cluster has not gone over to the other one, and votes in neither.
-    let heard: BTreeMap<SocketAddr, HoldsResponse> =
-        heard.into_iter().chain(other.iter().flat_map(|other| other.heard.clone())).collect();
-    let mut voters = voters(context, &backup, &heard)?;
-    // Whoever is closed first needs its own majority for that. Any other may have one that is not heard from here, also of voters that the
-    // backup does not know.
+    // An agent that is still in the lost cluster has not switched to the other one, and votes in neither.
+    let responses: BTreeMap<SocketAddr, HoldsResponse> =
+        responses.into_iter().chain(other.iter().flat_map(|other| other.responses.clone())).collect();
+    let mut voters = voters(context, &backup, &responses)?;
+    // A cluster that is closed first needs its own majority to commit that. Any other cluster may have a majority that
+    // is unreachable from here, possibly of voters that the backup does not list.
     if let Some(membership) = membership.as_deref().filter(|_| !closes) {
-        let unheard = unheard(context, membership, &backup, &heard).await?;
-        voters.extend(unheard.into_iter().map(|row| (false, row)));
+        let unreachable = unreachable_voters(context, membership, &backup, &responses).await?;
+        voters.extend(unreachable.into_iter().map(|row| (false, row)));
     }
     let voters = by_host(voters);
-    check_lost(&cluster, &voters, &asked.lost)?;
-    let answer = ClusterRecoverResponse {
+    check_lost(&cluster, &voters, &recovery.lost)?;
+    let response = ClusterRecoverResponse {
         lost_cluster: cluster.to_string(),
         host: context.settings.agent.host.to_string(),
         address: context.settings.agent.advertise.to_string(),
@@ -82,53 +82,54 @@ pub(super) async fn from_backup(
         acknowledged: about.revision.0,
         voters,
         taken_at_ms: Some(about.taken_at.0),
-        paused: under_way(&backup.fleet),
+        paused: active_rollouts(&backup.fleet),
         replaces: other.as_ref().map(|other| other.cluster.to_string()).unwrap_or_default(),
         ..ClusterRecoverResponse::default()
     };
-    let (gone, by) = (asked.lost.clone(), asked.by.clone());
+    let (gone, by) = (recovery.lost.clone(), recovery.by.clone());
     let gives_way = other.map(|other| other.cluster);
-    Ok((answer, Founding { from: cluster, backup: Some(backup), gives_way, closes, gone, by }))
+    Ok((response, Founding { from: cluster, backup: Some(backup), gives_way, closes, gone, by }))
 }
 
-/// The voters of the backup, and whether each is there with its disk. Before each: whether its host was that node when the backup was taken.
+/// The backup's voters, and whether each responds with its disk intact. The flag says whether the host was that node
+/// when the backup was taken.
 fn voters(
     context: &Context,
     backup: &Backup,
-    heard: &BTreeMap<SocketAddr, HoldsResponse>,
+    responses: &BTreeMap<SocketAddr, HoldsResponse>,
 ) -> Result<Vec<(bool, v1::RecoveredVoter)>, Status> {
-    let mine = node_id(&context.settings.agent.host, &context.state.state().simple().to_string());
-    let mine = mine.map_err(|error| Status::internal(error.to_string()))?;
-    // One that is alive without what it held of the log is no lost host: it keeps its name, and what it does.
+    let own_node = node_id(&context.settings.agent.host, &context.state.state().simple().to_string());
+    let own_node = own_node.map_err(|error| Status::internal(error.to_string()))?;
+    // A host that is alive but has lost its log is not a lost host: it keeps its name and its work.
     let alive: BTreeSet<&str> =
-        heard.values().map(|said| said.node.as_str()).chain([mine.as_str()]).collect();
+        responses.values().map(|response| response.node.as_str()).chain([own_node.as_str()]).collect();
     let voter = |voter: &Voter| {
         let node = voter.node.as_str();
         let host = crate::host_of(node)?;
         let known = backup.fleet.hosts.get(&host).and_then(|known| node_id(&host, &known.state).ok());
-        let is_now = known.as_ref() == Some(&voter.node);
+        let is_current = known.as_ref() == Some(&voter.node);
         let (address, answers) = (voter.address.to_string(), alive.contains(node));
-        Some((is_now, v1::RecoveredVoter { host: host.to_string(), address, answers, revision: 0 }))
+        Some((is_current, v1::RecoveredVoter { host: host.to_string(), address, answers, revision: 0 }))
     };
     Ok(backup.about.voters.iter().filter_map(voter).collect())
 }
 
 /// Another cluster that this agent is in.
-struct Other {
+struct OtherCluster {
     cluster: ClusterId,
-    /// Nobody who answers holds anything of its log. Those that do not are the operator's to name.
+    /// No reachable agent has any of its log. The operator must name the unreachable ones.
     is_lost: bool,
-    /// Who is in it, and has said so.
-    heard: BTreeMap<SocketAddr, HoldsResponse>,
+    /// The survey responses of the agents in it.
+    responses: BTreeMap<SocketAddr, HoldsResponse>,
 }
 
-/// The cluster that this agent is in, if it is another one. It gives way when it is lost as well, or when nothing was ever done in it, as after
-/// all disks were lost.
-async fn gives_way(
-    door: &Dispatcher,
+/// This agent's cluster, if it is not the lost one. It can be superseded if it is lost too, or if it has had no
+/// rollout, as after the loss of all disks.
+async fn other_cluster(
+    dispatcher: &Dispatcher,
     membership: &Membership,
     lost: &ClusterId,
-) -> Result<Option<Other>, Status> {
+) -> Result<Option<OtherCluster>, Status> {
     let ours = membership.link.cluster();
     if ours == lost {
         return Ok(None);
@@ -136,16 +137,21 @@ async fn gives_way(
     let fleet = membership.link.node().state().borrow().clone();
     let succeeds = membership.succession().predecessors.contains(lost);
     if succeeds || !survey::here(membership).holds {
-        let heard =
-            heard(door, Some(membership), ours, membership.link.peers().all().into_iter().collect()).await?;
-        match heard.values().find(|said| said.holds) {
-            None => return Ok(Some(Other { cluster: ours.clone(), is_lost: true, heard })),
+        let responses = survey_agents(
+            dispatcher,
+            Some(membership),
+            ours,
+            membership.link.peers().all().into_iter().collect(),
+        )
+        .await?;
+        match responses.values().find(|response| response.holds) {
+            None => return Ok(Some(OtherCluster { cluster: ours.clone(), is_lost: true, responses })),
             Some(holder) if succeeds => {
                 let text = format!(
-                    "rebuild {lost}: it was rebuilt already, as {ours}, and {} holds the log of that",
+                    "cannot rebuild {lost}: it was already rebuilt as {ours}, and {} has that cluster's log",
                     holder.host
                 );
-                let next = "if a majority of that one is lost: `deployinator cluster recover --lost HOST --reason WHY`, without --from";
+                let next = "if that cluster has lost its majority, run `deployinator cluster recover --lost HOST --reason WHY`, without --from";
                 return Err(refusal::rejected(text, Some(next)));
             }
             Some(_) => {}
@@ -153,19 +159,19 @@ async fn gives_way(
     }
     if !membership.link.is_member() {
         let text = format!(
-            "rebuild {lost}: this agent follows in another cluster, {ours}, and does not know what was done there"
+            "cannot rebuild {lost}: this agent is a non-member in another cluster, {ours}, and does not know that cluster's history"
         );
         return Err(refusal::rejected(
             text,
-            Some("ask one of its voters: `deployinator cluster show` names them"),
+            Some("use one of its voters: `deployinator cluster show` lists them"),
         ));
     }
     if let Some((service, _)) = fleet.services.iter().find(|(_, known)| !known.rollouts.is_empty()) {
         let text = format!(
-            "rebuild {lost}: this agent is in another cluster, {ours}, in which {service} was rolled out"
+            "cannot rebuild {lost}: this agent is in another cluster, {ours}, in which {service} was rolled out"
         );
-        let next = "push to that cluster, or ask an agent of the lost one";
+        let next = "push to that cluster, or use an agent of the lost one";
         return Err(refusal::rejected(text, Some(next)));
     }
-    Ok(Some(Other { cluster: ours.clone(), is_lost: false, heard: BTreeMap::new() }))
+    Ok(Some(OtherCluster { cluster: ours.clone(), is_lost: false, responses: BTreeMap::new() }))
 }

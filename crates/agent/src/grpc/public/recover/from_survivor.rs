@@ -1,4 +1,4 @@
-//! A cluster is rebuilt by the voter that holds most of its log, of those that are left.
+//! Rebuilds a cluster on the surviving voter that has the most complete log.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,110 +13,110 @@ use model::ClusterId;
 use tonic::Status;
 
 use super::{
-    Asked,
-    evidence::{by_host, check_lost, heard, names},
-    under_way,
+    Recovery, active_rollouts,
+    evidence::{by_host, check_lost, names, survey_agents},
 };
 use crate::{
     cluster::recovery::{survey, types::Founding},
     grpc::public::{dispatch::Dispatcher, forwarded::Forwarded},
 };
 
-/// Who is to rebuild the cluster.
+/// The agent that should rebuild the cluster.
 pub(super) enum Survivor {
     Here(Box<(ClusterRecoverResponse, Founding)>),
-    /// Another agent, which holds more.
+    /// Another agent, whose log is more complete.
     At(SocketAddr),
 }
 
-/// From what the voters hold that are left.
+/// Plans a recovery from the logs of the surviving voters.
 pub(super) async fn from_survivor(
-    door: &Dispatcher,
-    asked: &Asked,
-    passed: Forwarded,
+    dispatcher: &Dispatcher,
+    recovery: &Recovery,
+    forwarded: Forwarded,
 ) -> Result<Survivor, Status> {
-    let membership = door.membership()?;
+    let membership = dispatcher.membership()?;
     let cluster = membership.link.cluster().clone();
-    let group = membership.link.node().status().borrow().clone();
+    let raft = membership.link.node().status().borrow().clone();
     let mut addresses: BTreeSet<SocketAddr> = membership.link.peers().all().into_iter().collect();
-    addresses.extend(group.members().into_values());
-    let heard = heard(door, Some(&membership), &cluster, addresses).await?;
-    let best = heard.iter().filter(|(_, holds)| holds.holds);
+    addresses.extend(raft.members().into_values());
+    let responses = survey_agents(dispatcher, Some(&membership), &cluster, addresses).await?;
+    let best = responses.iter().filter(|(_, holds)| holds.holds);
     let best = best.max_by_key(|(_, holds)| (holds.term, holds.revision, &holds.host));
     let Some((address, best)) = best else {
-        let text = format!("rebuild {cluster}: no agent answers that holds anything of its log");
-        let next = "start the agents whose disks are left, or add --from with a backup of it, or of a cluster that it was rebuilt from";
+        let text = format!("cannot rebuild {cluster}: no reachable agent has any of its log");
+        let next = "start the agents whose disks survived, or add --from with a backup of this cluster or of one that it was rebuilt from";
         return Err(refusal::rejected(text, Some(next)));
     };
-    let voters = voters(best, &heard);
-    check_majority(&cluster, &heard)?;
-    check_lost(&cluster, &voters, &asked.lost)?;
+    let voters = voters(best, &responses);
+    check_majority(&cluster, &responses)?;
+    check_lost(&cluster, &voters, &recovery.lost)?;
     if *address != membership.link.me() {
-        return match passed {
+        return match forwarded {
             Forwarded::Not => Ok(Survivor::At(*address)),
-            _ => {
-                Err(Status::unavailable(format!("{} holds more of the log meanwhile; ask again", best.host)))
-            }
+            _ => Err(Status::unavailable(format!("{} now has a more complete log; try again", best.host))),
         };
     }
     let fleet = membership.link.node().state().borrow().clone();
-    let acknowledged = heard.values().map(|holds| holds.acknowledged).max().unwrap_or_default();
-    let answer = ClusterRecoverResponse {
+    let acknowledged = responses.values().map(|holds| holds.acknowledged).max().unwrap_or_default();
+    let response = ClusterRecoverResponse {
         lost_cluster: cluster.to_string(),
         host: membership.link.host().to_string(),
         address: membership.link.me().to_string(),
         revision: best.revision,
         acknowledged,
         voters,
-        paused: under_way(&fleet),
+        paused: active_rollouts(&fleet),
         ..ClusterRecoverResponse::default()
     };
-    let by = asked.by.clone();
+    let by = recovery.by.clone();
     let founding =
         Founding { from: cluster, backup: None, gives_way: None, closes: false, gone: BTreeSet::new(), by };
-    Ok(Survivor::Here(Box::new((answer, founding))))
+    Ok(Survivor::Here(Box::new((response, founding))))
 }
 
-/// The hosts that vote, and whether each is there with its disk.
-fn voters(best: &HoldsResponse, heard: &BTreeMap<SocketAddr, HoldsResponse>) -> Vec<v1::RecoveredVoter> {
+/// The voting hosts, and whether each responds with its disk intact.
+fn voters(best: &HoldsResponse, responses: &BTreeMap<SocketAddr, HoldsResponse>) -> Vec<v1::RecoveredVoter> {
     let voter = |voter: &v1::HeldVoter| {
         let host = crate::host_of(&voter.node)?.to_string();
-        let holds = heard.values().find(|holds| holds.holds && holds.node == voter.node);
-        // While the voters change, the last set is the one that is to be: whoever was removed is not in it.
-        let is_now = best.quorums.last().is_some_and(|set| set.nodes.contains(&voter.node));
+        let holds = responses.values().find(|holds| holds.holds && holds.node == voter.node);
+        // During a membership change the last set is the new one, which excludes removed nodes.
+        let is_current = best.quorums.last().is_some_and(|set| set.nodes.contains(&voter.node));
         let row = v1::RecoveredVoter {
             address: voter.address.clone(),
             answers: holds.is_some(),
             revision: holds.map(|holds| holds.revision).unwrap_or_default(),
             host,
         };
-        Some((is_now, row))
+        Some((is_current, row))
     };
     by_host(best.voters.iter().filter_map(voter))
 }
 
-/// Nothing is lost while those that answer can elect a leader.
-fn check_majority(cluster: &ClusterId, heard: &BTreeMap<SocketAddr, HoldsResponse>) -> Result<(), Status> {
-    let all: Vec<HoldsResponse> = heard.values().cloned().collect();
+/// Refuses the recovery if the responding voters can elect a leader, because then nothing is lost.
+fn check_majority(
+    cluster: &ClusterId,
+    responses: &BTreeMap<SocketAddr, HoldsResponse>,
+) -> Result<(), Status> {
+    let all: Vec<HoldsResponse> = responses.values().cloned().collect();
     let Some(leader) = survey::electable(&all) else { return Ok(()) };
-    let there = all.iter().filter(|holds| holds.holds).map(|holds| holds.host.as_str()).collect();
+    let reachable = all.iter().filter(|holds| holds.holds).map(|holds| holds.host.as_str()).collect();
     let text = format!(
-        "rebuild {cluster}: a majority of its voters answers and can elect {} ({} are there); nothing is lost",
+        "cannot rebuild {cluster}: a majority of its voters is reachable and can elect {} (reachable: {}); nothing is lost",
         leader.host,
-        names(&there)
+        names(&reachable)
     );
-    let next = "wait for them to elect a leader; `deployinator cluster show` tells when";
+    let next = "wait for them to elect a leader; check with `deployinator cluster show`";
     Err(refusal::rejected(text, Some(next)))
 }
 
-/// Whoever holds more of the log is asked. What comes from a backup is rebuilt where it was asked for.
-pub(super) async fn pass_on(
-    door: &Dispatcher,
-    asked: &Asked,
+/// Forwards the recovery to the agent with the more complete log. A recovery from a backup is never forwarded.
+pub(super) async fn forward_to(
+    dispatcher: &Dispatcher,
+    recovery: &Recovery,
     to: SocketAddr,
 ) -> Result<ClusterRecoverResponse, Status> {
-    let (first, warrant) = &asked.first;
-    let channel = door.context().connections.to(to);
+    let (first, warrant) = &recovery.first;
+    let channel = dispatcher.context().connections.to(to);
     let request = Forwarded::ToMember.mark(tokio_stream::once(first.clone()), warrant.as_ref());
     Ok(DeployinatorClient::new(channel).cluster_recover(request).await?.into_inner())
 }
@@ -125,7 +125,7 @@ pub(super) async fn pass_on(
 mod tests {
     use super::*;
 
-    /// What a node says, and where it says it.
+    /// A node's address and survey response.
     fn holds(port: u16, node: &str, sets: &[&str]) -> (SocketAddr, HoldsResponse) {
         let set = |nodes: &&str| v1::VoterSet { nodes: nodes.split(' ').map(str::to_owned).collect() };
         let quorums: Vec<_> = sets.iter().map(set).collect();
@@ -137,17 +137,17 @@ mod tests {
     }
 
     #[test]
-    fn while_a_host_votes_as_two_nodes_the_one_counts_that_it_is_to_be() {
+    fn a_host_that_votes_as_two_nodes_counts_as_its_new_node() {
         let joint = ["a.1 b.1 c.1", "a.2 b.1 c.1"];
         let silent = |answers: &[&str]| {
-            let heard: BTreeMap<_, _> =
+            let responses: BTreeMap<_, _> =
                 (1..).zip(answers).map(|(port, node)| holds(port, node, &joint)).collect();
-            let rows = voters(&holds(9, "b.1", &joint).1, &heard);
+            let rows = voters(&holds(9, "b.1", &joint).1, &responses);
             assert_eq!(rows.len(), 3, "a row for each host: {rows:?}");
             rows.into_iter().filter(|row| !row.answers).map(|row| row.host).collect::<Vec<_>>()
         };
         assert_eq!(silent(&["a.2", "b.1"]), ["c"]);
-        // The machine that was removed runs on. It is not the host any more, which is silent.
+        // The removed machine is still running, but the host is now another node, which is silent.
         assert_eq!(silent(&["a.1", "b.1"]), ["a", "c"]);
         assert_eq!(silent(&["a.1", "a.2", "b.1"]), ["c"]);
     }

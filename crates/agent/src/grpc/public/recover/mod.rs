@@ -1,7 +1,8 @@
-//! `cluster recover`: what would be lost, who is to answer for it, and then the recovery.
+//! `cluster recover`: determines what would be lost and who requests it, then rebuilds the cluster.
 //!
-//! Whatever an agent can still find out stands against it here: a majority that answers, a lost voter that answers, a voter that does not answer
-//! and was not named, a disk that survived. Only what nobody can find out is left to the operator's word.
+//! The recovery is refused on any evidence that an agent can find against it: a majority that responds, a lost voter
+//! that responds, a silent voter that was not named as lost, or a surviving disk. The operator is trusted only for what
+//! cannot be verified.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +21,7 @@ use tonic::{Status, Streaming};
 
 use self::{
     from_backup::from_backup,
-    from_survivor::{Survivor, from_survivor, pass_on},
+    from_survivor::{Survivor, forward_to, from_survivor},
 };
 use super::dispatch::{self, Dispatcher};
 use crate::cluster::{
@@ -37,8 +38,8 @@ mod from_backup;
 mod from_survivor;
 mod silent_voters;
 
-/// What is asked for.
-struct Asked {
+/// The parsed request.
+struct Recovery {
     lost: BTreeSet<HostId>,
     by: Operator,
     dry_run: bool,
@@ -48,42 +49,43 @@ struct Asked {
 }
 
 pub(crate) async fn recover(
-    door: &Dispatcher,
-    asked: dispatch::Asked<Streaming<ClusterRecoverRequest>>,
+    dispatcher: &Dispatcher,
+    incoming: dispatch::Incoming<Streaming<ClusterRecoverRequest>>,
 ) -> Result<ClusterRecoverResponse, Status> {
-    let passed = asked.passed;
-    asked.audit.announce();
-    let asked = read(asked).await?;
-    let (answer, founding) = match &asked.backup {
-        Some(file) => from_backup(door, &asked, file).await?,
-        None => match from_survivor(door, &asked, passed).await? {
+    let forwarded = incoming.forwarded;
+    incoming.audit.announce();
+    let recovery = read(incoming).await?;
+    let (response, founding) = match &recovery.backup {
+        Some(file) => from_backup(dispatcher, &recovery, file).await?,
+        None => match from_survivor(dispatcher, &recovery, forwarded).await? {
             Survivor::Here(here) => *here,
-            Survivor::At(address) => return pass_on(door, &asked, address).await,
+            Survivor::At(address) => return forward_to(dispatcher, &recovery, address).await,
         },
     };
-    let record = state_file::read::<Record>(&door.context().state.forming());
+    let record = state_file::read::<Record>(&dispatcher.context().state.forming());
     let record = record.map_err(|error| Status::internal(Chain(&error).to_string()))?.unwrap_or_default();
-    founding.check(&record).map_err(|error| not_founded(&error))?;
-    if asked.dry_run {
-        return Ok(answer);
+    founding.check(&record).map_err(|error| rebuild_error(&error))?;
+    if recovery.dry_run {
+        return Ok(response);
     }
     if founding.closes {
-        // Whatever is pushed there from now on is refused; what was pushed before is found by this.
-        door.propose(Act::GiveWay { to: founding.from.clone(), by: founding.by.clone() }, None).await?;
+        // The superseded cluster refuses pushes from now on, and this proposal detects any earlier push.
+        dispatcher.propose(Act::GiveWay { to: founding.from.clone(), by: founding.by.clone() }, None).await?;
     }
     let (reply, founded) = oneshot::channel();
     let stopping = || Status::unavailable("this agent is stopping");
-    door.backend()
+    dispatcher
+        .backend()
         .requests
         .send(FormingRequest::Found(Box::new(founding), reply))
         .await
         .map_err(|_| stopping())?;
     let founded = founded.await.map_err(|_| stopping())?;
-    let Founded { cluster, last } = founded.map_err(|error| not_founded(&error))?;
-    Ok(ClusterRecoverResponse { cluster: cluster.to_string(), revision: last.0, ..answer })
+    let Founded { cluster, last } = founded.map_err(|error| rebuild_error(&error))?;
+    Ok(ClusterRecoverResponse { cluster: cluster.to_string(), revision: last.0, ..response })
 }
 
-fn not_founded(error: &FoundError) -> Status {
+fn rebuild_error(error: &FoundError) -> Status {
     let text = Chain(error).to_string();
     match error.next() {
         Some(next) => refusal::rejected(text, Some(next)),
@@ -91,33 +93,38 @@ fn not_founded(error: &FoundError) -> Status {
     }
 }
 
-async fn read(mut asked: dispatch::Asked<Streaming<ClusterRecoverRequest>>) -> Result<Asked, Status> {
-    let first =
-        asked.message.message().await?.ok_or_else(|| Status::invalid_argument("nothing was asked"))?;
-    // No agent passes a backup on, and a signature would not cover the file.
-    asked.check_unaltered(|signed| signed.is_for(&first) && !first.from_backup)?;
+async fn read(
+    mut incoming: dispatch::Incoming<Streaming<ClusterRecoverRequest>>,
+) -> Result<Recovery, Status> {
+    let first = incoming
+        .message
+        .message()
+        .await?
+        .ok_or_else(|| Status::invalid_argument("the request stream is empty"))?;
+    // Agents never forward a backup, and a signature would not cover the file.
+    incoming.check_unaltered(|signed| signed.is_for(&first) && !first.from_backup)?;
     let ClusterRecoverRequest { lost, by, dry_run, from_backup, backup } = first.clone();
-    let by = asked.by(api::asker(by)?)?;
-    let named =
+    let by = incoming.by(api::asker(by)?)?;
+    let parse_host =
         |host: &String| host.parse::<HostId>().map_err(|error| refusal::rejected(error.to_string(), None));
-    let lost = lost.iter().map(named).collect::<Result<_, _>>()?;
+    let lost = lost.iter().map(parse_host).collect::<Result<_, _>>()?;
     let mut file = backup;
-    while let Some(part) = asked.message.message().await? {
+    while let Some(part) = incoming.message.message().await? {
         file.extend(part.backup);
         if api::BACKUP_LIMIT_BYTES < file.len() {
-            // The rest of it is not waited for.
+            // Fail without waiting for the rest of the upload.
             let (bytes, limit) = (file.len(), api::BACKUP_LIMIT_BYTES);
             return Err(unusable(&backup::Unusable::TooLarge { bytes, limit }));
         }
     }
-    Ok(Asked { lost, by, dry_run, backup: from_backup.then_some(file), first: (first, asked.warrant) })
+    Ok(Recovery { lost, by, dry_run, backup: from_backup.then_some(file), first: (first, incoming.warrant) })
 }
 
 fn unusable(error: &backup::Unusable) -> Status {
     refusal::rejected(Chain(error).to_string(), None)
 }
 
-fn under_way(fleet: &Fleet) -> Vec<v1::PausedRollout> {
+fn active_rollouts(fleet: &Fleet) -> Vec<v1::PausedRollout> {
     let active = |(service, known): (&model::ServiceName, &model::fleet::Service)| {
         Some(v1::PausedRollout { service: service.to_string(), rollout: known.active?.0 })
     };

@@ -1,4 +1,4 @@
-//! Streams of events. They are numbered by revision, so that a client goes on at another agent where it was.
+//! The `events` and `watch` streams. Events are numbered by revision, so a client can resume at another agent.
 
 mod advice;
 mod sender;
@@ -22,28 +22,29 @@ use tonic::{Request, Response, Status, Streaming};
 
 use self::sender::{Gone, Sender};
 use super::{
-    answers::{known, name},
-    dispatch::{Asked, Dispatcher},
+    answers::{find_service, service_name},
+    dispatch::{Dispatcher, Incoming},
     refusals,
     routing::{Client, Streamed},
     staleness::stale,
 };
-use crate::{context::Membership, grpc::listener::stream_limits::Place};
+use crate::{context::Membership, grpc::listener::stream_limits::Permit};
 
-/// Time between two looks at whether the replica is still a good one.
-const LOOK: Duration = Duration::from_millis(500);
-/// How long a stream lasts that was read from an old replica from its beginning.
-const OLD_FOR: Duration = Duration::from_secs(10);
-/// Longest wait for this replica to see a rollout that another one has accepted. The caller is left time to ask elsewhere.
-const CATCH_UP: Duration = Duration::from_secs(2);
+/// How often a stream checks that its replica is still current.
+const REPLICA_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The lifetime of a stream whose replica was stale from the start.
+const STALE_STREAM_LIFETIME: Duration = Duration::from_secs(10);
+/// How long to wait for this replica to see a rollout that another agent accepted. It leaves the caller time to try
+/// another agent.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A stream takes a place here until it ends, also one that is passed on. `here` keeps its place itself: a reader that is let go gives it back, though
-/// its connection lasts.
-async fn answered<M, T, P, H>(
-    door: &Dispatcher,
-    asked: &Asked<M>,
-    pass: impl Fn(Client, Request<M>) -> P,
-    here: impl FnOnce(Arc<Membership>, Arc<Place>) -> H,
+/// Routes a stream, which keeps a permit until it ends, even if it is forwarded. `local` owns its permit, so that
+/// dropping a stalled reader frees the permit while the connection stays open.
+async fn route_stream<M, T, P, H>(
+    dispatcher: &Dispatcher,
+    incoming: &Incoming<M>,
+    forward: impl Fn(Client, Request<M>) -> P,
+    local: impl FnOnce(Arc<Membership>, Arc<Permit>) -> H,
 ) -> Result<Streamed<T>, Status>
 where
     M: Clone,
@@ -51,33 +52,35 @@ where
     P: Future<Output = Result<Response<Streaming<T>>, Status>>,
     H: Future<Output = Result<Streamed<T>, Status>>,
 {
-    let place = Arc::new(door.context().stream_limits.watcher()?);
-    let pass = |member, request| {
-        let (passed, place) = (pass(member, request), place.clone());
+    let permit = Arc::new(dispatcher.context().stream_limits.watcher()?);
+    let forward = |member, request| {
+        let (response, permit) = (forward(member, request), permit.clone());
         async move {
-            let stream = passed.await?.into_inner().map(move |item| {
-                let _kept = &place;
+            let stream = response.await?.into_inner().map(move |item| {
+                let _kept = &permit;
                 item
             });
             Ok::<Streamed<T>, Status>(Box::pin(stream))
         }
     };
-    let kept = place.clone();
-    door.answer(asked, pass, |membership, _| here(membership, kept)).await
+    let kept = permit.clone();
+    dispatcher.route(incoming, forward, |membership, _| local(membership, kept)).await
 }
 
 pub(crate) async fn events(
-    door: &Dispatcher,
-    asked: Asked<v1::EventsRequest>,
+    dispatcher: &Dispatcher,
+    incoming: Incoming<v1::EventsRequest>,
 ) -> Result<Streamed<v1::EventsResponse>, Status> {
-    let pass = async |mut member: Client, request| member.events(request).await;
-    answered(door, &asked, pass, async |membership, place| events_here(membership, place, &asked.message))
-        .await
+    let forward = async |mut member: Client, request| member.events(request).await;
+    route_stream(dispatcher, &incoming, forward, async |membership, permit| {
+        local_events(membership, permit, &incoming.message)
+    })
+    .await
 }
 
-fn events_here(
+fn local_events(
     membership: Arc<Membership>,
-    place: Arc<Place>,
+    permit: Arc<Permit>,
     request: &v1::EventsRequest,
 ) -> Result<Streamed<v1::EventsResponse>, Status> {
     let service = api::service(request.service.as_deref())?;
@@ -85,17 +88,17 @@ fn events_here(
         let fleet = membership.link.node().state().borrow().clone();
         let named = fleet.events.iter().any(|event| event.service.as_ref() == Some(service));
         if !named {
-            // What nobody declares any more may still have had its day.
-            known(&fleet, service)?;
+            // A service that no host declares may still have past events.
+            find_service(&fleet, service)?;
         }
     }
     let (sender, stream) = Sender::stream();
     let from = request.after.unwrap_or_default();
     let (resumed, follow) = (request.after.is_some(), request.follow);
     tokio::spawn(async move {
-        // The reader has gone, or wanted only what there was.
+        // Ends when the client disconnects or, without `follow`, has all past events.
         let _ = send_events(&membership, service, from, resumed, follow, &sender).await;
-        drop(place);
+        drop(permit);
     });
     Ok(stream)
 }
@@ -103,7 +106,7 @@ fn events_here(
 async fn send_events(
     membership: &Membership,
     service: Option<ServiceName>,
-    mut place: Cursor,
+    mut cursor: Cursor,
     resumed: bool,
     follow: bool,
     to: &Sender<v1::EventsResponse>,
@@ -111,148 +114,151 @@ async fn send_events(
     let mut state = membership.link.node().state();
     let mut resumed = resumed;
     let replica = Replica::of(membership);
-    let mut looks = tokio::time::interval(LOOK);
+    let mut checks = tokio::time::interval(REPLICA_CHECK_INTERVAL);
     loop {
-        let News { gap, events, revision } = News::since(&state.borrow_and_update(), place);
+        let NewEvents { gap, events, revision } = NewEvents::since(&state.borrow_and_update(), cursor);
         if let Some(gap) = gap.filter(|_| resumed) {
             to.send(v1::EventsResponse { item: Some(events_response::Item::Gap(gap)) }).await?;
         }
-        // From now on the stream is complete, and a reader so slow that it falls behind is told.
+        // From here on the stream must be complete, so a reader that falls behind is sent a gap.
         resumed = true;
         for event in events {
-            place = at(&event);
+            cursor = cursor_of(&event);
             if service.is_none() || event.service == service {
                 let item = Some(events_response::Item::Event((&*event).into()));
                 to.send(v1::EventsResponse { item }).await?;
             }
         }
-        place = place.max(Cursor::end_of(revision));
+        cursor = cursor.max(Cursor::end_of(revision));
         if !follow {
             return Ok(());
         }
         tokio::select! {
             () = to.closed() => return Err(Gone),
             changed = state.changed() => if changed.is_err() { return Ok(()) },
-            _ = looks.tick() => if replica.has_aged(membership) { return to.lost().await },
+            _ = checks.tick() => if replica.is_outdated(membership) { return to.lost().await },
         }
     }
 }
 
-/// The replica that a stream is read from. One that was good when the stream began ends the stream when its group goes on without it, or
-/// has no majority; one that was old already does so after a while. Whoever reads asks again, and is sent to the best there is then.
+/// The replica that a stream reads from. If it was current at the start, the stream ends when the cluster drops this
+/// agent or loses its majority. If it was already stale, the stream ends after a while. The client then reconnects, and
+/// is routed to the best available replica.
 struct Replica {
-    was_good: bool,
-    began: Instant,
+    was_current: bool,
+    started: Instant,
 }
 
 impl Replica {
     fn of(membership: &Membership) -> Self {
-        Self { was_good: membership.link.is_member(), began: Instant::now() }
+        Self { was_current: membership.link.is_member(), started: Instant::now() }
     }
 
-    fn has_aged(&self, membership: &Membership) -> bool {
-        !membership.link.is_member() && (self.was_good || OLD_FOR < self.began.elapsed())
+    fn is_outdated(&self, membership: &Membership) -> bool {
+        !membership.link.is_member() && (self.was_current || STALE_STREAM_LIFETIME < self.started.elapsed())
     }
 }
 
-/// What has happened since somewhere. Taken out of the state before any of it is sent: whoever keeps a state while a reader takes its time
-/// makes the next change copy it, and keeps the copy.
-struct News {
+/// The events after a cursor. They are copied out of the state before sending: keeping the state for a slow reader
+/// would make the next change copy it, and would keep that copy alive.
+struct NewEvents {
     gap: Option<Gap>,
     events: Vec<Arc<Event>>,
     revision: Revision,
 }
 
-impl News {
-    fn since(fleet: &Fleet, place: Cursor) -> Self {
-        // The last ones are looked at first: as a rule there are only a few.
+impl NewEvents {
+    fn since(fleet: &Fleet, cursor: Cursor) -> Self {
+        // Search from the end, because there are usually only a few new events.
         let mut events: Vec<_> =
-            fleet.events.iter().rev().take_while(|event| place < at(event)).cloned().collect();
+            fleet.events.iter().rev().take_while(|event| cursor < cursor_of(event)).cloned().collect();
         events.reverse();
-        Self { gap: gap(fleet, place), events, revision: fleet.revision }
+        Self { gap: gap(fleet, cursor), events, revision: fleet.revision }
     }
 }
 
-fn at(event: &Event) -> Cursor {
+fn cursor_of(event: &Event) -> Cursor {
     Cursor { revision: event.revision.0, index: event.index }
 }
 
-fn gap(fleet: &Fleet, place: Cursor) -> Option<Gap> {
-    let lost = place.revision < fleet.forgotten.0;
+fn gap(fleet: &Fleet, cursor: Cursor) -> Option<Gap> {
+    let lost = cursor.revision < fleet.forgotten.0;
     let first = fleet.events.front().filter(|_| lost)?;
-    Some(Gap { resumes_at: Some(at(first)) })
+    Some(Gap { resumes_at: Some(cursor_of(first)) })
 }
 
 pub(crate) async fn watch(
-    door: &Dispatcher,
-    asked: Asked<v1::WatchRequest>,
+    dispatcher: &Dispatcher,
+    incoming: Incoming<v1::WatchRequest>,
 ) -> Result<Streamed<v1::WatchResponse>, Status> {
-    let pass = async |mut member: Client, request| member.watch(request).await;
-    answered(door, &asked, pass, async |membership, place| {
-        watch_here(door, membership, place, &asked.message).await
+    let forward = async |mut member: Client, request| member.watch(request).await;
+    route_stream(dispatcher, &incoming, forward, async |membership, permit| {
+        local_watch(dispatcher, membership, permit, &incoming.message).await
     })
     .await
 }
 
-async fn watch_here(
-    door: &Dispatcher,
+async fn local_watch(
+    dispatcher: &Dispatcher,
     membership: Arc<Membership>,
-    place: Arc<Place>,
+    permit: Arc<Permit>,
     request: &v1::WatchRequest,
 ) -> Result<Streamed<v1::WatchResponse>, Status> {
-    let service = name(&request.service)?;
-    let rollout = find(door, &membership, &service, request.rollout.map(RolloutId)).await?;
+    let service = service_name(&request.service)?;
+    let rollout = find_rollout(dispatcher, &membership, &service, request.rollout.map(RolloutId)).await?;
     let (sender, stream) = Sender::stream();
     let before = Cursor::end_of(Revision(rollout.0.saturating_sub(1)));
     let from = request.after.unwrap_or(before);
-    let watcher = Watcher { door: door.clone(), membership, service, rollout, to: sender };
+    let watcher = Watcher { dispatcher: dispatcher.clone(), membership, service, rollout, to: sender };
     tokio::spawn(async move {
-        // The reader has gone, or was told the end.
+        // Ends when the client disconnects or has received the outcome.
         let _ = watcher.run(from).await;
-        drop(place);
+        drop(permit);
     });
     Ok(stream)
 }
 
-/// The rollout that was asked for; else the one under way, or the last, and not the roll back that it caused. This replica first sees all
-/// that was there when it was asked: a push or an abort that another agent has just accepted must not be overlooked.
-async fn find(
-    door: &Dispatcher,
+/// The requested rollout, or else the active or last one (not the rollback that it caused). The replica catches up
+/// first, so that a push or abort that another agent has just accepted is not missed.
+async fn find_rollout(
+    dispatcher: &Dispatcher,
     membership: &Membership,
     service: &ServiceName,
-    asked: Option<RolloutId>,
+    id: Option<RolloutId>,
 ) -> Result<RolloutId, Status> {
     let mut state = membership.link.node().state();
-    let newest = door.own_status(service.to_string()).await;
-    let is_led = newest.as_ref().is_ok_and(|newest| !newest.stale);
-    let seen_by = match (asked, newest) {
-        // The leader knows of every rollout that was accepted before it was asked.
-        (_, Ok(newest)) if is_led => newest.revision,
-        // A rollout is named by the entry that made it; what was done about it since counts too.
-        (Some(asked), newest) => newest.map_or(asked.0, |newest| newest.revision.max(asked.0)),
+    let newest = dispatcher.own_status(service.to_string()).await;
+    let has_leader = newest.as_ref().is_ok_and(|newest| !newest.stale);
+    let required = match (id, newest) {
+        // The leader knows every rollout that was accepted before the query.
+        (_, Ok(newest)) if has_leader => newest.revision,
+        // A rollout's id is the revision that created it. Later changes to it count too.
+        (Some(id), newest) => newest.map_or(id.0, |newest| newest.revision.max(id.0)),
         (None, newest) => newest?.revision,
     };
-    let _ = tokio::time::timeout(CATCH_UP, state.wait_for(|fleet| seen_by <= fleet.revision.0)).await;
+    let _ =
+        tokio::time::timeout(CATCH_UP_TIMEOUT, state.wait_for(|fleet| required <= fleet.revision.0)).await;
     let fleet = state.borrow().clone();
-    // It would deny a rollout that it has yet to see, or tell how an earlier one ended. Without a leader its last one is the best there is.
-    let misleads = asked.map_or(is_led, |asked| is_led || fleet.revision.0 < asked.0);
-    if fleet.revision.0 < seen_by && misleads {
-        let stale = if is_led { None } else { Some(stale(membership).await) };
-        return Err(refusals::behind(fleet.revision, Revision(seen_by), stale.as_ref()));
+    // A lagging replica would deny a rollout that it has not seen, or report an earlier one's outcome. Without a
+    // leader, its last rollout is the best available.
+    let misleads = id.map_or(has_leader, |id| has_leader || fleet.revision.0 < id.0);
+    if fleet.revision.0 < required && misleads {
+        let stale = if has_leader { None } else { Some(stale(membership).await) };
+        return Err(refusals::behind(fleet.revision, Revision(required), stale.as_ref()));
     }
-    let known = known(&fleet, service)?;
-    let found = match asked {
-        Some(asked) => known.rollouts.get(&asked).map(|rollout| rollout.id),
+    let known = find_service(&fleet, service)?;
+    let found = match id {
+        Some(id) => known.rollouts.get(&id).map(|rollout| rollout.id),
         None => known.meant(),
     };
-    found.ok_or_else(|| match asked {
-        Some(asked) => refusals::no_such_rollout(service, asked),
+    found.ok_or_else(|| match id {
+        Some(id) => refusals::no_such_rollout(service, id),
         None => refusal::refused_of(service, &Refusal::NoRollout),
     })
 }
 
 struct Watcher {
-    door: Dispatcher,
+    dispatcher: Dispatcher,
     membership: Arc<Membership>,
     service: ServiceName,
     rollout: RolloutId,
@@ -260,35 +266,36 @@ struct Watcher {
 }
 
 impl Watcher {
-    async fn run(&self, mut place: Cursor) -> Result<(), Gone> {
+    async fn run(&self, mut cursor: Cursor) -> Result<(), Gone> {
         let mut state = self.membership.link.node().state();
-        let (door, service) = (self.door.clone(), self.service.to_string());
-        let ask = move || {
-            let (door, service) = (door.clone(), service.clone());
-            async move { door.own_status(service).await }
+        let (dispatcher, service) = (self.dispatcher.clone(), self.service.to_string());
+        let fetch = move || {
+            let (dispatcher, service) = (dispatcher.clone(), service.clone());
+            async move { dispatcher.own_status(service).await }
         };
-        let mut view = self.door.backend().status_cache.of(&self.membership, &self.service, ask);
-        let mut looks = tokio::time::interval(LOOK);
+        let mut statuses =
+            self.dispatcher.backend().status_cache.subscribe(&self.membership, &self.service, fetch);
+        let mut checks = tokio::time::interval(REPLICA_CHECK_INTERVAL);
         let replica = Replica::of(&self.membership);
         loop {
-            let (News { gap, events, revision }, ended) = {
+            let (NewEvents { gap, events, revision }, ended) = {
                 let fleet = state.borrow_and_update();
-                (News::since(&fleet, place), self.ended(&fleet))
+                (NewEvents::since(&fleet, cursor), self.ended(&fleet))
             };
             let was_gap = gap.is_some();
             if let Some(gap) = gap {
                 self.send(Item::Gap(gap)).await?;
             }
             for event in events {
-                place = at(&event);
+                cursor = cursor_of(&event);
                 if event.service.as_ref() == Some(&self.service) {
                     self.send(Item::Event((&*event).into())).await?;
                 }
             }
-            place = place.max(Cursor::end_of(revision));
+            cursor = cursor.max(Cursor::end_of(revision));
             if was_gap || ended.is_some() {
-                let latest = view.latest(revision).await;
-                self.picture(latest).await?;
+                let latest = statuses.latest(revision).await;
+                self.send_status(latest).await?;
             }
             if let Some(ended) = ended {
                 return self.send(Item::Ended(ended)).await;
@@ -296,45 +303,45 @@ impl Watcher {
             tokio::select! {
                 () = self.to.closed() => return Err(Gone),
                 changed = state.changed() => if changed.is_err() { return Ok(()) },
-                picture = view.next(Revision(place.revision)) => self.picture(Some(picture)).await?,
-                _ = looks.tick() => if replica.has_aged(&self.membership) { return self.to.lost().await },
+                status = statuses.next(Revision(cursor.revision)) => self.send_status(Some(status)).await?,
+                _ = checks.tick() => if replica.is_outdated(&self.membership) { return self.to.lost().await },
             }
         }
     }
 
-    async fn picture(&self, picture: Option<Arc<v1::StatusResponse>>) -> Result<(), Gone> {
-        let Some(picture) = picture else { return Ok(()) };
-        self.to.send_alone(|| v1::WatchResponse { item: Some(Item::Picture((*picture).clone())) }).await
+    async fn send_status(&self, status: Option<Arc<v1::StatusResponse>>) -> Result<(), Gone> {
+        let Some(status) = status else { return Ok(()) };
+        self.to.send_alone(|| v1::WatchResponse { item: Some(Item::Picture((*status).clone())) }).await
     }
 
     async fn send(&self, item: Item) -> Result<(), Gone> {
         self.to.send(v1::WatchResponse { item: Some(item) }).await
     }
 
-    /// How the rollout ended, the roll back that it caused included; or that it is halted until an operator decides.
+    /// The outcome of the rollout and of any rollback that it caused, or that it is halted until an operator decides.
     fn ended(&self, fleet: &Fleet) -> Option<Ended> {
         let rollouts = &fleet.services.get(&self.service)?.rollouts;
         let rollout = rollouts.get(&self.rollout)?;
         let caused = |other: &&Arc<Rollout>| matches!(other.kind, RolloutKind::RollbackOf { rollout, .. } if rollout == self.rollout);
         let rollback = rollouts.values().find(caused);
-        // A rollout that fails without a roll back, such as a restart, ends before its hosts have found their way back.
+        // A rollout that fails without a rollback, such as a restart, ends before its hosts have recovered.
         let changes = fleet
             .declaring(&self.service)
-            .filter_map(|(host, here)| Some((host, here, here.change.as_ref()?)));
+            .filter_map(|(host, on_host)| Some((host, on_host, on_host.change.as_ref()?)));
         let is_failed = rollout.outcome() == Some(&Outcome::Failed) && rollback.is_none();
         let (stuck, returning): (Vec<_>, Vec<_>) = changes
             .filter(|(_, _, change)| is_failed && change.purpose.rollout() == Some(self.rollout))
-            .partition(|(_, here, change)| {
-                change.phase == PhaseKind::Stuck || here.availability == Availability::Unknown
+            .partition(|(_, on_host, change)| {
+                change.phase == PhaseKind::Stuck || on_host.availability == Availability::Unknown
             });
         let (outcome, exit_code, reason, next) = match &rollout.phase {
             _ if !returning.is_empty() => return None,
             _ if !stuck.is_empty() => {
-                let why = |(host, here, _): &(&HostId, &HostService, _)| {
-                    format!("{host} is out of service: {}", here.out_reason.as_deref().unwrap_or_default())
+                let why = |(host, on_host, _): &(&HostId, &HostService, _)| {
+                    format!("{host} is out of service: {}", on_host.out_reason.as_deref().unwrap_or_default())
                 };
                 let reason = stuck.iter().map(why).collect::<Vec<_>>().join("; ");
-                let next = format!("`deployinator status {}` says how to bring it back", self.service);
+                let next = format!("`deployinator status {}` shows how to restore it", self.service);
                 (write_outcome(&Outcome::Failed), Outcome::RollbackFailed.exit_code(), reason, next)
             }
             RolloutPhase::Ended { outcome } => {

@@ -1,4 +1,4 @@
-//! Where a stream is written to. Its reader may be slow, and may be gone.
+//! The sending half of a response stream, whose reader may be slow or gone.
 
 use std::{
     sync::{
@@ -17,64 +17,64 @@ use tonic::Status;
 
 use crate::grpc::public::routing::Streamed;
 
-/// What may wait in a stream for a slow reader; then the stream waits for the reader, and nothing is lost.
-const QUEUE: usize = 64;
-/// A reader that takes nothing for so long is let go; when it reads again, it is told to ask again.
-const STALLED: Duration = Duration::from_secs(60);
+/// How many items may queue for a slow reader. After that the sender waits, so nothing is lost.
+const QUEUE_CAPACITY: usize = 64;
+/// A reader that reads nothing for this long is dropped. If it reads again, it is told to reconnect.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A stream ends when its reader has gone.
+/// The reader is gone, so the stream ends.
 pub(super) struct Gone;
 
-/// Where a stream is written to.
+/// The sending half of a response stream.
 pub(super) struct Sender<T> {
     queue: mpsc::Sender<Result<T, Status>>,
-    /// The reader took nothing for too long.
+    /// Set when the reader has read nothing for [`STALL_TIMEOUT`].
     stalled: Arc<AtomicBool>,
 }
 
 impl<T: Send + 'static> Sender<T> {
-    /// A stream, and where it is written to.
+    /// Creates a stream and its sender.
     pub(super) fn stream() -> (Self, Streamed<T>) {
-        let (queue, receiver) = mpsc::channel(QUEUE);
+        let (queue, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let stalled = Arc::new(AtomicBool::new(false));
         let was_stalled = stalled.clone();
         let last = tokio_stream::once(()).filter_map(move |()| {
             let text =
-                "nothing of this stream was read for too long; ask again, from the last event that was seen";
+                "the client did not read this stream for too long; reconnect and resume from the last event received";
             was_stalled.load(Ordering::Acquire).then(|| Err(Status::unavailable(text)))
         });
         (Self { queue, stalled }, Box::pin(ReceiverStream::new(receiver).chain(last)))
     }
 
     pub(super) async fn send(&self, item: T) -> Result<(), Gone> {
-        match self.queue.send_timeout(Ok(item), STALLED).await {
+        match self.queue.send_timeout(Ok(item), STALL_TIMEOUT).await {
             Ok(()) => Ok(()),
             Err(SendTimeoutError::Closed(_)) => Err(Gone),
-            Err(SendTimeoutError::Timeout(_)) => Err(self.let_go()),
+            Err(SendTimeoutError::Timeout(_)) => Err(self.mark_stalled()),
         }
     }
 
-    /// Sends something large, once the reader has taken all before it: a queue of such would cost too much memory.
+    /// Sends a large item once the queue is empty, because a queue of large items would use too much memory.
     pub(super) async fn send_alone(&self, item: impl FnOnce() -> T) -> Result<(), Gone> {
-        let mut room = self.queue.capacity();
-        while room < QUEUE {
-            // One more at a time, so that a reader that is only slow is not taken for stalled.
-            room += 1;
-            let taken = timeout(STALLED, self.queue.reserve_many(room)).await;
-            drop(taken.map_err(|_| self.let_go())?.map_err(|_| Gone)?);
+        let mut free = self.queue.capacity();
+        while free < QUEUE_CAPACITY {
+            // Wait for one item at a time, so that a slow reader is not mistaken for a stalled one.
+            free += 1;
+            let reserved = timeout(STALL_TIMEOUT, self.queue.reserve_many(free)).await;
+            drop(reserved.map_err(|_| self.mark_stalled())?.map_err(|_| Gone)?);
         }
         self.send(item()).await
     }
 
-    fn let_go(&self) -> Gone {
+    fn mark_stalled(&self) -> Gone {
         self.stalled.store(true, Ordering::Release);
         Gone
     }
 
-    /// Ends a stream whose replica is none any more.
+    /// Ends a stream whose replica is outdated.
     pub(super) async fn lost(&self) -> Result<(), Gone> {
-        let lost = Status::unavailable("this agent has lost its group; ask again");
-        let _ = self.queue.send_timeout(Err(lost), STALLED).await;
+        let lost = Status::unavailable("this agent has lost contact with its cluster; try again");
+        let _ = self.queue.send_timeout(Err(lost), STALL_TIMEOUT).await;
         Err(Gone)
     }
 
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn something_large_waits_until_the_reader_has_taken_what_came_before() {
+    async fn a_large_item_waits_until_the_queue_is_empty() {
         let (sender, mut stream) = Sender::stream();
         assert!(sender.send(1).await.is_ok() && sender.send(2).await.is_ok());
         let mut large = std::pin::pin!(sender.send_alone(|| 3));
