@@ -52,7 +52,7 @@ async fn what_is_not_there_or_another_archive_is_rejected_with_the_way_out() -> 
     let other = "0".repeat(64);
     for (pushed, words) in [
         (format!("{}/none-{other}.tar.zst", files.url()), "it answered 404: upload the archive"),
-        (format!("{address} --sha256 {other}"), "it was not uploaded whole, or is another archive"),
+        (format!("{address} --sha256 {other}"), "the upload is incomplete, or it is a different archive"),
     ] {
         let (code, said) = typed(&stage, &[0], &format!("push {pushed} --service web")).await?;
         ensure!(code == 5 && said.contains(words) && said.contains("next: "), "{code}: {said}");

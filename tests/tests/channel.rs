@@ -112,7 +112,7 @@ async fn what_is_new_in_a_channel_is_rolled_out_once_whoever_leads_and_whatever_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_cannot_be_pushed_is_told_once_and_pushed_when_it_can_be() -> Result<()> {
-    const NOT_PUSHED: &str = "what the channel says is not pushed";
+    const NOT_PUSHED: &str = "the channel's release was not pushed";
     let pointer = Web::start().await?;
     let mut stage = following(&pointer.url()).await?;
     pointer.say("one\ntwo\n");

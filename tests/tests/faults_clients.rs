@@ -226,8 +226,8 @@ async fn the_watcher_beyond_the_limit_is_told_so_and_has_room_when_another_leave
     }
     assert_eq!(streams.len(), 2048);
     let refused = |refusal: Status| {
-        let told = refusal.message().starts_with("2048 watches and streams of events are open");
-        assert!(told && refusal.message().contains("ask another agent"), "{refusal:?}");
+        let told = refusal.message().starts_with("2048 watches and event streams are open");
+        assert!(told && refusal.message().contains("use another agent"), "{refusal:?}");
         assert_eq!(refusal.code(), Code::ResourceExhausted);
     };
     let events = v1::EventsRequest { service: None, after: None, follow: true };

@@ -33,7 +33,7 @@ async fn four_of_five_listed_hosts_form_and_serve_and_the_fifth_joins_when_it_st
     }
     let (asked, missing) = (stage.fleet.agents[4].address, stage.fleet.agents[2].address);
     let told = [
-        format!("h3 at {missing} refuses the connection: its agent does not run, or listens elsewhere"),
+        format!("h3 at {missing} refuses the connection: its agent is not running, or listens elsewhere"),
         "2 of 5 listed hosts answer: h1, h5".to_owned(),
     ];
     let said = within("one agent says who answers and who does not", async || {
@@ -75,8 +75,8 @@ async fn a_host_of_another_cluster_that_is_listed_too_is_named_with_the_way_out(
     stage.fleet.start_all()?;
     let asked = stage.fleet.agents[0].address;
     let told = [
-        "refuses: this agent is to form cluster other,",
-        "list only hosts of one cluster, by inventory.tags",
+        "refuses: this agent is configured for cluster other,",
+        "list the hosts of only one cluster in inventory.tags",
     ];
     let said = within("one agent says that the other is not of its cluster", async || {
         let shown = client(asked).await.ok()?.cluster_show(v1::ClusterShowRequest {}).await;

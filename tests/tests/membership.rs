@@ -144,7 +144,7 @@ async fn a_host_whose_disk_was_emptied_is_another_host_and_takes_the_name_only_o
     let log = stage.fleet.agents[3].log.clone();
     let refused = within("the log says that the name is taken", async || {
         let text = std::fs::read_to_string(&log).unwrap_or_default();
-        text.contains("the fleet does not take this host").then_some(())
+        text.contains("the fleet rejected this host").then_some(())
     });
     refused.await?;
     remove(&stage, 0, "h4").await?;

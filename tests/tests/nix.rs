@@ -138,7 +138,7 @@ async fn what_cannot_be_fetched_is_rejected_at_the_push() -> Result<()> {
     let none = format!("{}/00000000000000000000000000000000-none", nixery.store_dir().display());
     for (source, words, next) in [
         ("/srv/web", "is not a store path", "./result"),
-        (none.as_str(), "is in no cache that this host asks (file:///", "nix copy --to"),
+        (none.as_str(), "is not in any cache that this host uses (file:///", "nix copy --to"),
     ] {
         let refused = stage.push_at(0, source, None).await?.expect_err("it was taken");
         assert_eq!(exit_of(&refused), Some(5), "{refused:?}");
@@ -218,7 +218,7 @@ async fn a_disk_that_fills_up_in_the_middle_holds_the_rollout_in_staging_until_t
             let trouble = web(status).and_then(|web| web.hosts.first()?.stage_trouble.clone());
             trouble.is_some_and(|trouble| trouble.contains(words))
         };
-        let full = |status: &v1::StatusResponse| says(status, "became full while it was fetched");
+        let full = |status: &v1::StatusResponse| says(status, "ran out of space during the fetch");
         stage.fleet.wait_for("the host says that its disk became full", PATIENCE, full).await?;
         let needs = |status: &v1::StatusResponse| says(status, "of free space");
         stage.fleet.wait_for("the next attempt says what it needs", PATIENCE, needs).await?;

@@ -154,7 +154,7 @@ async fn what_a_leader_took_and_could_not_commit_is_told_as_open_and_is_done_onc
     }
     let refusal = answer?.expect_err("nobody else was there");
     assert_eq!(exit_of(&refusal), Some(69), "{refusal:?}");
-    assert!(refusal.message().contains("may still be done"), "{refusal:?}");
+    assert!(refusal.message().contains("may still take effect"), "{refusal:?}");
     assert!(refusal.metadata().contains_key("deployinator-unsure"), "{refusal:?}");
     assert_eq!(history?.len(), before, "nothing that was not committed is told as done");
     let push = stage.push(&source, policy()).await?;

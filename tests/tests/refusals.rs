@@ -87,8 +87,11 @@ async fn a_state_directory_that_is_not_its_own_is_refused() -> Result<()> {
     let whole = fs::read_to_string(&identity)?;
     let refused = [
         (whole.replace("\"format\": 1", "\"format\": 999"), vec!["format 999", "newer"]),
-        (whole.replace("\"h1\"", "\"h7\""), vec!["belongs to host h7", "this is h1", "directory of its own"]),
-        (whole[..whole.len() / 2].to_owned(), vec!["identity.json", "damaged", "not guessed at"]),
+        (whole.replace("\"h1\"", "\"h7\""), vec!["belongs to host h7", "this is h1", "its own directory"]),
+        (
+            whole[..whole.len() / 2].to_owned(),
+            vec!["identity.json", "damaged", "cannot be repaired automatically"],
+        ),
     ];
     for (text, words) in refused {
         fs::write(&identity, &text)?;
@@ -193,8 +196,7 @@ async fn a_second_host_of_the_same_id_is_refused() -> Result<()> {
     trust::host("h1", &stage.dir().join("h4.tls"))?;
     stage.fleet.start(twin)?;
     let log = stage.fleet.agents[twin].log.clone();
-    let told =
-        || log_of(&log).lines().any(|line| line.contains("h1") && line.contains("does not take this host"));
+    let told = || log_of(&log).lines().any(|line| line.contains("h1") && line.contains("rejected this host"));
     within("the log of the second h1 tells that there is one", async || told().then_some(())).await?;
     let status = stage.fleet.status_of(0).await?;
     let hosts = &web(&status).context("the service")?.hosts;

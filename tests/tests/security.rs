@@ -94,8 +94,8 @@ async fn everybody_does_what_their_certificate_allows_and_is_told_what_is_missin
         (Some(&host), "status", 0, "rollout slots"),
         (Some(&host), "restart web", 5, "host h1 is known here as viewer"),
         (Some(&folder("stranger")), "status", 5, "not signed by the CA that is trusted here"),
-        (None, "status", 5, "speaks plaintext, and this agent takes TLS only"),
-        (None, "watch web", 5, "speaks plaintext, and this agent takes TLS only"),
+        (None, "status", 5, "is plaintext, and this agent accepts only TLS"),
+        (None, "watch web", 5, "is plaintext, and this agent accepts only TLS"),
     ] {
         let (ended, said) = asked(&stage, who.map(std::path::PathBuf::as_path), arguments).await?;
         ensure!(ended == code && said.contains(says), "`{arguments}` as {who:?} ended with {ended}: {said}");
@@ -249,7 +249,7 @@ async fn a_fleet_of_the_first_release_goes_over_to_tls_in_the_middle_of_a_rollou
     ensure!(stage.pids().await? != pids, "release 2 runs");
     let pids = stage.pids().await?;
     let (code, said) = typed(&stage, &[0], "status").await?;
-    ensure!(code == 5 && said.contains("takes TLS only"), "people need a certificate now: {said}");
+    ensure!(code == 5 && said.contains("accepts only TLS"), "people need a certificate now: {said}");
 
     // From a host's own address plaintext may do what agents need, until one command ends that.
     let [first, second] = [0, 1].map(|number| stage.fleet.agents[number].address);

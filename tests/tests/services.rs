@@ -24,7 +24,7 @@ async fn a_rollout_waits_until_the_service_says_that_it_is_ready() -> Result<()>
     stage.serve(&Recipe { first: "export DEMO_READY_MS=300".into(), ..Recipe::good("release-1") }).await?;
     let never = Recipe { first: "export DEMO_READY_MS=600000".into(), ..Recipe::good("release-2") };
     let reason = reason(&stage, &never).await?;
-    let said = "the service has not said READY=1 yet (STATUS: warming up)";
+    let said = "the service has not sent READY=1 yet (STATUS: warming up)";
     assert!(reason.contains(said), "{reason}");
     Ok(())
 }

@@ -326,7 +326,7 @@ fn how_programs_are_run_is_read_and_what_is_wrong_with_it_is_said() {
         20.toml: service.web.limits.open_files: must be 256 to 1073741824
         20.toml: service.web.limits.memory: unknown key; valid keys: open_files, core_bytes, processes, memory_bytes, cpu_weight
         20.toml: service.web.environment.NOTIFY_SOCKET: is set by Deployinator itself
-        20.toml: service.web.secrets.PASSWORD: must be ssm:/NAME of Parameter Store, secretsmanager:NAME, or the ARN of either; #KEY after a secret takes one value of its JSON
+        20.toml: service.web.secrets.PASSWORD: must be ssm:/NAME (Parameter Store), secretsmanager:NAME, or the ARN of either; append #KEY to select one JSON value of a Secrets Manager secret
         ",
     );
 }

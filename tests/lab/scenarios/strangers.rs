@@ -36,7 +36,7 @@ async fn a_service_gets_nothing(lab: &Lab) -> Result<()> {
     ensure!(ended == 5 && said.contains(&why), "`whoami` ended with {ended}: {said}");
 
     let said = lab.cli(&["status"]).env_remove("DEPLOYINATOR_TLS").output().await.context("run the CLI")?;
-    ensure!(String::from_utf8_lossy(&said.stderr).contains("takes TLS only"), "{said:?}");
+    ensure!(String::from_utf8_lossy(&said.stderr).contains("accepts only TLS"), "{said:?}");
     Ok(())
 }
 
@@ -50,7 +50,7 @@ async fn s17_only_people_of_the_account_and_instances_of_the_fleet_are_let_in() 
             (NewKey::user("engineer"), "whoami", 0, "engineer, admin"),
             (NewKey::user("guest"), "status", 0, "rollout slots"),
             (NewKey::user("guest"), "restart web", 5, "aws.guest is known here as viewer"),
-            (thief(), "status", 5, "and this comes from"),
+            (thief(), "status", 5, "but the connection comes from"),
             (thief().of_account(ELSEWHERE), "status", 5, ELSEWHERE),
             (NewKey::user("engineer").of_account(ELSEWHERE), "status", 5, ELSEWHERE),
         ] {

@@ -103,7 +103,7 @@ async fn a_follower_can_neither_ask_in_a_persons_name_nor_lead_nor_announce_a_re
         };
         let answer =
             format!("{:?}", PeerClient::new(trust::connect_as(who, at).await?).exchange(message).await);
-        assert_eq!(answer.contains("no member of the group"), is_refused, "{answer}");
+        assert_eq!(answer.contains("not a member of the cluster"), is_refused, "{answer}");
     }
 
     // A client that cannot sign is told where it need not.
@@ -144,7 +144,7 @@ async fn a_follower_takes_no_false_leader_and_two_hosts_convince_a_majority_of_a
             .exchange(message.clone())
             .await
             .err()
-            .filter(|status| status.message().contains("no member of the group"))
+            .filter(|status| status.message().contains("not a member of the cluster"))
     })
     .await?;
 

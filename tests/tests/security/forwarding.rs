@@ -96,7 +96,7 @@ async fn a_call_that_is_passed_on_counts_by_its_signature() -> Result<()> {
     let mut host =
         DeployinatorClient::new(trust::connect_as(stage.fleet.credentials_of(door)?, at_leader).await?);
     for (call, says) in
-        [(Call::ClusterBackup, "for another call"), (Call::ClusterRecover, "signed another request")]
+        [(Call::ClusterBackup, "for another call"), (Call::ClusterRecover, "signed a different request")]
     {
         let signed = warrant::sign(&admin, call, &[], SystemTime::now()).context("a warrant")?;
         let lost =
@@ -112,7 +112,7 @@ async fn a_call_that_is_passed_on_counts_by_its_signature() -> Result<()> {
         Request::new(v1::PreviewPushRequest { service: "web".into(), source, ..Default::default() });
     request.metadata_mut().insert("deployinator-forwarded", "member".parse()?);
     warrant::attach(&v1::Warrant { certificates: admin.chain(), ..signed }, request.metadata_mut());
-    ensure!(format!("{:?}", host.preview_push(request).await).contains("signed another request"));
+    ensure!(format!("{:?}", host.preview_push(request).await).contains("signed a different request"));
 
     // Nor does the leader take the word of a host that is no voter for lifting a ban, or a call of a banned key.
     let ann = person(&stage, "ann", "ann").and_then(|_| Ok(Credentials::open(&stage.dir().join("ann"))?))?;

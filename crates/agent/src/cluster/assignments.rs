@@ -18,7 +18,7 @@ const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to try to return to this host's preferred relay.
 const REBALANCE_INTERVAL: Duration = Duration::from_secs(5);
 /// A stream without a message for this long is dead. Members send at least one message in a third of this time.
-pub(crate) const QUIET: Duration = Duration::from_secs(6);
+pub(crate) const STREAM_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Publishes this host's assignment until all receivers are dropped.
 pub(crate) async fn assignments(link: Link, sender: watch::Sender<Arc<Assignment>>) {
@@ -106,7 +106,7 @@ async fn open(link: &Link, address: SocketAddr) -> Option<(FollowResponse, Strea
         cluster: link.cluster().to_string(),
         host: link.host().to_string(),
     };
-    let answer = timeout(QUIET, link.client(address).follow(request)).await.ok()?;
+    let answer = timeout(STREAM_TIMEOUT, link.client(address).follow(request)).await.ok()?;
     let mut stream = answer.inspect_err(|refusal| link.learn(refusal)).ok()?.into_inner();
     Some((next(&mut stream).await?, stream))
 }
@@ -154,7 +154,7 @@ async fn read(
 }
 
 async fn next(stream: &mut Streaming<FollowResponse>) -> Option<FollowResponse> {
-    timeout(QUIET, stream.message()).await.ok()?.ok()?
+    timeout(STREAM_TIMEOUT, stream.message()).await.ok()?.ok()?
 }
 
 fn handle_response(

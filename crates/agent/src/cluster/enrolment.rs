@@ -27,7 +27,7 @@ fn enrolment(
     declares: BTreeMap<ServiceName, Declaration>,
 ) -> Result<Enrolment, FileError> {
     let Context { settings, state, .. } = context;
-    let read = |name: &ServiceName| Ok((name.clone(), ledger::load(&state.place_of(name))?));
+    let read = |name: &ServiceName| Ok((name.clone(), ledger::load(&state.service_path(name))?));
     let ledgers: BTreeMap<ServiceName, Ledger> =
         declares.keys().map(read).collect::<Result<_, FileError>>()?;
     let before = ledgers.iter().filter(|(_, ledger)| !ledger.migrated_before.is_empty());

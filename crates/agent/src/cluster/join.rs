@@ -156,7 +156,7 @@ async fn open_node(context: &Context, cluster: &ClusterId) -> Result<Node<Fleet>
         }
     })?;
     // Record that the file exists before the node votes or accepts entries.
-    state.note_raft(cluster).map_err(ServiceError::from)?;
+    state.record_raft(cluster).map_err(ServiceError::from)?;
     Ok(opened)
 }
 

@@ -72,7 +72,7 @@ pub(crate) async fn send(
         };
         let reports: ServiceReports = running.borrow().iter().filter_map(report).collect();
         // A leader needs no connection to itself.
-        if context.leadership.hear(link.host(), reports.clone(), profile.clone()) {
+        if context.leadership.record_report(link.host(), reports.clone(), profile.clone()) {
             task.record(None::<&str>);
             link.connections().give_up_unused();
         } else {

@@ -18,7 +18,7 @@ pub(crate) use self::{
     backend::Backend,
     listener::{
         accept::{bind_local, lower_open_files, raise_open_files},
-        connection::Reception,
+        connection::Acceptor,
         handshake_limits::HandshakeLimits,
     },
     public::status_cache::StatusCache,
@@ -61,7 +61,7 @@ pub(crate) async fn serve(
     listener: TcpListener,
     local: Option<UnixListener>,
     backend: Backend,
-    reception: Reception,
+    acceptor: Acceptor,
     stop: CancellationToken,
 ) -> Result<(), tonic::transport::Error> {
     let (health, health_service) = tonic_health::server::health_reporter();
@@ -91,7 +91,7 @@ pub(crate) async fn serve(
             auth::principal::require_authenticated,
         ))
         .serve_with_incoming_shutdown(
-            listener::accept::accept(listener, local, reception),
+            listener::accept::accept(listener, local, acceptor),
             stop.cancelled_owned(),
         )
         .await

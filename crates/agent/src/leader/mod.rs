@@ -89,7 +89,7 @@ pub(crate) struct View {
 
 impl Leadership {
     /// Records a host's status report. Returns `false`, and ignores the report, if this agent is not the leader.
-    pub(crate) fn hear(&self, host: &HostId, reports: ServiceReports, profile: HostProfile) -> bool {
+    pub(crate) fn record_report(&self, host: &HostId, reports: ServiceReports, profile: HostProfile) -> bool {
         let now = clock::now();
         let mut inner = self.lock();
         let Some(leadership) = inner.as_mut() else { return false };
@@ -120,7 +120,7 @@ impl Leadership {
     }
 
     /// Whether this agent is the leader.
-    pub(crate) fn is_now(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.lock().is_some()
     }
 
@@ -283,7 +283,7 @@ async fn propose(link: &Link, act: Act, refused: &mut RefusedPlans) -> Result<()
         _ => None,
     };
     let command = link.command(act);
-    match link.offer_here(&command, PROPOSAL_TIMEOUT).await {
+    match link.propose_locally(&command, PROPOSAL_TIMEOUT).await {
         Ok((_, Reply::Planned(results))) => {
             let Some((service, planned_at, steps)) = plan else { return Ok(()) };
             for (step, refusal) in

@@ -45,7 +45,7 @@ async fn a_host_that_reports_before_the_proposal_is_not_marked_silent() {
         Tasks::new(watch::Sender::default()).run("planner".into(), |task| plan(task, &link, &leadership));
     tokio::pin!(planning);
     assert!((&mut planning).now_or_never().is_none(), "the plan's first act should be in flight");
-    leadership.hear(&back, ServiceReports::new(), HostProfile::new(String::new(), &[], None));
+    leadership.record_report(&back, ServiceReports::new(), HostProfile::new(String::new(), &[], None));
     // The level is raised after all `Silent` acts.
     let raised = timeout(TEST_TIMEOUT, state.wait_for(|fleet| fleet.level == SUPPORTED_LEVEL));
     let fleet = tokio::select! {

@@ -87,7 +87,7 @@ async fn record_terminated_hosts(link: &Link, inventory: &dyn Inventory) {
     for host in gone.map(|listed| listed.host).chain(unlisted) {
         if ours.contains(&host) {
             let command = link.command(Act::Depart { host, evidence: Evidence::Terminated });
-            if let Err(redirect) = link.offer_here(&command, CHANGE_TIMEOUT).await {
+            if let Err(redirect) = link.propose_locally(&command, CHANGE_TIMEOUT).await {
                 tracing::debug!(why = redirect.why, "cannot record the departure of a host");
             }
         }

@@ -29,7 +29,7 @@ use crate::{
     configuration::Configuration,
     context::{AgentHandle, Context},
     grpc::{
-        self, Backend, HandshakeLimits, ListenError, Reception, StatusCache,
+        self, Acceptor, Backend, HandshakeLimits, ListenError, StatusCache,
         listener::stream_limits::StreamLimits,
     },
     leader::Leadership,
@@ -159,11 +159,11 @@ async fn serve(
     if let Some(credentials) = &credentials {
         tokio::spawn(context.tasks.repeat(CertificateReload::new(credentials.clone())));
     }
-    let reception = Reception {
+    let acceptor = Acceptor {
         credentials,
         configuration: configuration.clone(),
         peers: context.peers.clone(),
-        strangers: HandshakeLimits::default(),
+        handshake_limits: HandshakeLimits::default(),
         leadership: context.leadership.clone(),
     };
     let handle = AgentHandle::new(context);
@@ -174,7 +174,7 @@ async fn serve(
 
     let closing = CancellationToken::new();
     let mut shutdown = pin!(shutdown);
-    let mut server = tokio::spawn(grpc::serve(listener, local, backend, reception, closing.clone()));
+    let mut server = tokio::spawn(grpc::serve(listener, local, backend, acceptor, closing.clone()));
     let result = tokio::select! {
         () = &mut shutdown => Ok(Outcome::Stopped),
         outcome = driver.run() => outcome.map(|()| Outcome::Restart { open_files }).map_err(RunError::from),

@@ -158,7 +158,7 @@ impl StateDir {
     }
 
     /// Records that this identity has opened a Raft node of this cluster.
-    pub(crate) fn note_raft(&self, cluster: &ClusterId) -> Result<(), FileError> {
+    pub(crate) fn record_raft(&self, cluster: &ClusterId) -> Result<(), FileError> {
         let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
         if identity.raft.insert(cluster.clone()) {
             state_file::write(&self.path.join("identity.json"), &*identity)?;
@@ -173,7 +173,7 @@ impl StateDir {
     }
 
     /// Creates the Raft directory of a rebuilt cluster.
-    pub(crate) fn make_raft(&self, cluster: &ClusterId) -> Result<PathBuf, StateError> {
+    pub(crate) fn create_raft_dir(&self, cluster: &ClusterId) -> Result<PathBuf, StateError> {
         let path = self.raft(cluster, true);
         let created = create_dir(&path, 0o700);
         // The record that refers to this directory is durable, so the directory must be too.
@@ -193,13 +193,13 @@ impl StateDir {
     }
 
     /// The path of a service's directory, which may not exist.
-    pub(crate) fn place_of(&self, service: &ServiceName) -> PathBuf {
+    pub(crate) fn service_path(&self, service: &ServiceName) -> PathBuf {
         host::ledger::service_dir(&self.path, service)
     }
 
     /// The directory of a service's keeper and ledger, created if needed.
     pub(crate) fn service(&self, service: &ServiceName) -> Result<PathBuf, StateError> {
-        let path = self.place_of(service);
+        let path = self.service_path(service);
         let created = create_dir(&path, 0o700);
         created.map_err(|source| StateError::NotWritable { path: path.clone(), source })?;
         Ok(path)
@@ -247,7 +247,7 @@ mod tests {
         let state = StateDir::open(dir.path(), &host("h1")).unwrap();
         let [blue, green]: [ClusterId; 2] = ["blue", "green"].map(|name| name.parse().unwrap());
         assert!(!state.had_raft(&blue));
-        state.note_raft(&blue).unwrap();
+        state.record_raft(&blue).unwrap();
         assert!(state.had_raft(&blue));
         let id = state.state();
         drop(state);
@@ -267,7 +267,7 @@ mod tests {
         assert_eq!(mode(&path.join("identity.json")) & 0o022, 0);
         let service = state.service(&"web".parse().unwrap()).unwrap();
         let (first, rebuilt) = ("c1-x".parse().unwrap(), "r2-x".parse().unwrap());
-        let created = state.make_raft(&rebuilt).unwrap();
+        let created = state.create_raft_dir(&rebuilt).unwrap();
         assert_eq!(
             (state.raft(&first, false), state.raft(&rebuilt, true)),
             (path.join("raft"), created.clone())
@@ -297,7 +297,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let state = StateDir::open(dir.path(), &host("h1")).unwrap();
         let rebuilt = "r2-x".parse().unwrap();
-        let created = state.make_raft(&rebuilt).unwrap();
+        let created = state.create_raft_dir(&rebuilt).unwrap();
         fs::remove_dir(&created).unwrap();
         // The loss is reported, and the old cluster's log is not opened instead.
         assert_eq!(state.raft(&rebuilt, true), created);

@@ -160,7 +160,7 @@ mod tests {
         let beside = of("https://example.com/web.tar.zst", Some(&digest)).unwrap();
         assert_eq!(beside, format!("https://example.com/web.tar.zst#sha256={digest}"));
         for (address, sha256, exit, words) in [
-            ("https://example.com/web.tar.zst", None, Exit::Rejected, "its SHA-256 is neither in its name"),
+            ("https://example.com/web.tar.zst", None, Exit::Rejected, "its SHA-256 is unknown"),
             ("https://example.com/web.tar.zst", Some("12"), Exit::Rejected, "64 hexadecimal digits"),
             ("s3://releases", Some(&*digest), Exit::Rejected, "its address must be s3://BUCKET/KEY"),
             ("/srv/releases/42", Some(&*digest), Exit::Usage, "--sha256 is for an archive"),

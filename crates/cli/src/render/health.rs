@@ -134,10 +134,10 @@ mod tests {
             (
                 Health {
                     ready: Some(false),
-                    probe: failed("the service has not said READY=1 yet"),
+                    probe: failed("the service has not sent READY=1 yet"),
                     ..good()
                 },
-                "up, pid 77, not ready, unhealthy 12 s ago: the service has not said READY=1 yet, in service",
+                "up, pid 77, not ready, unhealthy 12 s ago: the service has not sent READY=1 yet, in service",
             ),
             (
                 Health { probe: failed("GET / answered 503"), standing: Some("initial".into()), ..good() },

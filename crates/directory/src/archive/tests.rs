@@ -280,7 +280,7 @@ async fn what_was_replaced_meanwhile_is_not_read_on() {
     around.place.lock().then = Some(packed(&around.release()).into());
     around.place.lock().cuts = [2500].into();
     let said = around.refusal(&source).await;
-    assert!(said.contains("replaced by something else while it was read"), "{said}");
+    assert!(said.contains("replaced during the download"), "{said}");
     assert_eq!(around.unfinished(), [""; 0]);
 }
 

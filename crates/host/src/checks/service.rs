@@ -171,7 +171,7 @@ mod tests {
         let (name, service) = settings.services.iter().find(|(name, _)| name.as_str() == "web").unwrap();
         let found = limit_warnings(name, &service.programs, Err(&NoCgroups::Missing));
         let [memory, processes] = &found[..] else { panic!("{found:?}") };
-        let message = "service web: limits.memory_bytes is not kept: this system has no cgroups of version 2";
+        let message = "service web: limits.memory_bytes is not enforced: this system does not have cgroup v2";
         assert_eq!(memory, message);
         let advice = "give the service its own user";
         assert!(

@@ -169,7 +169,7 @@ fn configured_files_and_accounts_must_exist() {
     assert_eq!(with_file(file("gone", true)), [""; 0], "it may be missing");
     let cases = [
         (with_file(file("gone", false)), "read environment file"),
-        (with_file(file("no-equals", false)), "line 2: holds no `=`"),
+        (with_file(file("no-equals", false)), "line 2: has no `=`"),
         (
             message(Programs { working_directory: Some("/no/such".into()), ..Programs::default() }),
             "working_directory /no/such",

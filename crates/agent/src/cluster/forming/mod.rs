@@ -211,7 +211,7 @@ impl Driver {
                 }
                 return Ok(next);
             }
-            FormingRequest::Found(founding, reply) => {
+            FormingRequest::Recover(founding, reply) => {
                 let (founded, next) = self.found(*founding).await;
                 let _ = reply.send(founded);
                 return Ok(next);

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use crate::cluster::recovery::{
     successor::Successor,
-    types::{FoundError, Founded, Founding},
+    types::{Recovered, RecoveryError, RecoveryRequest},
 };
 
 pub(crate) enum FormingRequest {
@@ -21,7 +21,7 @@ pub(crate) enum FormingRequest {
     /// A cluster was recovered. The reply says whether this host is in it or is switching to it.
     Succeeded(Successor, Option<oneshot::Sender<bool>>),
     /// An operator asks this agent to recover a lost cluster.
-    Found(Box<Founding>, oneshot::Sender<Result<Founded, FoundError>>),
+    Recover(Box<RecoveryRequest>, oneshot::Sender<Result<Recovered, RecoveryError>>),
     /// An operator asks to form the cluster without some hosts.
     Bootstrap(BTreeSet<HostId>, String, oneshot::Sender<Result<(), String>>),
 }

@@ -10,7 +10,7 @@ use crate::cluster::recovery::{
     rebuild,
     successor::Successor,
     survey,
-    types::{FoundError, Founded, Founding},
+    types::{Recovered, RecoveryError, RecoveryRequest},
     verify_news::is_unconfirmed,
 };
 use host::state_file;
@@ -49,7 +49,7 @@ impl Driver {
                     );
                     return Ok((false, Next::Continue));
                 }
-                context.state.make_raft(&succession.cluster).map_err(FormingError::RaftDir)?;
+                context.state.create_raft_dir(&succession.cluster).map_err(FormingError::RaftDir)?;
                 context.peers.are(members.into_iter().collect());
                 info!(from = %current.cluster, to = %succession.cluster, "the cluster was rebuilt; switching to the new one");
                 state_file::write(&self.file, &self.former.record().gone_over(succession))?;
@@ -74,7 +74,10 @@ impl Driver {
     }
 
     /// Recovers a lost cluster, with this host as its only initial member.
-    pub(super) async fn found(&mut self, founding: Founding) -> (Result<Founded, FoundError>, Next) {
+    pub(super) async fn found(
+        &mut self,
+        founding: RecoveryRequest,
+    ) -> (Result<Recovered, RecoveryError>, Next) {
         if let Err(error) = founding.check(self.former.record()) {
             return (Err(error), Next::Continue);
         }
@@ -88,7 +91,7 @@ impl Driver {
         let founded = tokio::task::spawn_blocking(move || rebuild::found(&context, &record, founding));
         let founded = founded.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
         match &founded {
-            Ok(Founded { cluster, last }) => {
+            Ok(Recovered { cluster, last }) => {
                 info!(%from, %cluster, %last, "rebuilt the cluster from this host's data");
             }
             Err(error) => error!(%from, error = %ports::fault::Chain(error), "cannot rebuild the cluster"),

@@ -165,7 +165,7 @@ impl Link {
 
     /// The members' hosts, or `None` if this agent has lost contact with the cluster and the membership may have
     /// changed.
-    pub(crate) fn sure_members(&self) -> Option<Vec<String>> {
+    pub(crate) fn confirmed_members(&self) -> Option<Vec<String>> {
         let reported_members =
             self.inner.reported_members.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let mut hosts =
@@ -177,9 +177,9 @@ impl Link {
     }
 
     /// The agents trusted to answer for the fleet: the members, or any agent while this one has no contact with them.
-    pub(crate) fn askable(&self) -> Vec<SocketAddr> {
+    pub(crate) fn trusted_peers(&self) -> Vec<SocketAddr> {
         let members = self.peers().members();
-        if members.is_empty() || self.sure_members().is_none() {
+        if members.is_empty() || self.confirmed_members().is_none() {
             self.peers().all()
         } else {
             members.into_iter().collect()
@@ -255,7 +255,7 @@ impl Link {
             return status.leader.as_ref().and_then(|leader| status.address(leader));
         }
         let last = *self.inner.leader.lock().unwrap_or_else(PoisonError::into_inner);
-        last.filter(|last| self.sure_members().is_none() || self.peers().members().contains(last))
+        last.filter(|last| self.confirmed_members().is_none() || self.peers().members().contains(last))
     }
 }
 

@@ -143,7 +143,7 @@ impl Link {
         }
         let mut last = Redirect::new(None, "no other agent is known");
         if self.is_member() {
-            match self.offer_here(command, within).await {
+            match self.propose_locally(command, within).await {
                 // The cluster may have dropped this node, so try other agents too.
                 Err(redirect) if redirect.leader.is_none() => last = redirect,
                 answer => return answer,
@@ -151,7 +151,7 @@ impl Link {
         }
         let deadline = Instant::now() + within;
         let known = self.leader().filter(|leader| *leader != self.inner.deps.me);
-        let others = self.askable().into_iter();
+        let others = self.trusted_peers().into_iter();
         let others = others.filter(|address| *address != self.inner.deps.me && Some(*address) != known);
         for address in known.into_iter().chain(others) {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -188,7 +188,7 @@ impl Link {
     /// Proposes a command on the local node only.
     ///
     /// If this node is not the leader, the error names the leader, if known.
-    pub(crate) async fn offer_here(
+    pub(crate) async fn propose_locally(
         &self,
         command: &Command,
         within: Duration,
@@ -197,7 +197,7 @@ impl Link {
         if let Act::Ban { ban, .. } = &command.act {
             _ban_guard = Some(self.inner.ban_lock.lock().await);
             let fleet = self.inner.node.state().borrow().clone();
-            if !self.inner.deps.leadership.is_now() {
+            if !self.inner.deps.leadership.is_leader() {
                 return Err(Redirect::new(
                     self.leader().filter(|leader| *leader != self.me()),
                     "this agent is not the leader",

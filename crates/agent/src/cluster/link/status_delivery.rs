@@ -29,7 +29,7 @@ impl Link {
             }
         }
         let known = self.leader();
-        let others = self.round(self.askable()).into_iter().filter(|address| Some(*address) != known);
+        let others = self.round(self.trusted_peers()).into_iter().filter(|address| Some(*address) != known);
         let others: Vec<SocketAddr> = if self.is_member() { Vec::new() } else { others.collect() };
         let mut last = Redirect::new(None, "no leader is known");
         for address in known.into_iter().chain(others).filter(|address| Some(*address) != tried) {

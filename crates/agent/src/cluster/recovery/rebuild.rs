@@ -16,20 +16,24 @@ use uuid::Uuid;
 
 use super::{
     backup::Backup,
-    types::{FoundError, Founded, Founding},
+    types::{Recovered, RecoveryError, RecoveryRequest},
 };
 use crate::{context::Context, node_id, startup::state_dir::StateError};
 use host::{clock, ledger, state_file};
 
 /// Creates the new cluster. The old cluster's node must be stopped. Does blocking I/O.
-pub(crate) fn found(context: &Context, record: &Record, founding: Founding) -> Result<Founded, FoundError> {
+pub(crate) fn found(
+    context: &Context,
+    record: &Record,
+    founding: RecoveryRequest,
+) -> Result<Recovered, RecoveryError> {
     founding.check(record)?;
-    let Founding { from, backup, gives_way, closes: _, mut gone, by } = founding;
+    let RecoveryRequest { from, backup, gives_way, closes: _, mut gone, by } = founding;
     let (settings, state) = (&context.settings, &context.state);
     let host = settings.agent.host.clone();
     let own_state = state.state().simple().to_string();
     let node = node_id(&host, &own_state).expect("a host name and a UUID make a valid node id");
-    let log_error = |source| FoundError::Log { cluster: from.clone(), source };
+    let log_error = |source| RecoveryError::Log { cluster: from.clone(), source };
     let (mut fleet, last) = match backup {
         Some(Backup { about, mut fleet }) => {
             fleet.forget_keys();
@@ -55,7 +59,7 @@ pub(crate) fn found(context: &Context, record: &Record, founding: Founding) -> R
     );
     // There were at least this many recoveries. Hosts report higher counts when they enrol.
     let lives = Incarnation(u64::try_from(predecessors.len()).unwrap_or(u64::MAX));
-    let load = |name| ledger::load(&state.place_of(name));
+    let load = |name| ledger::load(&state.service_path(name));
     let ledgers: Vec<Ledger> = settings.services.keys().map(load).collect::<Result<_, _>>()?;
     let obeyed = ledgers.iter().filter_map(Ledger::obeyed).max().unwrap_or_default();
     let newest = obeyed.max(fleet.incarnation);
@@ -75,22 +79,22 @@ pub(crate) fn found(context: &Context, record: &Record, founding: Founding) -> R
     let cluster: ClusterId = format!("r{}-{}", fleet.incarnation.lives(), nonce.simple())
         .parse()
         .expect("a number and a UUID make a valid name");
-    let dir = state.make_raft(&cluster)?;
+    let dir = state.create_raft_dir(&cluster)?;
     raft::found(&dir, &node, settings.agent.advertise, &cluster, fleet.revision, &fleet)
         .map_err(log_error)?;
     // The log's directory is new, so its entry must be synced too.
-    let sync_error = |source| FoundError::Place(StateError::NotWritable { path: dir.clone(), source });
+    let sync_error = |source| RecoveryError::Place(StateError::NotWritable { path: dir.clone(), source });
     durable::sync_parent(&dir).map_err(sync_error)?;
     // From here on this host is in the new cluster.
     let switched = record.gone_over(Succession { cluster: cluster.clone(), predecessors });
-    state_file::write(&state.forming(), &switched).map_err(FoundError::Record)?;
-    Ok(Founded { cluster, last })
+    state_file::write(&state.forming(), &switched).map_err(RecoveryError::Record)?;
+    Ok(Recovered { cluster, last })
 }
 
-fn salvage(dir: &Path, node: &NodeId, from: &ClusterId) -> Result<(Fleet, Revision), FoundError> {
+fn salvage(dir: &Path, node: &NodeId, from: &ClusterId) -> Result<(Fleet, Revision), RecoveryError> {
     let salvaged = raft::salvage::<Fleet>(dir, node, from)
-        .map_err(|source| FoundError::Log { cluster: from.clone(), source })?
-        .ok_or_else(|| FoundError::Nothing { cluster: from.clone() })?;
+        .map_err(|source| RecoveryError::Log { cluster: from.clone(), source })?
+        .ok_or_else(|| RecoveryError::Nothing { cluster: from.clone() })?;
     Ok((salvaged.machine, salvaged.held.revision))
 }
 

@@ -11,7 +11,7 @@ use host::state_file::FileError;
 
 /// A request to recover a lost cluster.
 #[derive(Debug)]
-pub(crate) struct Founding {
+pub(crate) struct RecoveryRequest {
     /// The lost cluster.
     pub(crate) from: ClusterId,
     /// The backup to restore. `None` uses this agent's own log.
@@ -26,17 +26,17 @@ pub(crate) struct Founding {
     pub(crate) by: Operator,
 }
 
-impl Founding {
+impl RecoveryRequest {
     /// Checks that this host's forming record still matches what the request was validated against.
     ///
     /// Fails if the host has since joined another cluster, or has agreed to form one, which the others may complete
     /// without it.
-    pub(crate) fn check(&self, record: &Record) -> Result<(), FoundError> {
+    pub(crate) fn check(&self, record: &Record) -> Result<(), RecoveryError> {
         if let Some(roster) = record.bound() {
-            return Err(FoundError::Forms { from: self.from.clone(), cluster: roster.cluster.clone() });
+            return Err(RecoveryError::Forms { from: self.from.clone(), cluster: roster.cluster.clone() });
         }
         if record.cluster().filter(|own| **own != self.from) != self.gives_way.as_ref() {
-            return Err(FoundError::Elsewhere { from: self.from.clone() });
+            return Err(RecoveryError::Elsewhere { from: self.from.clone() });
         }
         Ok(())
     }
@@ -44,7 +44,7 @@ impl Founding {
 
 /// The result of a recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Founded {
+pub(crate) struct Recovered {
     pub(crate) cluster: ClusterId,
     /// The last revision of the old cluster that the new one includes.
     pub(crate) last: Revision,
@@ -52,7 +52,7 @@ pub(crate) struct Founded {
 
 /// A failed recovery. Nothing has changed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum FoundError {
+pub(crate) enum RecoveryError {
     /// The old log could not be read, or the new one could not be written.
     #[error("rebuild cluster {cluster}")]
     Log { cluster: ClusterId, source: OpenError },
@@ -76,7 +76,7 @@ pub(crate) enum FoundError {
     Ledger(#[from] FileError),
 }
 
-impl FoundError {
+impl RecoveryError {
     /// Advice for the operator, unless the error is an internal failure.
     pub(crate) fn next(&self) -> Option<&'static str> {
         match self {
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn a_host_that_is_forming_or_has_joined_another_cluster_cannot_recover() {
-        let founding = |gives_way: Option<&str>| Founding {
+        let founding = |gives_way: Option<&str>| RecoveryRequest {
             from: "c1".parse().unwrap(),
             backup: None,
             gives_way: gives_way.map(|cluster| cluster.parse().unwrap()),
@@ -128,7 +128,7 @@ mod tests {
         for (expected, now) in [(None, member("c9")), (Some("c9"), member("c8")), (Some("c9"), member("c1"))]
         {
             let error = founding(expected).check(&now).unwrap_err();
-            assert!(matches!(error, FoundError::Elsewhere { .. }), "{error}");
+            assert!(matches!(error, RecoveryError::Elsewhere { .. }), "{error}");
         }
         for (expected, now) in
             [(None, record(FormingState::Free)), (None, member("c1")), (Some("c9"), member("c9"))]

@@ -52,7 +52,7 @@ pub(crate) async fn is_unconfirmed(
         }
     }
     // An attacker can keep voters from accepting new connections, but not from using their open ones.
-    if survey::electable(&logs).is_none() && membership.link.sure_members().is_none() {
+    if survey::electable(&logs).is_none() && membership.link.confirmed_members().is_none() {
         return false;
     }
     // A cluster of two hosts has one member. The announcement is repeated, so the random sample eventually includes the

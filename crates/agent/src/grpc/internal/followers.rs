@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use super::relay::Relay;
-use crate::cluster::{assignments::QUIET, link::Link, throttle::Throttle};
+use crate::cluster::{assignments::STREAM_TIMEOUT, link::Link, throttle::Throttle};
 use host::clock;
 
 /// The hosts that follow this agent. Clones share them.
@@ -64,7 +64,7 @@ impl Followers {
         stream::unfold((link, relay, host, changes), |(link, relay, host, mut changes)| async move {
             tokio::select! {
                 changed = changes.changed() => changed.ok()?,
-                () = clock::tick(QUIET / 3) => (),
+                () = clock::tick(STREAM_TIMEOUT / 3) => (),
             }
             let response = link.is_member().then(|| response(&link, &relay, &host))?;
             Some((response, (link, relay, host, changes)))

@@ -44,7 +44,7 @@ impl Peer for Gate {
         // Raft would accept any sender with a higher term as the leader.
         if let (Principal::Host(host), Some(membership)) = (&principal, self.backend.handle.get())
             && membership.link.cluster().as_str() == request.get_ref().cluster
-            && membership.link.sure_members().is_some_and(|members| !members.contains(&host.to_string()))
+            && membership.link.confirmed_members().is_some_and(|members| !members.contains(&host.to_string()))
         {
             return Err(Status::unavailable(format!("{host} is not a member of the cluster")));
         }

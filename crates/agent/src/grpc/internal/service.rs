@@ -78,7 +78,11 @@ impl InternalService {
     }
 
     fn check_is_leader(&self, membership: &Membership) -> Result<(), Status> {
-        if self.backend.handle.context().leadership.is_now() { Ok(()) } else { Err(not_leader(membership)) }
+        if self.backend.handle.context().leadership.is_leader() {
+            Ok(())
+        } else {
+            Err(not_leader(membership))
+        }
     }
 
     fn relay(&self, membership: &Membership) -> &Relay {
@@ -114,7 +118,7 @@ impl InternalService {
             signed_services: sighting.signed_services.iter().take(MAX_SIGNED_SERVICES).cloned().collect(),
             ..HostProfile::new(sighting.roles.clone(), &sighting.notices, ahead_ms)
         };
-        Ok(self.backend.handle.context().leadership.hear(&host, seen, profile))
+        Ok(self.backend.handle.context().leadership.record_report(&host, seen, profile))
     }
 
     fn check_name(&self, name: &str) -> Result<(), Status> {
@@ -195,7 +199,7 @@ impl Agent for InternalService {
             Ok(()) => {
                 // Otherwise each waiting call would keep a copy of the fleet state.
                 drop(fleet);
-                membership.link.offer_here(&command, COMMIT_TIMEOUT).await.map_err(redirect_status)?
+                membership.link.propose_locally(&command, COMMIT_TIMEOUT).await.map_err(redirect_status)?
             }
             Err(refused) => (fleet.revision, Reply::Refused(refused)),
         };

@@ -13,7 +13,7 @@ use tokio::{
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tracing::warn;
 
-use super::connection::{Connection, Reception};
+use super::connection::{Acceptor, Connection};
 
 /// File descriptors reserved for the agent's state, its keepers and its outgoing calls.
 const RESERVED_FILES: u64 = 256;
@@ -71,7 +71,7 @@ pub(crate) fn bind_local(path: &Path) -> io::Result<UnixListener> {
 pub(crate) fn accept(
     listener: TcpListener,
     local: Option<UnixListener>,
-    reception: Reception,
+    acceptor: Acceptor,
 ) -> impl Stream<Item = io::Result<Connection>> {
     let files = getrlimit(Resource::Nofile).current.unwrap_or(MAX_OPEN_FILES);
     let limit =
@@ -81,8 +81,8 @@ pub(crate) fn accept(
     tokio::spawn(async move {
         tokio::select! {
             () = accepted.closed() => (),
-            () = accept_tcp(&listener, &reception, permits, &accepted) => (),
-            () = accept_local(local, &reception, &accepted) => (),
+            () = accept_tcp(&listener, &acceptor, permits, &accepted) => (),
+            () = accept_local(local, &acceptor, &accepted) => (),
         }
     });
     ReceiverStream::new(stream)
@@ -92,7 +92,7 @@ type ConnectionSender = mpsc::Sender<io::Result<Connection>>;
 
 async fn accept_tcp(
     listener: &TcpListener,
-    reception: &Reception,
+    acceptor: &Acceptor,
     permits: Arc<Semaphore>,
     accepted: &ConnectionSender,
 ) {
@@ -114,9 +114,9 @@ async fn accept_tcp(
         // If the connection is already closed, its first use reports that.
         let _ = stream.set_nodelay(true);
         // A handshake waits for the remote end, and must not block other connections.
-        let (reception, accepted) = (reception.clone(), accepted.clone());
+        let (acceptor, accepted) = (acceptor.clone(), accepted.clone());
         tokio::spawn(async move {
-            if let Some(connection) = reception.receive(stream, permit).await {
+            if let Some(connection) = acceptor.receive(stream, permit).await {
                 let _ = accepted.send(Ok(connection)).await;
             }
         });
@@ -124,14 +124,14 @@ async fn accept_tcp(
 }
 
 /// The Unix socket has its own limit, so that the host's administrator can connect while TCP connections are exhausted.
-async fn accept_local(listener: Option<UnixListener>, reception: &Reception, accepted: &ConnectionSender) {
+async fn accept_local(listener: Option<UnixListener>, acceptor: &Acceptor, accepted: &ConnectionSender) {
     let Some(listener) = listener else { return std::future::pending().await };
     let permits = Arc::new(Semaphore::new(MAX_LOCAL_CONNECTIONS));
     loop {
         let Ok(permit) = permits.clone().acquire_owned().await else { return };
         match listener.accept().await {
             Ok((stream, _)) => {
-                let _ = accepted.send(Ok(reception.receive_local(stream, permit))).await;
+                let _ = accepted.send(Ok(acceptor.receive_local(stream, permit))).await;
             }
             Err(error) => {
                 warn!(%error, "cannot accept a connection on the Unix socket");

@@ -34,7 +34,7 @@ const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Performs the handshake of incoming connections and authenticates them.
 #[derive(Clone)]
-pub(crate) struct Reception {
+pub(crate) struct Acceptor {
     /// This agent's identity and trust roots. Without them, all connections are plaintext.
     pub(crate) credentials: Option<Credentials>,
     /// Supplies the roles, and whether fleet hosts may still use plaintext.
@@ -42,12 +42,12 @@ pub(crate) struct Reception {
     /// The addresses of the fleet.
     pub(crate) peers: Peers,
     /// Limits the connections that are not authenticated.
-    pub(crate) strangers: HandshakeLimits,
+    pub(crate) handshake_limits: HandshakeLimits,
     /// Receives reports of expired certificates.
     pub(crate) leadership: Leadership,
 }
 
-impl Reception {
+impl Acceptor {
     /// Prepares a TCP connection for serving. Returns `None` if the handshake fails or the handshake limit is reached.
     pub(crate) async fn receive(
         &self,
@@ -63,13 +63,13 @@ impl Reception {
         }
         let address = stream.peer_addr().ok()?.ip().to_canonical();
         let is_fleet_address = self.peers.has(address);
-        let handshake_permit = self.strangers.acquire(address, is_fleet_address)?;
+        let handshake_permit = self.handshake_limits.acquire(address, is_fleet_address)?;
         let (wire, presented) = match &self.credentials {
             Some(credentials) => self.handshake(stream, credentials, is_fleet_address).await?,
             None => authenticate_account(stream).await?,
         };
         let why = if let Principal::Unauthenticated(why) = presented.principal() { Some(why) } else { None };
-        if let Some(why) = why.as_ref().filter(|_| self.strangers.should_log()) {
+        if let Some(why) = why.as_ref().filter(|_| self.handshake_limits.should_log()) {
             info!(%address, %why, "refused an unauthenticated caller");
             let subject =
                 Subject { caller: Caller::at(address), identity: String::new(), key: presented.key() };

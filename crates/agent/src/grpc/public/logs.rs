@@ -20,7 +20,7 @@ use super::{answers::find_service, dispatch::Dispatcher, refusals, routing::Stre
 use crate::grpc::backend::Backend;
 use crate::{
     context::Membership,
-    services::logs::{AllPlaces, Channel, Gone, Host, Own, Sender, Turns},
+    services::logs::{BacklogLock, Channel, Cursors, Gone, Host, LocalLogs, Sender},
 };
 
 /// How often to check for hosts that have joined or left.
@@ -34,7 +34,7 @@ pub(crate) fn this_host(backend: &Backend, request: Option<v1::LogsRequest>) -> 
     let service = request.check()?;
     let context = backend.handle.context();
     let permit = context.stream_limits.reader()?;
-    let own = Own::of(context, &service);
+    let own = LocalLogs::of(context, &service);
     let (to, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
         own.send(request, to).await;
@@ -58,7 +58,7 @@ pub(crate) async fn all_hosts(
         }
     }
     let (to, receiver) = mpsc::channel(1);
-    let places = AllPlaces::new(&std::mem::take(&mut request.after));
+    let places = Cursors::new(&std::mem::take(&mut request.after));
     let merger = Merger {
         dispatcher: dispatcher.clone(),
         membership,
@@ -68,7 +68,7 @@ pub(crate) async fn all_hosts(
         places,
         readers: BTreeMap::new(),
         running: JoinSet::new(),
-        turns: Turns::default(),
+        turns: BacklogLock::default(),
     };
     tokio::spawn(async move {
         // Ends when the client disconnects or has received everything.
@@ -122,10 +122,10 @@ struct Merger {
     request: LogsRequest,
     to: Sender,
     /// Includes the positions of hosts that have left, because they may return.
-    places: AllPlaces,
+    places: Cursors,
     readers: BTreeMap<HostId, HostReader>,
     running: JoinSet<Result<(), Gone>>,
-    turns: Turns,
+    turns: BacklogLock,
 }
 
 impl Merger {
@@ -188,7 +188,7 @@ impl Merger {
     fn channel(&self, host: &HostId, address: SocketAddr) -> Channel {
         let context = self.dispatcher.context();
         if host == self.membership.link.host() {
-            return Channel::Own(Own::of(context, &self.service));
+            return Channel::LocalLogs(LocalLogs::of(context, &self.service));
         }
         let (connections, cluster) = (context.connections.clone(), self.membership.link.cluster().clone());
         Channel::Other { connections, address, cluster }

@@ -208,7 +208,7 @@ where
 
     fn addresses(&self) -> impl Iterator<Item = SocketAddr> + use<M, R, P, F> {
         let me = self.membership.link.me();
-        self.membership.link.askable().into_iter().filter(move |address| *address != me)
+        self.membership.link.trusted_peers().into_iter().filter(move |address| *address != me)
     }
 
     /// The leader's response, unless it is stale.

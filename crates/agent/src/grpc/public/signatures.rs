@@ -47,7 +47,7 @@ impl Dispatcher {
             release: release.clone(),
             content: signature.content.clone(),
         };
-        let (host, dir) = (&settings.agent.host, self.context().state.place_of(service));
+        let (host, dir) = (&settings.agent.host, self.context().state.service_path(service));
         match keygen::verify(&rule.signers, &dir, &statement, &signature.armored).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(why)) => {

@@ -211,7 +211,7 @@ impl ChannelPoller {
         };
         let by = Operator::new(format!("channel {channel}"), "");
         let act = Act::Ask { service: service.clone(), by, request: Request::Follow(word) };
-        let answer = self.link.offer_here(&self.link.command(act), PROPOSAL_TIMEOUT).await;
+        let answer = self.link.propose_locally(&self.link.command(act), PROPOSAL_TIMEOUT).await;
         match answer {
             Ok((_, Reply::Accepted(rollout))) => {
                 info!(%service, channel, %rollout, "pushed the channel's release");

@@ -13,9 +13,9 @@ use model::HostId;
 
 /// A caller's position in each log of one host. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Places(Arc<Mutex<LogPlaces>>);
+pub(crate) struct HostCursor(Arc<Mutex<LogPlaces>>);
 
-impl Places {
+impl HostCursor {
     fn lock(&self) -> MutexGuard<'_, LogPlaces> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -35,9 +35,9 @@ impl Places {
 
 /// A caller's positions, by host. A host that leaves and returns resumes from its last position.
 #[derive(Debug, Default)]
-pub(crate) struct AllPlaces(BTreeMap<String, Places>);
+pub(crate) struct Cursors(BTreeMap<String, HostCursor>);
 
-impl AllPlaces {
+impl Cursors {
     /// Starts from the positions in a caller's request.
     pub(crate) fn new(after: &[LogPlace]) -> Self {
         let mut all = Self::default();
@@ -48,7 +48,7 @@ impl AllPlaces {
     }
 
     /// The positions for one host.
-    pub(crate) fn of(&mut self, host: &HostId) -> Places {
+    pub(crate) fn of(&mut self, host: &HostId) -> HostCursor {
         self.0.entry(host.to_string()).or_default().clone()
     }
 }
@@ -69,7 +69,7 @@ mod tests {
     #[test]
     fn a_host_that_leaves_and_returns_resumes_from_its_position() {
         let (h1, h2) = ("h1".parse().unwrap(), "h2".parse().unwrap());
-        let mut all = AllPlaces::new(&[place("h1", 10)]);
+        let mut all = Cursors::new(&[place("h1", 10)]);
         assert_eq!(all.of(&h1).all(), [place("h1", 10)]);
         let places = vec![place("h1", 70)];
         all.of(&h1).note(&Item::Host(LogHost { reached: true, places, ..LogHost::default() }));

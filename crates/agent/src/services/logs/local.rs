@@ -29,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The logs of a service on this host.
 #[derive(Debug, Clone)]
-pub(crate) struct Own {
+pub(crate) struct LocalLogs {
     pub(crate) host: HostId,
     /// The service's directory, which contains those of its instances.
     pub(crate) service: PathBuf,
@@ -41,7 +41,7 @@ pub(crate) struct Own {
 
 /// The readers of all programs and instances.
 struct Readers {
-    own: Own,
+    own: LocalLogs,
     writers: Vec<Writer>,
     wanted: Wanted,
     follow: bool,
@@ -54,7 +54,7 @@ struct Readers {
 /// A caller's position, by instance and program.
 type Positions = BTreeMap<(u32, LogStream), Place>;
 
-impl Own {
+impl LocalLogs {
     pub(crate) fn of(context: &Context, service: &ServiceName) -> Self {
         let settings = context.configuration.settings();
         let files = settings
@@ -63,7 +63,7 @@ impl Own {
             .map(|configured| secrets::environment_files(&settings.agent.state_dir, service, configured));
         Self {
             host: settings.agent.host.clone(),
-            service: context.state.place_of(service),
+            service: context.state.service_path(service),
             // A caller may name any service, so cache masks only for those configured on this host.
             masks: files.as_ref().map(|_| context.masks.of(service)).unwrap_or_default(),
             environment_files: files.unwrap_or_default(),
@@ -90,7 +90,7 @@ async fn blocking<T: Send + 'static>(read: impl FnOnce() -> io::Result<T> + Send
 }
 
 impl Readers {
-    fn open(own: Own, request: &LogsRequest) -> io::Result<Self> {
+    fn open(own: LocalLogs, request: &LogsRequest) -> io::Result<Self> {
         let stream = request.stream();
         let is_wanted = |writer: &Writer| stream == LogStream::Unspecified || stream == stream_of(*writer);
         let here = request.after.iter().filter(|place| place.host == own.host.as_str());
@@ -286,7 +286,7 @@ mod tests {
     async fn an_instance_that_starts_during_a_follow_is_sent_from_its_first_line() {
         let service = tempfile::tempdir().unwrap();
         write_log(&service, 0, "one\n");
-        let own = Own {
+        let own = LocalLogs {
             host: "h1".parse().unwrap(),
             service: service.path().to_owned(),
             masks: Masks::default(),

@@ -14,9 +14,9 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 pub(crate) use self::{
-    cursor::{AllPlaces, Places},
-    local::Own,
-    relay::{Channel, Host, Turns},
+    cursor::{Cursors, HostCursor},
+    local::LocalLogs,
+    relay::{BacklogLock, Channel, Host},
 };
 
 /// The stream of log items to a caller.

@@ -7,7 +7,7 @@ use model::{ClusterId, HostId};
 use tokio::{sync::mpsc, time::timeout};
 use tonic::{Code, Status, Streaming};
 
-use super::{Gone, Own, Places, Sender, send};
+use super::{Gone, HostCursor, LocalLogs, Sender, send};
 use crate::cluster::{connections::Connections, link::VERSION};
 
 /// Time for a host to answer before it is reported as unreachable.
@@ -20,7 +20,7 @@ const TURN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The source of a host's logs.
 pub(crate) enum Channel {
     /// This host's files.
-    Own(Own),
+    LocalLogs(LocalLogs),
     /// The agent at `address`, over a dedicated connection.
     Other { connections: Connections, address: SocketAddr, cluster: ClusterId },
 }
@@ -31,12 +31,12 @@ pub(crate) struct Host {
     pub(crate) channel: Channel,
     pub(crate) request: LogsRequest,
     /// The caller's position.
-    pub(crate) places: Places,
-    pub(crate) turns: Turns,
+    pub(crate) places: HostCursor,
+    pub(crate) turns: BacklogLock,
 }
 
 /// Hosts send their backlogs one at a time, to keep the output readable. Later lines are sent as they arrive.
-pub(crate) type Turns = Arc<tokio::sync::Mutex<()>>;
+pub(crate) type BacklogLock = Arc<tokio::sync::Mutex<()>>;
 
 impl Host {
     /// Forwards the host's logs, and reports when the host becomes unreachable or reachable again. Returns when all is sent
@@ -105,10 +105,10 @@ impl Host {
     async fn open(&self) -> Result<Stream, String> {
         let request = LogsRequest { after: self.places.all(), ..self.request.clone() };
         match &self.channel {
-            Channel::Own(own) => {
+            Channel::LocalLogs(own) => {
                 let (sender, receiver) = mpsc::channel(1);
                 tokio::spawn(own.clone().send(request, sender));
-                Ok(Stream::Own(receiver))
+                Ok(Stream::LocalLogs(receiver))
             }
             Channel::Other { connections, address, cluster } => {
                 let request = v1::HostLogsRequest {
@@ -130,14 +130,14 @@ impl Host {
 }
 
 enum Stream {
-    Own(mpsc::Receiver<Result<Item, Status>>),
+    LocalLogs(mpsc::Receiver<Result<Item, Status>>),
     Other(Box<Streaming<v1::LogsResponse>>),
 }
 
 impl Stream {
     async fn next(&mut self) -> Result<Option<Item>, Status> {
         match self {
-            Self::Own(receiver) => receiver.recv().await.transpose(),
+            Self::LocalLogs(receiver) => receiver.recv().await.transpose(),
             Self::Other(stream) => loop {
                 match stream.message().await? {
                     // Skip a kind of item that only newer agents know.

@@ -92,8 +92,8 @@ mod tests {
         let found = warnings(&settings(dir.path(), &service));
         let prefixes = [
             "service web: there is no user no-such-user on this host".to_owned(),
-            "service web: working_directory /no/such/place is not there".to_owned(),
-            format!("service web: environment file {}, line 2: holds no `=`", file.display()),
+            "service web: working_directory /no/such/place does not exist".to_owned(),
+            format!("service web: environment file {}, line 2: has no `=`", file.display()),
         ];
         assert_eq!(found.len(), prefixes.len(), "{found:#?}");
         for (found, prefix) in found.iter().zip(prefixes) {

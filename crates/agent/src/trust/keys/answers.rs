@@ -91,7 +91,8 @@ pub(super) async fn commit_key(
 
 /// Commits a change, and waits until the local replica has applied it.
 pub(super) async fn commit(link: &Link, change: KeyChange) -> Option<Result<(), String>> {
-    let (revision, reply) = link.offer_here(&link.command(Act::Key(change)), COMMIT_TIMEOUT).await.ok()?;
+    let (revision, reply) =
+        link.propose_locally(&link.command(Act::Key(change)), COMMIT_TIMEOUT).await.ok()?;
     let mut state = link.node().state();
     timeout(COMMIT_TIMEOUT, state.wait_for(|fleet| revision <= fleet.revision)).await.ok()?.ok()?;
     Some(if let Reply::Refused(refusal) = reply { Err(refusal.to_string()) } else { Ok(()) })

@@ -22,7 +22,7 @@ use crate::{
     cluster::recovery::{
         backup::{self, Backup, Voter},
         survey,
-        types::Founding,
+        types::RecoveryRequest,
     },
     context::{Context, Membership},
     grpc::public::dispatch::Dispatcher,
@@ -34,7 +34,7 @@ pub(super) async fn from_backup(
     dispatcher: &Dispatcher,
     recovery: &Recovery,
     file: &[u8],
-) -> Result<(ClusterRecoverResponse, Founding), Status> {
+) -> Result<(ClusterRecoverResponse, RecoveryRequest), Status> {
     let context = dispatcher.context();
     let backup = backup::read(file).map_err(|error| unusable(&error))?;
     let (about, ours) = (&backup.about, &context.settings.cluster.name);
@@ -88,7 +88,7 @@ pub(super) async fn from_backup(
     };
     let (gone, by) = (recovery.lost.clone(), recovery.by.clone());
     let gives_way = other.map(|other| other.cluster);
-    Ok((response, Founding { from: cluster, backup: Some(backup), gives_way, closes, gone, by }))
+    Ok((response, RecoveryRequest { from: cluster, backup: Some(backup), gives_way, closes, gone, by }))
 }
 
 /// The backup's voters, and whether each responds with its disk intact. The flag says whether the host was that node

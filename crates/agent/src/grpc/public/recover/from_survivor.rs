@@ -17,13 +17,13 @@ use super::{
     evidence::{by_host, check_lost, names, survey_agents},
 };
 use crate::{
-    cluster::recovery::{survey, types::Founding},
+    cluster::recovery::{survey, types::RecoveryRequest},
     grpc::public::{dispatch::Dispatcher, forwarded::Forwarded},
 };
 
 /// The agent that should rebuild the cluster.
 pub(super) enum Survivor {
-    Here(Box<(ClusterRecoverResponse, Founding)>),
+    Here(Box<(ClusterRecoverResponse, RecoveryRequest)>),
     /// Another agent, whose log is more complete.
     At(SocketAddr),
 }
@@ -69,8 +69,14 @@ pub(super) async fn from_survivor(
         ..ClusterRecoverResponse::default()
     };
     let by = recovery.by.clone();
-    let founding =
-        Founding { from: cluster, backup: None, gives_way: None, closes: false, gone: BTreeSet::new(), by };
+    let founding = RecoveryRequest {
+        from: cluster,
+        backup: None,
+        gives_way: None,
+        closes: false,
+        gone: BTreeSet::new(),
+        by,
+    };
     Ok(Survivor::Here(Box::new((response, founding))))
 }
 

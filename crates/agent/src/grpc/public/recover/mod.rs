@@ -28,7 +28,7 @@ use crate::cluster::{
     forming::request::FormingRequest,
     recovery::{
         backup,
-        types::{FoundError, Founded},
+        types::{Recovered, RecoveryError},
     },
 };
 use host::state_file;
@@ -77,15 +77,15 @@ pub(crate) async fn recover(
     dispatcher
         .backend()
         .requests
-        .send(FormingRequest::Found(Box::new(founding), reply))
+        .send(FormingRequest::Recover(Box::new(founding), reply))
         .await
         .map_err(|_| stopping())?;
     let founded = founded.await.map_err(|_| stopping())?;
-    let Founded { cluster, last } = founded.map_err(|error| rebuild_error(&error))?;
+    let Recovered { cluster, last } = founded.map_err(|error| rebuild_error(&error))?;
     Ok(ClusterRecoverResponse { cluster: cluster.to_string(), revision: last.0, ..response })
 }
 
-fn rebuild_error(error: &FoundError) -> Status {
+fn rebuild_error(error: &RecoveryError) -> Status {
     let text = Chain(error).to_string();
     match error.next() {
         Some(next) => refusal::rejected(text, Some(next)),
