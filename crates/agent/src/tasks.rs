@@ -13,7 +13,7 @@ use std::{
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use tokio::{sync::watch, time::Instant};
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 use host::clock;
 
@@ -23,6 +23,8 @@ pub(crate) trait Periodic: Send + 'static {
     const NAME: &'static str;
     /// The longest pause between two runs.
     const INTERVAL: Duration;
+    /// Whether a failure needs a person, and so is logged as an error and not as a warning.
+    const NEEDS_OPERATOR: bool = false;
 
     /// One run. The runner logs an error once, not each time it repeats.
     fn run_once(&mut self) -> impl Future<Output = Result<(), String>> + Send;
@@ -96,7 +98,11 @@ impl Tasks {
                 match (task.record(error.as_ref()), error) {
                     (Some(_), None) => info!(task = P::NAME, "a background task works again"),
                     (before, Some(error)) if before.as_ref() != Some(&error) => {
-                        warn!(task = P::NAME, error, "a background task failed");
+                        if P::NEEDS_OPERATOR {
+                            error!(task = P::NAME, error, "a background task failed");
+                        } else {
+                            warn!(task = P::NAME, error, "a background task failed");
+                        }
                     }
                     _ => (),
                 }

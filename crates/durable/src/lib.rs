@@ -10,6 +10,7 @@ use std::{
     io::{self, Write as _},
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -18,6 +19,10 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 pub const PRIVATE: u32 = 0o600;
 /// The mode of a file that all may read, unless the umask forbids it.
 pub const PUBLIC: u32 = 0o644;
+
+const PREFIX: &str = ".tmp-";
+const SUFFIX: &str = ".new";
+const LEFTOVER_AGE: Duration = Duration::from_secs(3600);
 
 /// Replaces or creates a file. The content and the name are on disk when this returns.
 ///
@@ -36,11 +41,27 @@ pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     sync_parent(path)
 }
 
-/// The directory store removes files with this prefix that a crash has left.
+/// The suffix keeps the file out of listings that go by extension.
 fn temporary(path: &Path) -> PathBuf {
-    let mut name = OsString::from(format!(".tmp-{}-", std::process::id()));
+    let mut name = OsString::from(format!("{PREFIX}{}-", std::process::id()));
     name.push(path.file_name().unwrap_or_default());
+    name.push(SUFFIX);
     path.with_file_name(name)
+}
+
+/// Removes the temporary files that crashes have left in `dir` and below it, except in `skip`. Recent ones stay, as another process may be writing them.
+pub fn remove_leftovers(dir: &Path, skip: &Path) {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        let Ok(metadata) = entry.metadata() else { continue };
+        let is_temporary =
+            entry.file_name().to_str().is_some_and(|name| name.starts_with(PREFIX) && name.ends_with(SUFFIX));
+        let age = metadata.modified().ok().and_then(|modified| modified.elapsed().ok());
+        if metadata.is_dir() && entry.path() != skip {
+            remove_leftovers(&entry.path(), skip);
+        } else if is_temporary && age.is_some_and(|age| LEFTOVER_AGE < age) {
+            let _ = fs::remove_file(entry.path());
+        }
+    }
 }
 
 /// Flushes the directory that contains `path`, which makes a new or changed name durable.
@@ -66,7 +87,7 @@ mod tests {
     use std::{
         os::unix::fs::{MetadataExt as _, symlink},
         sync::mpsc,
-        time::Duration,
+        time::SystemTime,
     };
 
     use super::*;
@@ -106,6 +127,26 @@ mod tests {
         replace(&path, b"new", PRIVATE).unwrap();
         assert_eq!(fs::read(&other).unwrap(), b"untouched");
         assert_eq!(fs::read(&path).unwrap(), b"new");
+    }
+
+    #[test]
+    fn only_old_temporary_files_are_leftovers() {
+        let dir = tempfile::tempdir().unwrap();
+        let (service, skipped) = (dir.path().join("service"), dir.path().join("releases"));
+        let file = |path: PathBuf, age: Duration| {
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            File::create(&path).unwrap().set_modified(SystemTime::now() - age).unwrap();
+            path
+        };
+        let old = LEFTOVER_AGE * 2;
+        let files = [
+            file(temporary(&service.join("a")), old),
+            file(temporary(&service.join("b")), Duration::ZERO),
+            file(service.join("c"), old),
+            file(temporary(&skipped.join("d")), old),
+        ];
+        remove_leftovers(dir.path(), &skipped);
+        assert_eq!(files.map(|file| file.exists()), [false, true, true, true]);
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

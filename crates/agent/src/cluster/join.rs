@@ -25,7 +25,7 @@ use crate::{
     },
     context::{AgentHandle, Context, Membership},
     host_of, leader, node_id,
-    services::{RunningServices, ServiceError, Services, termination},
+    services::{RunningServices, ServiceError, Services, host_termination},
     trust::keys,
 };
 
@@ -100,7 +100,7 @@ async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<M
     tasks.spawn(runner.run("termination".into(), |task| {
         after_enrolment(
             enrolled.clone(),
-            termination::run(task, context.clone(), link.clone(), assigned, running.clone()),
+            host_termination::run(task, context.clone(), link.clone(), assigned, running.clone()),
         )
     }));
     tasks.spawn(runner.run("assignments".into(), |_| {

@@ -1,8 +1,8 @@
 //! This host's services. Each has a runner, which reloads of the configuration start and stop.
 
+pub(crate) mod host_termination;
 pub(crate) mod logs;
 mod runner;
-pub(crate) mod termination;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -26,7 +26,7 @@ use crate::{
     },
     context::Context,
     declaration,
-    services::termination::Drainable,
+    services::host_termination::Drainable,
     startup::state_dir::StateError,
 };
 use host::wiring::WiringError;

@@ -22,7 +22,7 @@ use crate::{
         Keys, Version,
         service::{Scope, Table},
     },
-    services::termination::Drainable,
+    services::host_termination::Drainable,
 };
 use host::wiring::{self, HostContext, Wiring};
 use host::{

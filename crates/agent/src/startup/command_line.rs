@@ -10,6 +10,7 @@ use std::{
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use config::{Loaded, Problem, Settings};
+use futures_util::future::BoxFuture;
 use ports::fault::Chain;
 use tokio::{
     runtime::Runtime,
@@ -217,8 +218,8 @@ fn run(path: &Path, settings: Settings) -> ExitCode {
     let state = settings.agent.state_dir.clone();
     let configuration = Configuration::new(path, settings);
     let result = runtime.block_on(async {
-        reload_on_hangup(configuration.clone());
-        crate::startup::run::run(configuration, shutdown_signal()).await
+        let reloads = reload_on_hangup(configuration.clone());
+        crate::startup::run::run(configuration, reloads, shutdown_signal()).await
     });
     // Do not wait for effects that are still blocked on I/O: their results are not needed.
     runtime.shutdown_background();
@@ -247,15 +248,21 @@ fn restart_in_place(open_files: Option<u64>) -> RestartError {
     RestartError(std::process::Command::new(host::own_program::this()).arg0(name).args(args).exec())
 }
 
-fn reload_on_hangup(configuration: Configuration) {
-    match signal(SignalKind::hangup()) {
-        Ok(mut hangups) => drop(tokio::spawn(async move {
-            while hangups.recv().await.is_some() {
-                configuration.reload();
+/// The handler is installed at once, because an unhandled SIGHUP would kill the agent while it starts.
+fn reload_on_hangup(configuration: Configuration) -> BoxFuture<'static, ()> {
+    let hangups = signal(SignalKind::hangup());
+    Box::pin(async move {
+        match hangups {
+            Ok(mut hangups) => {
+                while hangups.recv().await.is_some() {
+                    configuration.reload();
+                }
             }
-        })),
-        Err(error) => tracing::warn!(%error, "cannot handle SIGHUP, so the configuration cannot be reloaded"),
-    }
+            Err(error) => {
+                tracing::warn!(%error, "cannot handle SIGHUP, so the configuration cannot be reloaded");
+            }
+        }
+    })
 }
 
 async fn shutdown_signal() {

@@ -8,7 +8,7 @@ use std::{
 };
 
 use config::Settings;
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, future::BoxFuture};
 use model::forming::Record;
 use supervisor::cgroup::{Delegation, NoCgroups};
 use tokio::{
@@ -84,6 +84,7 @@ pub(crate) enum Outcome {
 /// Runs the agent until `shutdown` completes. Its services keep running (P8).
 pub(crate) async fn run(
     configuration: Configuration,
+    reloads: BoxFuture<'static, ()>,
     shutdown: impl Future<Output = ()>,
 ) -> Result<Outcome, RunError> {
     let settings = configuration.settings();
@@ -92,7 +93,7 @@ pub(crate) async fn run(
     }
     let open_files = grpc::raise_open_files();
     let state = Arc::new(StateDir::open(&settings.agent.state_dir, &settings.agent.host)?);
-    let result = serve(&configuration, state.clone(), open_files, shutdown).await;
+    let result = serve(&configuration, state.clone(), open_files, reloads, shutdown).await;
     if result.is_err() {
         rescue_services(&configuration.settings(), &state, open_files).await;
     }
@@ -140,6 +141,7 @@ async fn serve(
     configuration: &Configuration,
     state: Arc<StateDir>,
     open_files: Option<u64>,
+    reloads: BoxFuture<'static, ()>,
     shutdown: impl Future<Output = ()>,
 ) -> Result<Outcome, RunError> {
     let settings = configuration.settings();
@@ -155,6 +157,7 @@ async fn serve(
     let (requests, requested) = mpsc::channel(64);
     let controls = Controls { failed, stop: stop.clone(), requests: requests.clone() };
     let context = context(configuration.clone(), state, open_files, controls).await?;
+    context.tasks.spawn("configuration reload", reloads);
     let credentials = context.trust.as_ref().map(|trust| trust.credentials.clone());
     if let Some(credentials) = &credentials {
         tokio::spawn(context.tasks.repeat(CertificateReload::new(credentials.clone())));

@@ -114,6 +114,7 @@ impl StateDir {
                 fresh
             }
         };
+        durable::remove_leftovers(path, &path.join("releases"));
         let state = identity.state;
         Ok(Self { path: path.to_owned(), state, identity: Mutex::new(identity), _lock: lock })
     }

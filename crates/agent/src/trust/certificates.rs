@@ -142,6 +142,7 @@ impl CertificateReload {
 impl Periodic for CertificateReload {
     const NAME: &'static str = "certificate reload";
     const INTERVAL: Duration = Duration::from_secs(10);
+    const NEEDS_OPERATOR: bool = true;
 
     async fn run_once(&mut self) -> Result<(), String> {
         let reloaded = self.credentials.refresh();

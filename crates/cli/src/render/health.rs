@@ -64,7 +64,9 @@ fn down_words(number: usize, instance: &Instance) -> String {
 }
 
 fn ready(health: &Health, paint: Paint) -> Option<String> {
-    let said = health.status.as_ref().map(|status| format!(" ({status})")).unwrap_or_default();
+    // In backticks, a service's own words could be laid out as a suggested command.
+    let said =
+        health.status.as_ref().map(|status| format!(" ({})", status.replace('`', "'"))).unwrap_or_default();
     match health.ready {
         Some(true) => Some(paint.faint(&format!("ready{said}"))),
         Some(false) => Some(paint.bad(&format!("not ready{said}"))),

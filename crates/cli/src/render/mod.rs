@@ -61,7 +61,11 @@ pub(crate) fn for_errors(line: &str) -> String {
 /// Text for people: short ids, and on a terminal wrapped lines, with each suggested command on its own.
 fn laid_out(text: &str, width: Option<usize>, indent: usize) -> String {
     // Agents suggest the old name, because the command lines of 0.1.0 and 0.2.0 know no other.
-    let text = text.replace("deployinator quarantine release ", "deployinator quarantine lift ");
+    let renamed = |line: &str| {
+        let (ours, output) = line.split_at(line.find(paint::GUTTER).unwrap_or(line.len()));
+        ours.replace("deployinator quarantine release ", "deployinator quarantine lift ") + output
+    };
+    let text: String = text.split_inclusive('\n').map(renamed).collect();
     paint::copyable(&paint::wrap(&suggested(&ids::shortened(&text)), width, indent), width)
 }
 

@@ -90,6 +90,8 @@ fn wrap_line(line: &str, width: usize, indent: usize) -> String {
     if (columns(line) <= width && !suggests) || command(line.trim_start()).is_some() {
         return line.to_owned();
     }
+    // Without the gutter, the rest of a program's output would pass for our own text.
+    let gutter = if line.contains(GUTTER) { format!("{GUTTER} ") } else { String::new() };
     let (mut out, mut used, mut fresh) = (String::new(), 0, true);
     for word in words(line) {
         let command = command(word).filter(|_| suggests);
@@ -100,7 +102,8 @@ fn wrap_line(line: &str, width: usize, indent: usize) -> String {
             out.truncate(kept);
             out.push('\n');
             out.push_str(&" ".repeat(indent + if command.is_some() { 2 } else { 0 }));
-            (used, fresh) = (indent, true);
+            out.push_str(&gutter);
+            (used, fresh) = (indent + columns(&gutter), true);
         }
         if !fresh {
             out.push(' ');
@@ -195,6 +198,10 @@ mod tests {
             shown("  │ run `deployinator status`"),
             "  │ run `deployinator status`",
             "a program's output"
+        );
+        assert_eq!(
+            shown("  │ a long line of output that says to run `deployinator status`"),
+            "  │ a long line of output that says to\n        │ run `deployinator status`"
         );
     }
 

@@ -11,7 +11,7 @@ use crate::cluster::recovery::{
     successor::Successor,
     survey,
     types::{Recovered, RecoveryError, RecoveryRequest},
-    verify_news::is_unconfirmed,
+    verify_successor::is_unconfirmed,
 };
 use host::state_file;
 

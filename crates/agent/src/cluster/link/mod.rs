@@ -288,6 +288,6 @@ impl Redirect {
 mod large_fleet;
 mod leader_queries;
 mod proposals;
-mod status_delivery;
+mod report_routing;
 #[cfg(test)]
 mod tests;

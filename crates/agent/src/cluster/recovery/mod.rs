@@ -11,4 +11,4 @@ pub(crate) mod rebuild;
 pub(crate) mod successor;
 pub(crate) mod survey;
 pub(crate) mod types;
-pub(crate) mod verify_news;
+pub(crate) mod verify_successor;

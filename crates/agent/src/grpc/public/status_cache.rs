@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use crate::tasks::Tasks;
 use api::v1;
 use model::{Revision, ServiceName, fleet::Fleet};
 use tokio::{
@@ -53,6 +54,7 @@ impl StatusCache {
     pub(crate) fn subscribe<F, A>(
         &self,
         membership: &Membership,
+        tasks: &Tasks,
         service: &ServiceName,
         fetch: F,
     ) -> Subscription
@@ -71,7 +73,7 @@ impl StatusCache {
         let (status, receiver) = watch::channel(None);
         let fresh = Entry { status, refresh_now: Arc::default() };
         entries.insert(service.clone(), fresh.clone());
-        tokio::spawn(refresh(membership.link.node().state(), fetch, fresh.clone()));
+        tasks.spawn("status cache", refresh(membership.link.node().state(), fetch, fresh.clone()));
         Subscription { status: receiver, refresh_now: fresh.refresh_now }
     }
 }

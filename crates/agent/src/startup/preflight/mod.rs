@@ -2,8 +2,8 @@
 //!
 //! None of them stops the agent: an unmet requirement prevents a service from starting, or the setting is skipped.
 
-mod exposure;
-mod unintended;
+mod likely_mistakes;
+mod unsafe_defaults;
 
 use std::path::Path;
 
@@ -27,8 +27,8 @@ pub(crate) fn warnings(settings: &Settings) -> Vec<String> {
         .chain(state_dir_warning(&settings.agent.state_dir))
         .chain(service::directory_warnings(settings))
         .chain(service::warnings(settings))
-        .chain(unintended::warnings(settings))
-        .chain(exposure::warnings(settings, rustix::process::geteuid().is_root()))
+        .chain(likely_mistakes::warnings(settings))
+        .chain(unsafe_defaults::warnings(settings, rustix::process::geteuid().is_root()))
         .chain(host::orphans::notices(settings).into_iter().map(|notice| format!("this host {notice}")))
         .collect()
 }

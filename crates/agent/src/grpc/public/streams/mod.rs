@@ -273,8 +273,12 @@ impl Watcher {
             let (dispatcher, service) = (dispatcher.clone(), service.clone());
             async move { dispatcher.own_status(service).await }
         };
-        let mut statuses =
-            self.dispatcher.backend().status_cache.subscribe(&self.membership, &self.service, fetch);
+        let mut statuses = self.dispatcher.backend().status_cache.subscribe(
+            &self.membership,
+            &self.dispatcher.backend().handle.context().tasks,
+            &self.service,
+            fetch,
+        );
         let mut checks = tokio::time::interval(REPLICA_CHECK_INTERVAL);
         let replica = Replica::of(&self.membership);
         loop {
