@@ -227,7 +227,7 @@ async fn the_ports_cannot_be_swapped_during_a_drain() -> Result<()> {
     agent.replace(&format!("port = {SERVICE_PORT}"), &format!("port = {BESIDE_PORT}"))?;
     agent.replace(&format!("beside = {BESIDE_PORT}"), &format!("beside = {SERVICE_PORT}"))?;
     let ended = agent.ends().await?;
-    assert!(ended.code != 0 && ended.said.contains("set the old values again"), "{}", ended.said);
+    assert!(ended.code != 0 && ended.said.contains("restore the old values"), "{}", ended.said);
     assert_eq!(ports_in_service(&stage), [BESIDE_PORT]);
     Ok(())
 }

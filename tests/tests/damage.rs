@@ -125,7 +125,7 @@ async fn the_only_voter_comes_back_from_a_backup_as_it_is_told_when_its_raft_fil
     stage.fleet.stop(0).await?;
     let said = damaged(&stage, 0).await?;
     let remedy = "`deployinator cluster recover --from BACKUP --lost h1 --reason WHY`";
-    ensure!(said.contains(remedy) && said.contains("only one"), "{said}");
+    ensure!(said.contains(remedy) && said.contains("only voter"), "{said}");
 
     forget_the_cluster(&stage, 0)?;
     stage.fleet.start(0)?;

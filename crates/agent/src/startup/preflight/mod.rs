@@ -66,7 +66,9 @@ mod tests {
     use super::*;
 
     fn settings(state_dir: &Path, service: &str) -> Settings {
-        let text = format!("[agent]\nstate_dir = {state_dir:?}\n[service.web]\nport = 9\n{service}");
+        let text = format!(
+            "access.local_accounts = 'root'\n[agent]\nstate_dir = {state_dir:?}\n[service.web]\nport = 9\n{service}"
+        );
         let sources = [
             ("1.toml".to_owned(), config::EXAMPLE.replace("user = \"web\"\n", "")),
             ("2.toml".to_owned(), text),
