@@ -11,14 +11,16 @@ let
 
   file = name: unit:
     let
-      # NixOS puts the programs before those that every unit finds.
-      path = lib.concatStringsSep ":" (map (package: "${package}/bin") unit.path ++ [ "/usr/bin" "/bin" ]);
+      # NixOS gives every unit these five packages, and has nothing in /usr/bin.
+      path = lib.concatStringsSep ":" (map (package: "${package}/bin") (unit.path ++ (with pkgs; [ coreutils findutils gnugrep gnused systemd ])));
       script = pkgs.writeShellApplication { inherit name; runtimeInputs = [ ]; text = unit.script; };
       description = if unit.description == "" then { } else { Description = unit.description; };
     in ''
       [Unit]
       ${lines (description // { Wants = unit.wants; After = unit.after; Before = unit.before; } // unit.unitConfig)}
+      ${lines { X-Restart-Triggers = unit.restartTriggers; }}
       [Service]
+      ${lines { X-RestartIfChanged = unit.restartIfChanged; X-StopIfChanged = unit.stopIfChanged; }}
       Environment=PATH=${path}
       ${lines ((if unit.script == "" then { } else { ExecStart = "${script}/bin/${name}"; }) // unit.serviceConfig)}
     '';
@@ -36,10 +38,12 @@ let
       ++ map (link "wants") unit.wantedBy
       ++ map (link "requires") unit.requiredBy
     );
+  # For `systemd-sysusers nixos.conf`.
+  users = builtins.toFile "nixos.conf" (lib.concatStringsSep "" (map (name: "u ${name}\n") (builtins.attrNames host.users.users)));
   copy = name: "mkdir -p $(dirname $out/${name}); cp ${host.environment.etc.${name}.source} $out/${name}";
 in
 pkgs.runCommandLocal "etc" { } (lib.concatStringsSep "\n" (
-  [ "mkdir -p $out/systemd/system; cd $out/systemd/system" ]
+  [ "install -D ${users} $out/sysusers.d/nixos.conf" "mkdir -p $out/systemd/system; cd $out/systemd/system" ]
   ++ map (package: "cp ${package}/lib/systemd/system/* .") host.systemd.packages
   ++ map install (builtins.attrNames services)
   ++ map copy (builtins.attrNames host.environment.etc)

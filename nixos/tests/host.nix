@@ -31,14 +31,23 @@ let
     environment.systemPackages = list;
     environment.etc = option (types.attrsOf (types.submodule { options.source = lib.mkOption { type = types.path; }; })) { };
     networking.firewall.allowedTCPPorts = list;
+    networking.firewall.enable = yes;
     networking.hostName = text;
+    nix.extraOptions = option types.lines "";
     nix.package = option types.package pkgs.nix;
     nix.settings = section;
     systemd.packages = list;
     systemd.services = option (types.attrsOf unit) { };
+    systemd.tmpfiles.rules = list;
     users.users = section;
     users.groups = section;
-    # Of a host in a virtual machine.
+    # Set by Terraform's builder.
+    nix.gc = section;
+    system.autoUpgrade.enable = option types.bool false;
+    system.nixos.release = text;
+    system.stateVersion = text;
+    # Of a host in a virtual machine, where Nix may be off by default.
+    nix.enable = option types.bool false;
     networking.primaryIPAddress = text;
     specialisation = section;
     system.switch = section;

@@ -83,6 +83,7 @@ let
     int = simple "signed integer" isInt;
     float = simple "floating point number" isFloat;
     str = simple "string" isString;
+    lines = str // { merge = _: builtins.concatStringsSep "\n"; };
     path = simple "absolute path" (value: isPath value || value ? outPath || (isString value && match "/.*" value != null));
     package = simple "package" (value: value ? outPath);
     raw = simple "raw value" (_: true);
@@ -115,7 +116,11 @@ let
     submodule = module: {
       description = "submodule";
       check = isAttrs;
-      merge = prefix: values: (evalModules { inherit prefix; modules = [ module ] ++ map (config: { inherit config; }) values; }).config;
+      merge = prefix: values: (evalModules {
+        inherit prefix;
+        specialArgs.name = lib.last prefix;
+        modules = [ module ] ++ map (config: { inherit config; }) values;
+      }).config;
     };
   };
 
@@ -127,16 +132,20 @@ let
     mkIf = condition: content: { _type = "if"; inherit condition content; };
     mkMerge = contents: { _type = "merge"; inherit contents; };
     mkOverride = priority: content: { _type = "override"; inherit priority content; };
+    mkOptionDefault = lib.mkOverride 1500;
     mkDefault = lib.mkOverride 1000;
     mkForce = lib.mkOverride 50;
     literalExpression = text: text;
     optional = condition: value: if condition then [ value ] else [ ];
+    toList = value: if isList value then value else [ value ];
     optionals = condition: values: if condition then values else [ ];
     genAttrs = names: make: listToAttrs (map (name: { inherit name; value = make name; }) names);
     filterAttrs = keep: set: listToAttrs (concatMap (name: if keep name set.${name} then [ { inherit name; value = set.${name}; } ] else [ ]) (attrNames set));
     filterAttrsRecursive = keep: set: mapAttrs (_: value: if isAttrs value then lib.filterAttrsRecursive keep value else value) (lib.filterAttrs keep set);
     escapeRegex = builtins.replaceStrings [ "?" "." "*" "+" ] [ "\\?" "\\." "\\*" "\\+" ];
-    escapeShellArg = text: "'${builtins.replaceStrings [ "'" ] [ "'\\''" ] (toString text)}'";
+    escapeShellArg = text:
+      if match "[[:alnum:],._+:@%/-]+" (toString text) != null then toString text
+      else "'${builtins.replaceStrings [ "'" ] [ "'\\''" ] (toString text)}'";
     importTOML = file: builtins.fromTOML (builtins.readFile file);
     splitString = at: text: filter isString (builtins.split (lib.escapeRegex at) text);
     last = list: builtins.elemAt list (length list - 1);

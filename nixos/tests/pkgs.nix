@@ -1,14 +1,24 @@
-# Stands in for nixpkgs' packages. Programs are nothing but a path; what our modules build themselves is built, by the shell of this machine.
+# Stands in for nixpkgs' packages. A package is a folder of links to this machine's programs; what our modules build themselves is built, by its shell.
 { lib, programs ? "/nonexistent" }:
 let
-  built = name: script: derivation {
+  built = builtWith { };
+  builtWith = more: name: script: derivation (more // {
     inherit name;
     system = builtins.currentSystem;
     builder = "/bin/sh";
     args = [ "-ec" script ];
-    PATH = "/usr/bin:/bin";
-  };
+    PATH = "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin";
+    # Should the agent be a build with AWS, its check must not reach the metadata service of the machine that runs the tests.
+    AWS_EC2_METADATA_SERVICE_ENDPOINT = "http://127.0.0.1:1";
+  });
   package = name: { inherit name; outPath = "/programs/${name}"; };
+  # Not `command -v`, which names no file for the shell's builtins.
+  linked = name: names: built name ''
+    mkdir -p $out/bin
+    for program in ${names}; do
+      if found=$(which $program); then ln -s $found $out/bin/; fi
+    done
+  '';
   onPath = inputs: lib.concatStringsSep "" (map (input: "PATH=${input}/bin:$PATH\n") inputs);
 
   # JSON's texts, numbers and lists are TOML's as well; tables are not.
@@ -28,17 +38,37 @@ in
     generate = name: value: builtins.toFile name (lib.concatStringsSep "\n" (pairs value) + "\n");
   };
   runCommandLocal = name: { }: built name;
-  writeShellApplication = { name, runtimeInputs, text }: built name ''
+  writeShellApplication = { name, runtimeInputs, text }: builtWith { text = "#!/bin/bash\nset -euo pipefail\n${onPath runtimeInputs}${text}"; } name ''
     mkdir -p $out/bin
-    cp ${builtins.toFile name "#!/bin/bash\nset -euo pipefail\n${onPath runtimeInputs}${text}"} $out/bin/${name}
+    printf %s "$text" > $out/bin/${name}
     chmod +x $out/bin/${name}
+    # As in nixpkgs, any remark fails the build.
+    shellcheck $out/bin/${name}
   '';
   writeTextFile = text: package text.name;
   callPackage = file: arguments: {
+    type = "derivation";
     name = "deployinator";
     outPath = programs;
     # What the package is made of, for those who ask.
     made = import file ({ inherit lib; rustPlatform.buildRustPackage = made: made; } // arguments);
   };
 }
-// lib.genAttrs [ "awscli2" "busybox" "jq" "nftables" "nix" "openssh" ] package
+# Tests that run the command line of AWS put their own there.
+// lib.genAttrs [ "awscli2" "busybox" ] package
+// lib.mapAttrs linked {
+  bash = "bash sh";
+  coreutils = "basename cat chmod cp cut date dirname env head id install kill ln ls mkdir mktemp mv readlink rm sleep tail tee touch tr uname";
+  curl = "curl";
+  findutils = "find xargs";
+  git = "git";
+  gnugrep = "grep";
+  gnused = "sed";
+  gnutar = "tar";
+  gzip = "gzip";
+  jq = "jq";
+  nftables = "nft";
+  nix = "nix nix-build nix-env nix-instantiate nix-store";
+  openssh = "ssh ssh-keygen";
+  systemd = "journalctl systemctl systemd-notify";
+}

@@ -9,32 +9,33 @@ let
 
   listener = pkgs.writeShellApplication {
     name = "listener";
-    runtimeInputs = [ ];
+    runtimeInputs = [ pkgs.curl ];
     text = builtins.readFile ./runner.sh;
   };
-  unit = name: cfg: {
+  unit = name: cfg: let work = if cfg.workDir == null then "%t/github-runner/${name}" else cfg.workDir; in {
     name = "github-runner-${name}";
     value = {
       description = "GitHub Actions runner";
       wantedBy = [ "multi-user.target" ];
       wants = [ "network-online.target" ];
       after = [ "network-online.target" ];
-      path = [ config.nix.package ] ++ cfg.extraPackages;
+      path = (with pkgs; [ bash coreutils git gnutar gzip ]) ++ [ config.nix.package ] ++ cfg.extraPackages;
       serviceConfig = lib.mkMerge [
         {
           # The first as root: nobody else may read the file.
           ExecStartPre = [
             "+${listener}/bin/listener token ${cfg.tokenFile}"
-            "${listener}/bin/listener configure ${cfg.url}"
+            "${listener}/bin/listener configure ${cfg.url} ${if cfg.name == null then "%H" else cfg.name}"
           ];
           ExecStart = "${listener}/bin/listener run";
           Restart = "no";
           StateDirectory = "github-runner/${name}";
           RuntimeDirectory = "github-runner/${name}";
-          WorkingDirectory = "%t/github-runner/${name}";
-          Environment = "HOME=%t/github-runner/${name}";
+          WorkingDirectory = work;
+          BindPaths = lib.optional (cfg.workDir != null) work;
+          Environment = "HOME=${work}";
           InaccessiblePaths = "-${cfg.tokenFile}";
-          DynamicUser = true;
+          DynamicUser = cfg.user == null;
           NoNewPrivileges = true;
           PrivateDevices = true;
           PrivateTmp = true;
@@ -43,6 +44,7 @@ let
           ProtectSystem = "strict";
           UMask = "0066";
         }
+        (lib.mkIf (cfg.user != null) { User = cfg.user; })
         cfg.serviceOverrides
       ];
     };
@@ -50,15 +52,20 @@ let
   runners = config.services.github-runners;
 in
 {
-  options.services.github-runners = option (types.attrsOf (types.submodule {
+  options.services.github-runners = option (types.attrsOf (types.submodule ({ name, ... }: {
     options = {
       enable = option types.bool false;
+      # Null stands for the host's name, which is not the default.
+      name = option (types.nullOr types.str) name;
+      user = option (types.nullOr types.str) null;
+      workDir = option (types.nullOr types.str) null;
+      extraLabels = list;
       url = text;
       tokenFile = text;
       replace = option types.bool false;
       extraPackages = list;
       serviceOverrides = option types.attrs { };
     };
-  })) { };
+  }))) { };
   config.systemd.services = builtins.listToAttrs (map (name: unit name runners.${name}) (builtins.attrNames runners));
 }

@@ -1,4 +1,5 @@
-# What runner.nix runs in place of GitHub's runner.
+# shellcheck shell=bash
+# A fake of GitHub's runner, for runner.nix.
 post() {
     answer=$(curl --silent --show-error --request POST --header "Authorization: Bearer $1" --write-out ' %{http_code}' "$GITHUB_API_URL$2")
     case $answer in
@@ -13,6 +14,7 @@ configure)
     post "$(cat "$STATE_DIRECTORY/token")" "/orgs/${2##*/}/actions/runners/registration-token"
     post "${answer% *}" /actions/runner-registration
     rm "$STATE_DIRECTORY/token"
+    echo "registered as $3"
     ;;
 run)
     until curl --silent --fail --output job "$GITHUB_API_URL/job"; do sleep 1; done

@@ -3,21 +3,13 @@
 let
   pkgs = import ./pkgs.nix { inherit lib; };
   etc = import ./etc.nix { inherit lib programs module; };
-  switch = builtins.toFile "switch-to-configuration" ''
-    #!/bin/sh -e
-    [ "$1" = switch ]
-    system=$(readlink -f "$0" | xargs dirname | xargs dirname)
-    ln -sfn "$system" /run/current-system
-    cp -r --no-preserve=mode "$system"/etc/. /etc/
-    systemctl daemon-reload
-    # It starts what the target wants by now, as NixOS does.
-    systemctl start multi-user.target
-  '';
+  host = import ./host.nix { inherit lib programs module; };
+  inhibitors = builtins.toFile "switch-inhibitors" (builtins.toJSON (host.system.switch.inhibitors or { }));
 in
 pkgs.runCommandLocal "nixos-system" { } ''
-  mkdir -p $out/bin $out/sw
+  mkdir -p $out/sw
   ln -s ${etc} $out/etc
   ln -s ${programs}/bin $out/sw/bin
-  cp ${switch} $out/bin/switch-to-configuration
-  chmod +x $out/bin/switch-to-configuration
+  cp ${inhibitors} $out/switch-inhibitors
+  install -D ${./switch.sh} $out/bin/switch-to-configuration
 ''

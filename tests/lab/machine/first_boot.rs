@@ -31,7 +31,7 @@ ssh_genkeytypes: [ed25519]
 "#;
 /// Its units, as its package enables them. Absent is `cloud-init-local`, which asks for an address by DHCP.
 const CLOUD_UNITS: [&str; 3] = ["cloud-init.service", "cloud-config.service", "cloud-final.service"];
-/// After everything else, as root, by bash, and compressed or not.
+/// After everything else, as root, by bash. Like some of NixOS' images, it does not unpack userdata.
 const AMAZON: &str = r#"[Unit]
 Description=Stand-in for NixOS's amazon-init
 After=multi-user.target
@@ -43,7 +43,7 @@ Environment=PATH=/usr/sbin:/usr/bin:/sbin:/bin:/run/current-system/sw/bin
 ExecStart=/bin/bash -ec '\
     at=http://169.254.169.254/latest; \
     token=$$(curl -sf -X PUT -H "x-aws-ec2-metadata-token-ttl-seconds: 60" $$at/api/token); \
-    curl -sf -H "x-aws-ec2-metadata-token: $$token" $$at/user-data | zcat --force > /run/user-data; \
+    curl -sf -H "x-aws-ec2-metadata-token: $$token" $$at/user-data > /run/user-data; \
     exec bash /run/user-data'
 [Install]
 WantedBy=multi-user.target

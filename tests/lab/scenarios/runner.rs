@@ -77,7 +77,7 @@ async fn install(lab: &mut Lab, github: SocketAddr) -> Result<usize> {
     fs::write(lab.dir().join("builder.nix"), module).context("write a module")?;
     let script = format!(
         "{SYSTEM}etc=$(nix-build --no-out-link {dir}/nixos/tests/etc.nix --arg module {dir}/builder.nix)\n\
-         cp -r --no-preserve=mode \"$etc\"/. /etc/\nsystemctl daemon-reload\nsystemctl start nix-daemon.socket\n\
+         cp -r --no-preserve=mode \"$etc\"/. /etc/\nsystemd-sysusers nixos.conf\nsystemctl daemon-reload\nsystemctl start nix-daemon.socket\n\
          systemctl start --no-block github-runner-deployinator\n"
     );
     typed(lab, host, "bash", &["-c", &script])?;

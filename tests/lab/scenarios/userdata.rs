@@ -48,15 +48,15 @@ fn said(command: &mut Command, input: &[u8]) -> Result<Vec<u8>> {
     Ok(said.stdout)
 }
 
-/// Has Terraform fill a template in, and packs it as the module does.
-fn rendered(lab: &Lab, template: &str, variables: &Value) -> Result<Vec<u8>> {
+/// Has Terraform fill a template in, and encode it with the function that the module uses for it.
+fn rendered(lab: &Lab, template: &str, encode: &str, variables: &Value) -> Result<Vec<u8>> {
     let file = lab.dir().join("variables.json");
     let mut variables = variables.clone();
     variables["common"] = tests::common()?.into();
     fs::write(&file, variables.to_string()).context("write the variables")?;
     let (template, file) = (tests::templates().join(template), file.display());
     let expression =
-        format!("base64gzip(templatefile(\"{}\", jsondecode(file(\"{file}\"))))\n", template.display());
+        format!("{encode}(templatefile(\"{}\", jsondecode(file(\"{file}\"))))\n", template.display());
     // Without a folder of its own it would read this one.
     let mut terraform = Command::new("terraform");
     terraform.arg("console").current_dir(lab.dir()).env("CHECKPOINT_DISABLE", "1");
@@ -162,7 +162,7 @@ async fn by_cloud_init(lab: &mut Lab) -> Result<()> {
     let (config, sum) = (configuration(lab), &sum[..64]);
     let url = format!("s3://{BUCKET}/deployinator-0.1.0-x86_64.tar.gz");
     let variables = json!({ "config": config, "package_url": url, "package_sha256": sum });
-    let userdata = rendered(lab, "package.sh.tftpl", &variables)?;
+    let userdata = rendered(lab, "package.sh.tftpl", "base64gzip", &variables)?;
     let expected = tests::userdata(
         "package.sh.tftpl",
         &[("config", &config), ("package_url", &url), ("package_sha256", sum)],
@@ -241,7 +241,7 @@ async fn by_amazon_init(lab: &mut Lab) -> Result<()> {
         "substituters": [lab.cache.url],
         "trusted_public_keys": [lab.builder.public_key],
     });
-    let userdata = rendered(lab, "nixos.sh.tftpl", &variables)?;
+    let userdata = rendered(lab, "nixos.sh.tftpl", "base64encode", &variables)?;
     lab.cache.go_dark(true);
     make_group(lab).await?;
     for _ in 0..3 {
