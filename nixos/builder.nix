@@ -11,6 +11,8 @@ let
   cfg = config.services.deployinator.builder;
   runner = "github-runner-deployinator.service";
   secrets = "/run/deployinator-builder";
+  user = "deployinator-builder";
+  work = "deployinator-builder";
 
   publish = pkgs.writeShellApplication {
     name = "deployinator-publish";
@@ -45,7 +47,7 @@ in
     tokenSecret = text "/builder/github-token" "An access token that may register runners of the organisation. ${secret}";
     signingKeySecret = text "/builder/signing-key" "The secret key that signs releases. ${secret}";
     cache = text "s3://acme-cache?region=eu-west-1" "The binary cache that releases are copied to.";
-    channel = text "s3://acme-releases/web/stable" "The object that the fleet's `service.NAME.channel.url` names.";
+    channel = text "s3://acme-releases/web/stable" "The object that the fleet's `service.NAME.channel.url` names. `deployinator-publish --channel` overrides it.";
   };
 
   config = lib.mkIf cfg.enable {
@@ -53,17 +55,32 @@ in
       enable = true;
       url = "https://github.com/${cfg.organisation}";
       tokenFile = "${secrets}/token";
+      # The host's name. With NixOS' default, every builder would take over the same registration.
+      name = lib.mkDefault null;
       # An instance that takes the place of another one may have its name.
       replace = true;
+      # By default, checkouts and HOME are in memory.
+      workDir = lib.mkDefault "/var/cache/${work}";
+      # For a dynamic user, systemd would make that directory a symbolic link into a private mount.
+      user = lib.mkDefault user;
       extraPackages = [ publish ];
       serviceOverrides = {
-        # The runner's user is made up at each start, so systemd hands it the key.
+        CacheDirectory = work;
+        # Only root can read the file, so systemd hands the key to the runner.
         LoadCredential = "signing-key:${secrets}/signing-key";
         # By default, a runner that GitHub refused once is never started again. Each start reads the secrets anew.
         Restart = lib.mkForce "on-failure";
         RestartSec = 30;
       };
     };
+
+    users.users.${user} = {
+      isSystemUser = true;
+      group = user;
+    };
+    users.groups.${user} = { };
+    # For `nix build`. Not in `nix.settings`, where a list would conflict with a host's own string.
+    nix.extraOptions = "extra-experimental-features = nix-command flakes";
 
     systemd.services.deployinator-builder-secrets = {
       description = "Secrets of the GitHub Actions runner";

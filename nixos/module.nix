@@ -34,7 +34,8 @@ let
       default = null;
       description = "Set to `false` to block `user` from EC2 instance metadata, and so from the instance's credentials.";
     };
-    config.environment = lib.mapAttrs (_: lib.mkDefault) surroundings;
+    # Not `mkDefault`, which would conflict with that of another module.
+    config.environment = lib.mapAttrs (_: lib.mkOptionDefault) surroundings;
   };
 
   # Not a default within `settings`: there, one free-form key cannot depend on another.
@@ -48,8 +49,8 @@ let
   given = lib.filterAttrsRecursive (_: value: value != null) settings;
   # An older agent refuses the table `access`, even an empty one.
   written = toml.generate "10-nixos.toml" (if given.access == { } then removeAttrs given [ "access" ] else given);
-  # The agent itself reads it while the system is built. Exit code 64 stands for a wrong configuration; any other failure is about the machine that
-  # builds, such as a metadata service that is not there.
+  # The agent itself reads it while the system is built. Exit code 64 stands for a configuration that is wrong, or needs AWS in a package without it;
+  # any other failure is about the machine that builds, such as a metadata service that is not there.
   checked = pkgs.runCommandLocal "10-nixos.toml" { } ''
     ${cfg.package}/bin/deployinatord check --config ${written} || [ $? -ne 64 ]
     cp ${written} $out
@@ -58,9 +59,31 @@ let
   source = if cfg.requiredFiles == [ ] then checked else written;
 
   listen = cfg.settings.agent.listen;
-  user = config.systemd.services.deployinatord.serviceConfig.User or "root";
+  unit = config.systemd.services.deployinatord.serviceConfig;
+  user = unit.User or "root";
   choosesCaches = cfg.settings ? store.substituters || cfg.settings ? store.trusted_public_keys;
-  trusted = config.nix.settings.trusted-users or [ ];
+  account = config.users.users.${user} or { };
+  isInGroup =
+    group:
+    lib.elem group ([ (unit.Group or account.group or null) ] ++ account.extraGroups or [ ])
+    || lib.elem user (config.users.groups.${group}.members or [ ]);
+  trustsUser = entry: entry == "*" || entry == user || (builtins.substring 0 1 entry == "@" && isInGroup (builtins.substring 1 (-1) entry));
+
+  # Keys that name files with secrets. Nix copies a path value to the store when it writes the configuration.
+  secretFiles = [
+    { key = "transport.tls"; files = transport.tls or [ ]; }
+    { key = "store.headers[].file"; files = map (header: header.file or null) (lib.toList (settings.store.headers or [ ])); }
+  ]
+  ++ map (name: {
+    key = "service.${name}.environment_files";
+    files = settings.service.${name}.environment_files or [ ];
+  }) (builtins.attrNames settings.service);
+  isQuoted = { key, files }: {
+    assertion = !builtins.any builtins.isPath (lib.toList files);
+    message =
+      "services.deployinator.settings.${key} has a Nix path, which would copy its secrets to the world-readable Nix store. "
+      + "Write the file's location on the host in quotes, such as \"/run/keys/NAME\".";
+  };
 in
 {
   options.services.deployinator = {
@@ -78,7 +101,7 @@ in
       description = ''
         The host's configuration, written to {file}`/etc/deployinator/10-nixos.toml`. All keys are in docs/configuration.md.
         With `inventory.kind = "ec2"`, `transport.tls` defaults to `"aws"`, unless `transport.insecure` is true.
-        It is world-readable in the Nix store, so put secrets in a file listed in `service.NAME.environment_files`.
+        It is world-readable in the Nix store, so put secrets in a file listed, in quotes, in `service.NAME.environment_files`.
       '';
       example = lib.literalExpression ''
         {
@@ -149,17 +172,23 @@ in
           + "or open the port by networking.firewall.allowedTCPPorts.";
       }
       {
-        assertion = user == "root" || !choosesCaches || lib.elem user trusted;
+        assertion = user == "root" || !choosesCaches || builtins.any trustsUser (config.nix.settings.trusted-users or [ ]);
         message =
           "deployinatord runs as ${user}, whom Nix does not let choose caches and keys. Add ${user} to nix.settings.trusted-users, "
           + "or move store.substituters and store.trusted_public_keys from services.deployinator.settings to nix.settings.";
       }
-    ];
+    ]
+    ++ map isQuoted secretFiles;
 
     environment.systemPackages = [ cfg.package ];
     environment.etc."deployinator/10-nixos.toml".source = source;
     networking.firewall.allowedTCPPorts = lib.optional (cfg.openFirewall && listen != null) (
       lib.toInt (lib.last (lib.splitString ":" listen))
+    );
+
+    # Only root can create it. The mode is the one that the agent would give it.
+    systemd.tmpfiles.rules = lib.optional (user != "root" && !(unit ? StateDirectory)) (
+      "d \"${settings.agent.state_dir or "/var/lib/deployinator"}\" 0711 ${user}"
     );
 
     # The units are the package's own; what follows is added to them.

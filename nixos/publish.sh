@@ -1,8 +1,16 @@
+# shellcheck shell=bash
 # Publishes a store path, and then has the fleet's channel name it. CACHE, CHANNEL and SIGNING_KEY come from builder.nix.
-if [ $# -ne 1 ] || [ ! -e "$1" ]; then
-    echo "usage: deployinator-publish PATH, which is in the Nix store or a link to it, such as ./result" >&2
+usage() {
+    echo "usage: deployinator-publish [--channel s3://BUCKET/KEY] PATH" >&2
+    echo "PATH is in the Nix store or a link to it, such as ./result" >&2
     exit 64
+}
+if [ "${1-}" = --channel ]; then
+    [[ ${2-} == s3://?*/?* ]] || usage
+    CHANNEL=$2
+    shift 2
 fi
+[[ $# -eq 1 && -e $1 ]] || usage
 path=$(readlink -f "$1")
 
 case $CACHE in
@@ -17,5 +25,6 @@ run=${GITHUB_RUN_ID:+$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/actions/runs/$GITHUB_
 release=$(jq --null-input --compact-output \
     --arg path "$path" --arg git_rev "${GITHUB_SHA-}" --arg run "$run" --arg author "${GITHUB_ACTOR-}" \
     '$ARGS.named | with_entries(select(.value != ""))')
-aws s3 cp - "$CHANNEL" <<<"$release"
+# A fleet's URL may end in ?region=, which `aws` would take for a part of the key.
+aws s3 cp - "${CHANNEL%%\?*}" <<<"$release"
 echo "published $release"

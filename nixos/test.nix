@@ -26,6 +26,8 @@ let
     { config, nodes, ... }:
     {
       imports = [ ./default.nix ];
+      # Test machines may have Nix turned off by default.
+      nix.enable = true;
       virtualisation.writableStore = true;
       system.switch.enable = true;
       networking.firewall.allowedTCPPorts = [ 8080 ];
@@ -63,6 +65,7 @@ in
 
   nodes = lib.genAttrs hosts (_: host) // {
     cache = {
+      nix.enable = true;
       networking.firewall.allowedTCPPorts = [ 80 ];
       virtualisation.additionalPaths = [ release ];
       services.nginx.enable = true;
@@ -74,8 +77,8 @@ in
     { nodes, ... }:
     ''
       agents = "DEPLOYINATOR_AGENTS=${nodes.h1.networking.primaryIPAddress}:7100"
-      # The service's pid, and the limit that its cgroup has.
-      state = "pid=$(pgrep -f 'busybo[x] httpd') && echo $pid && cat /sys/fs/cgroup$(cut -d: -f3 /proc/$pid/cgroup)/memory.max"
+      # The service's pid, and the limit that its cgroup has. The oldest process, as busybox forks for each request.
+      state = "pid=$(pgrep -o -f 'busybo[x] httpd') && echo $pid && cat /sys/fs/cgroup$(cut -d: -f3 /proc/$pid/cgroup)/memory.max"
 
       start_all()
       cache.wait_for_unit("nginx.service")
