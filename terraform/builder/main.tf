@@ -4,19 +4,40 @@ data "aws_ec2_instance_type" "builder" {
   instance_type = var.instance_type
 }
 
-data "aws_ami" "nixos" {
+locals {
   # The makers' own account.
-  owners      = ["427812963091"]
-  most_recent = true
+  nixos_owner  = "427812963091"
+  architecture = contains(data.aws_ec2_instance_type.builder.supported_architectures, "arm64") ? "arm64" : "x86_64"
+  november     = "nixos/${var.nixos_release}.11.*"
+}
+
+# A year has two releases, YY.05 and YY.11. Both get new images each week, so the newest image may be of the older one.
+data "aws_ami_ids" "november" {
+  owners = [local.nixos_owner]
 
   filter {
     name   = "name"
-    values = ["nixos/${var.nixos_release}*"]
+    values = [local.november]
   }
 
   filter {
     name   = "architecture"
-    values = [contains(data.aws_ec2_instance_type.builder.supported_architectures, "arm64") ? "arm64" : "x86_64"]
+    values = [local.architecture]
+  }
+}
+
+data "aws_ami" "nixos" {
+  owners      = [local.nixos_owner]
+  most_recent = true
+
+  filter {
+    name   = "name"
+    values = [length(data.aws_ami_ids.november.ids) > 0 ? local.november : "nixos/${var.nixos_release}*"]
+  }
+
+  filter {
+    name   = "architecture"
+    values = [local.architecture]
   }
 }
 
@@ -25,7 +46,10 @@ locals {
   # Copied to the instance, so that it needs no access to the repository.
   files = { for name in ["builder.nix", "publish.sh"] : name => try(file("${local.nixos_folder}/${name}"), "") }
 
-  cache   = "s3://${aws_s3_bucket.releases.id}?region=${data.aws_region.current.id}"
+  # Provider 5 has only `id`, which 6.47 deprecates. The splat keeps Terraform from checking both against the provider's schema.
+  region = try(one(data.aws_region.current[*].region), one(data.aws_region.current[*].id))
+
+  cache   = "s3://${aws_s3_bucket.releases.id}?region=${local.region}"
   channel = "s3://${aws_s3_bucket.releases.id}/${var.channel}"
 
   userdata = templatefile("${path.module}/userdata.sh.tftpl", {
@@ -35,7 +59,13 @@ locals {
     signing_key_secret = var.signing_key_secret
     cache              = local.cache
     channel            = local.channel
+    label              = var.name
+    # Unique even where two builders have the same name, and the same for an instance that replaces this one.
+    runner_name = aws_s3_bucket.releases.id
   })
+
+  # Not every NixOS image unpacks gzip. EC2 takes 16 KB, and Base64 has 4 characters for 3 bytes.
+  is_plain = length(base64encode(local.userdata)) * 3 / 4 <= 16384
 }
 
 resource "aws_security_group" "builder" {
@@ -61,7 +91,7 @@ resource "aws_instance" "builder" {
   subnet_id                   = var.subnet_id
   vpc_security_group_ids      = [aws_security_group.builder.id]
   iam_instance_profile        = aws_iam_instance_profile.builder.name
-  user_data_base64            = base64gzip(local.userdata)
+  user_data_base64            = local.is_plain ? base64encode(local.userdata) : base64gzip(local.userdata)
   user_data_replace_on_change = true
   tags                        = merge({ Name = var.name }, var.tags)
 

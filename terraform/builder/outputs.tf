@@ -10,7 +10,7 @@ output "public_key" {
 
 output "channel" {
   description = "URL of the channel, for `channel` in the `service` module."
-  value       = "${local.channel}?region=${data.aws_region.current.id}"
+  value       = "${local.channel}?region=${local.region}"
 }
 
 output "userdata" {

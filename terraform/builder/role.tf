@@ -2,7 +2,7 @@ data "aws_caller_identity" "current" {}
 
 locals {
   secrets = [var.token_secret, var.signing_key_secret]
-  here    = "${data.aws_region.current.id}:${data.aws_caller_identity.current.account_id}"
+  here    = "${local.region}:${data.aws_caller_identity.current.account_id}"
   # The Parameter Store hands these on in the role's name.
   manager = "/aws/reference/secretsmanager/"
 

@@ -1,7 +1,7 @@
 variable "name" {
   type        = string
   default     = "builder"
-  description = "Name of the instance and its resources."
+  description = "Name of the instance and its resources, and the runner's label for `runs-on`."
 
   validation {
     condition     = can(regex("^[a-z][a-z0-9-]{0,30}[a-z0-9]$", var.name))
@@ -119,7 +119,7 @@ variable "disk_gb" {
 variable "nixos_release" {
   type        = string
   default     = "26"
-  description = "Prefix of the image's NixOS version."
+  description = "Prefix of the image's NixOS version; a year alone selects its latest release that has images. It applies when the instance is created or replaced."
 }
 
 variable "nixos_folder" {

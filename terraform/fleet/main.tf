@@ -7,14 +7,35 @@ locals {
   is_arm       = contains(data.aws_ec2_instance_type.host.supported_architectures, "arm64")
   architecture = local.is_arm ? "arm64" : "x86_64"
 
+  release     = try(var.nixos.release, "")
+  november    = "nixos/${local.release}.11.*"
+  nixos_owner = "427812963091"
+
   # The makers' own accounts.
   debian = { owner = "136693071363", name = "debian-13-${local.is_arm ? "arm64" : "amd64"}-*" }
-  nixos  = { owner = "427812963091", name = "nixos/${try(var.nixos.release, "")}*" }
+  nixos  = { owner = local.nixos_owner, name = length(flatten(data.aws_ami_ids.november[*].ids)) > 0 ? local.november : "nixos/${local.release}*" }
   image  = var.nixos == null ? local.debian : local.nixos
 }
 
 data "aws_ec2_instance_type" "host" {
   instance_type = var.instance_type
+}
+
+# A year has two releases, YY.05 and YY.11. Both get new images each week, so the newest image may be of the older one.
+data "aws_ami_ids" "november" {
+  count = var.nixos == null ? 0 : 1
+
+  owners = [local.nixos_owner]
+
+  filter {
+    name   = "name"
+    values = [local.november]
+  }
+
+  filter {
+    name   = "architecture"
+    values = [local.architecture]
+  }
 }
 
 # Also asked about an image that is given, for the name of its root disk.
@@ -118,7 +139,8 @@ resource "aws_autoscaling_group" "fleet" {
 
   instance_maintenance_policy {
     min_healthy_percentage = 100
-    max_healthy_percentage = 100 + ceil(100 / var.size)
+    # At most one more host, up to a size of 100, whichever way AWS rounds: 134 % of 3 could be 5.
+    max_healthy_percentage = 100 + max(1, floor(100 / var.size))
   }
 
   dynamic "tag" {

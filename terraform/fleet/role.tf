@@ -19,9 +19,17 @@ locals {
     for url in var.nixos.substituters : split("?", split("/", trimprefix(url, "s3://"))[0])[0] if startswith(url, "s3://")
   ])
 
-  here = "${data.aws_region.current.id}:${data.aws_caller_identity.current.account_id}"
+  # Provider 5 has only `id`, which 6.47 deprecates. The splat keeps Terraform from checking both against the provider's schema.
+  region = try(one(data.aws_region.current[*].region), one(data.aws_region.current[*].id))
+  here   = "${local.region}:${data.aws_caller_identity.current.account_id}"
   # Without the key that one value has in a secret's JSON.
   secrets = distinct([for secret in flatten([for service in values(var.services) : service.secrets]) : split("#", secret)[0]])
+  # Parameter Store reads these from Secrets Manager with the caller's permissions.
+  reference = "ssm:/aws/reference/secretsmanager/"
+  secret_names = distinct(concat(
+    [for name in local.secrets : trimprefix(name, "secretsmanager:") if startswith(name, "secretsmanager:")],
+    [for name in local.secrets : split(":", trimprefix(name, local.reference))[0] if startswith(name, local.reference)],
+  ))
 
   statements = {
     FindTheFleet = {
@@ -74,7 +82,7 @@ locals {
       Action = ["secretsmanager:GetSecretValue"]
       # AWS adds six characters to the name.
       Resource = concat(
-        [for name in local.secrets : "arn:*:secretsmanager:${local.here}:secret:${trimprefix(name, "secretsmanager:")}-??????" if startswith(name, "secretsmanager:")],
+        [for name in local.secret_names : "arn:*:secretsmanager:${local.here}:secret:${name}-??????"],
         [for arn in local.secrets : arn if can(regex("^arn:[^:]*:secretsmanager:", arn))],
       )
     }

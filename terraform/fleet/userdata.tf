@@ -82,6 +82,7 @@ locals {
     trusted_public_keys = var.nixos.trusted_public_keys
   })
 
-  # Both cloud-init and amazon-init unpack it.
-  userdata_base64 = base64gzip(local.userdata)
+  # cloud-init unpacks gzip, but not every NixOS image does. EC2 takes 16 KB, and Base64 has 4 characters for 3 bytes.
+  is_plain        = var.nixos != null && length(base64encode(local.userdata)) * 3 / 4 <= 16384
+  userdata_base64 = local.is_plain ? base64encode(local.userdata) : base64gzip(local.userdata)
 }

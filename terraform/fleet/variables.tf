@@ -47,7 +47,7 @@ variable "people" {
       can(regex("^[A-Za-z0-9_-]+$", name)) && contains(["viewer", "deployer", "operator", "admin"], person.role) &&
       (person.aws == null || can(regex("^arn:[a-z-]+:(iam::[0-9]{12}:(role|user)|sts::[0-9]{12}:assumed-role)/[^\"]+$", person.aws)))
     ])
-    error_message = "A name has letters, digits, - and _; a role is viewer, deployer, operator or admin; aws is the ARN of a role or a user."
+    error_message = "A name has letters, digits, - and _; a role is viewer, deployer, operator or admin; aws is the ARN of a role or a user, not of the account's root user: sign in as an IAM user or role."
   }
 
   validation {
@@ -186,7 +186,7 @@ variable "nixos" {
     release             = optional(string, "26")
   })
   default     = null
-  description = "For NixOS: the store path of a prebuilt system, or the URL of an object that contains the path, with the caches that serve it and their keys. `release` is a prefix of the image's NixOS version."
+  description = "For NixOS: the store path of a prebuilt system, or the URL of an object that contains the path, with the caches that serve it and their keys. The first boot adds these two lists to Nix's own. For releases, a list that is not empty replaces Nix's own: include NixOS' cache and its key if releases need them. `release` is a prefix of the image's NixOS version; a year alone selects its latest release that has images."
 
   validation {
     condition     = var.nixos == null || can(regex("^(/nix/store/|s3://|https://)", var.nixos.system))

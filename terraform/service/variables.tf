@@ -32,7 +32,7 @@ variable "port" {
 variable "beside" {
   type        = number
   default     = null
-  description = "Second port, also opened to the load balancer. Each new release starts beside the old one, so hosts stay in service. Changing it closes the old port immediately: keep that open with your own rule until the hosts are replaced."
+  description = "Second port. The hosts admit the load balancer to it; add an egress rule for it to the load balancer's security group. Each new release starts beside the old one, so hosts stay in service. Changing it closes the old port immediately: keep that open with your own rule until the hosts are replaced."
 
   validation {
     condition     = var.beside == null ? true : 1 <= var.beside && var.beside <= 65535 && var.beside != 7100

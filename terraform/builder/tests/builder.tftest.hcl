@@ -4,7 +4,11 @@ mock_provider "aws" {
   }
 
   mock_data "aws_region" {
-    defaults = { id = "eu-west-1" }
+    defaults = { id = "eu-west-1", region = "eu-west-1" }
+  }
+
+  mock_data "aws_ami_ids" {
+    defaults = { ids = [] }
   }
 
   mock_data "aws_caller_identity" {
@@ -47,6 +51,46 @@ run "a_builder" {
   assert {
     condition     = strcontains(aws_iam_role_policy.builder.policy, "\"arn:*:secretsmanager:eu-west-1:123456789012:secret:github-??????\"")
     error_message = "The token is in the Secrets Manager."
+  }
+}
+
+run "its_first_boot" {
+  variables {
+    name = "jobs"
+  }
+
+  assert {
+    condition     = strcontains(output.userdata, "name = \"builder-1\";\n    extraLabels = [ \"jobs\" ];")
+    error_message = "The runner has the bucket's name and the builder's label."
+  }
+
+  assert {
+    condition     = aws_instance.builder.user_data_base64 == base64encode(output.userdata)
+    error_message = "Userdata that fits is not compressed."
+  }
+
+  assert {
+    condition     = strcontains(output.userdata, "tee -a /dev/console")
+    error_message = "The first boot logs to the console."
+  }
+
+  assert {
+    condition     = one([for filter in data.aws_ami.nixos.filter : filter.values if filter.name == "name"]) == toset(["nixos/26*"])
+    error_message = "Without images of November's release, any of the year will do."
+  }
+}
+
+run "the_later_release_of_the_year" {
+  command = plan
+
+  override_data {
+    target = data.aws_ami_ids.november
+    values = { ids = ["ami-0123456789abcdef0"] }
+  }
+
+  assert {
+    condition     = one([for filter in data.aws_ami.nixos.filter : filter.values if filter.name == "name"]) == toset(["nixos/26.11.*"])
+    error_message = "May's release ends first, so November's is preferred."
   }
 }
 

@@ -36,6 +36,17 @@ resource "aws_vpc_security_group_egress_rule" "hosts" {
   to_port                      = 8080
 }
 
+# Only if `beside` is set in the module "web".
+resource "aws_vpc_security_group_egress_rule" "beside" {
+  count = module.web.fleet.beside == null ? 0 : 1
+
+  security_group_id            = aws_security_group.balancer.id
+  referenced_security_group_id = module.fleet.security_group_id
+  ip_protocol                  = "tcp"
+  from_port                    = module.web.fleet.beside
+  to_port                      = module.web.fleet.beside
+}
+
 resource "aws_lb" "this" {
   name_prefix     = "${trimsuffix(substr(var.name, 0, 5), "-")}-"
   subnets         = module.network.subnet_ids

@@ -38,4 +38,9 @@ variable "release" {
 variable "admin" {
   type        = string
   description = "ARN of the admin user or role, as printed by `aws sts get-caller-identity`."
+
+  validation {
+    condition     = !endswith(var.admin, ":root")
+    error_message = "The account's root user cannot be the admin. Create an IAM user or role with administrator access, sign in as that, and give its ARN."
+  }
 }

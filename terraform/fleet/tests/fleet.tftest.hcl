@@ -197,3 +197,39 @@ run "with_a_second_port" {
     error_message = "The load balancer reaches both ports."
   }
 }
+
+run "a_refresh_of_3_hosts_adds_one" {
+  command = plan
+
+  variables {
+    size = 3
+  }
+
+  assert {
+    condition     = ceil(var.size * aws_autoscaling_group.fleet.instance_maintenance_policy[0].max_healthy_percentage / 100) == var.size + 1
+    error_message = "Rounded up, the percentage allows one more host."
+  }
+}
+
+run "a_refresh_of_70_hosts_adds_one" {
+  command = plan
+
+  variables {
+    size = 70
+  }
+
+  assert {
+    condition     = ceil(var.size * aws_autoscaling_group.fleet.instance_maintenance_policy[0].max_healthy_percentage / 100) == var.size + 1
+    error_message = "Rounded up, the percentage allows one more host."
+  }
+}
+
+run "root_is_not_a_person" {
+  command = plan
+
+  variables {
+    people = { ann = { role = "admin", aws = "arn:aws:iam::123456789012:root" } }
+  }
+
+  expect_failures = [var.people]
+}

@@ -28,7 +28,7 @@ run "allows_what_the_guide_says" {
 
   override_data {
     target = data.aws_region.current
-    values = { id = "REGION" }
+    values = { id = "REGION", region = "REGION" }
   }
 
   override_data {
@@ -72,6 +72,33 @@ run "secrets_by_their_arns" {
       ReadSecrets    = ["arn:aws:secretsmanager:eu-west-1:1:secret:b-123456"]
     }
     error_message = "The role may read both: ${aws_iam_role_policy.host.policy}"
+  }
+}
+
+run "a_secret_through_parameter_store" {
+  variables {
+    package  = { url = "https://releases.example.org/deployinator.deb", sha256 = sha256("") }
+    services = { web = { config = "", port = 8080, secrets = ["ssm:/aws/reference/secretsmanager/prod/web#key", "ssm:/plain"] } }
+  }
+
+  override_data {
+    target = data.aws_region.current
+    values = { id = "eu-west-1", region = "eu-west-1" }
+  }
+
+  override_data {
+    target = data.aws_caller_identity.current
+    values = { account_id = "1" }
+  }
+
+  assert {
+    condition = {
+      for statement in jsondecode(aws_iam_role_policy.host.policy).Statement : statement.Sid => statement.Resource if startswith(statement.Sid, "Read")
+      } == {
+      ReadParameters = ["arn:*:ssm:eu-west-1:1:parameter/aws/reference/secretsmanager/prod/web", "arn:*:ssm:eu-west-1:1:parameter/plain"]
+      ReadSecrets    = ["arn:*:secretsmanager:eu-west-1:1:secret:prod/web-??????"]
+    }
+    error_message = "The role may read the parameter and the secret behind it: ${aws_iam_role_policy.host.policy}"
   }
 }
 

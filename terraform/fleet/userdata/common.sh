@@ -1,4 +1,5 @@
-# What package.sh and nixos.sh share. Plain shell: Terraform puts it in as it is.
+# shellcheck shell=sh
+# Shared by package.sh and nixos.sh. Plain shell: Terraform puts it in as it is.
 
 say() { echo "deployinator: $*" >&2; }
 
@@ -15,12 +16,24 @@ persist() {
 # Writes its input to a file, which others see whole or not at all.
 put() { mkdir -p "$(dirname "$1")" && cat > "$1.part" && mv -f "$1.part" "$1"; }
 
+# shellcheck disable=SC2154 # The script that includes this sets it.
 configure() {
     printf '%s\n' "$config" | put "$DESTDIR/etc/deployinator/20-fleet.toml" || { say "cannot write the configuration"; return 1; }
 }
 
 metadata() { curl --silent --fail --max-time 5 --noproxy '*' --header "x-aws-ec2-metadata-token: $token" "$imds/latest/meta-data/$1"; }
 field() { printf '%s\n' "$keys" | sed -n "s/.*\"$1\" *: *\"\([^\"]*\)\".*/\1/p"; }
+
+# Percent-encodes its input as S3 does before it checks a signature. Curl signs the path as it is given.
+escape() {
+    for byte in $(od -An -v -to1); do
+        character=$(printf %b "\\0$byte")
+        case $byte:$character in
+        [01]??:[A-Za-z0-9._~/-]) printf %s "$character" ;;
+        *) printf %%%02X "0$byte" ;;
+        esac
+    done
+}
 
 # Makes of s3://BUCKET/KEY, with ?region=REGION for a bucket elsewhere, where it is, and signs for it as this instance's role.
 sign() {
@@ -34,7 +47,7 @@ sign() {
         say "no instance metadata at $imds: enable them; in a container, raise their hop limit to 2"
         return 1
     }
-    role=$(metadata iam/security-credentials/) && keys=$(metadata "iam/security-credentials/$role") || {
+    { role=$(metadata iam/security-credentials/) && keys=$(metadata "iam/security-credentials/$role"); } || {
         say "this instance has no role: give it an instance profile whose role may s3:GetObject $1"
         return 1
     }
@@ -42,7 +55,7 @@ sign() {
     [ -n "$region" ] || region=$(metadata placement/region)
     endpoint=$AWS_ENDPOINT_URL
     [ -n "$endpoint" ] || endpoint=https://s3.$region.$(metadata services/domain)
-    from=$endpoint/$(printf '%s\n' "$1" | sed 's,^s3://,,; s,?.*,,; s,+,%2B,g')
+    from=$endpoint/$(printf '%s\n' "$1" | sed 's,^s3://,,; s,?.*,,' | tr -d '\n' | escape)
     # By curl's standard input: other users see its arguments. The hash is that of a request without content.
     signed="aws-sigv4 = \"aws:amz:$region:s3\"
 user = \"$(field AccessKeyId):$(field SecretAccessKey)\"
@@ -76,14 +89,17 @@ fetch() {
     return 1
 }
 
-# Ends where all of this is done already: what was changed on the host since then stays. Another run is waited for.
+# Starts a run for these inputs, after any other run has ended.
 begin() {
     finished=$DESTDIR/etc/deployinator/.userdata
     wanted=$(printf '%s\n' "$@" | sha256sum)
     mkdir -p "$(dirname "$finished")" && exec 9>> "$finished"
     flock --nonblock 9 || { say "waits for the end of another run"; flock 9; }
-    [ "$(cat "$finished")" != "$wanted" ] || { say "this host is set up already"; exit 0; }
     work=$(mktemp -d) && trap 'rm -rf "$work"' EXIT
 }
+
+# Whether an earlier run with the same inputs has finished. Later changes on the host must stay then.
+is_finished() { [ "$(cat "$finished")" = "$wanted" ]; }
+skip() { say "this host is set up already"; exit 0; }
 
 finish() { sync; echo "$wanted" > "$finished"; say "this host is set up"; }

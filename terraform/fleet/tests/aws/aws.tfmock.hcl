@@ -15,3 +15,7 @@ mock_data "aws_ec2_instance_type" {
 mock_data "aws_ami" {
   defaults = { id = "ami-0123456789abcdef0", root_device_name = "/dev/xvda" }
 }
+
+mock_data "aws_ami_ids" {
+  defaults = { ids = [] }
+}
