@@ -1,13 +1,17 @@
 //! The modules for NixOS, evaluated and built by Nix itself. What they need of nixpkgs is in `nixos/tests`: a stand-in for its library, for which the
 //! real one is taken as well where `NIXPKGS_LIB` names it, and one for its packages and options.
 
+mod builder;
+mod settings;
+mod switch;
+
 use std::{env, fs, os::unix::fs::PermissionsExt as _, path::Path, process::Output};
 
 use anyhow::{Context, Result, ensure};
 use demo::fleet::Programs;
 use serde_json::{Value, json};
 
-use crate::nixery::{Nixery, Recipe, hash, text};
+use crate::nixery::{Nixery, text};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 const FILE: &str = "environment.etc.\"deployinator/10-nixos.toml\".source";
@@ -47,13 +51,23 @@ impl Bench {
         let agent = Programs::find()?.agent;
         fs::create_dir(nixery.path("programs"))?;
         std::os::unix::fs::symlink(agent.parent().context("a folder")?, nixery.path("programs/bin"))?;
+        fs::create_dir_all(nixery.path("programs/lib/systemd"))?;
+        std::os::unix::fs::symlink(
+            format!("{ROOT}/packaging/systemd"),
+            nixery.path("programs/lib/systemd/system"),
+        )?;
         let mut libraries = vec![format!("{ROOT}/nixos/tests/lib.nix")];
         libraries.extend(env::var("NIXPKGS_LIB"));
         Ok(Self { nixery, libraries })
     }
 
     fn run(&self, program: &str, library: &str, module: &str, more: &[&str]) -> Output {
-        let (host, library) = (format!("{ROOT}/nixos/tests/host.nix"), format!("import {library}"));
+        self.run_on("host.nix", program, library, module, more)
+    }
+
+    /// Runs a program of Nix on a file of `nixos/tests`.
+    fn run_on(&self, file: &str, program: &str, library: &str, module: &str, more: &[&str]) -> Output {
+        let (host, library) = (format!("{ROOT}/nixos/tests/{file}"), format!("import {library}"));
         let programs = self.nixery.path("programs");
         let mut args = vec![host.as_str(), "--arg", "lib", &library, "--arg", "module", module];
         args.extend(["--argstr", "programs", text(&programs), "--option", "sandbox", "false"]);
@@ -84,6 +98,34 @@ impl Bench {
             .trim()
             .to_owned())
     }
+
+    /// Builds the whole fake system.
+    fn system(&self, module: &str) -> Result<String> {
+        let built = self.run_on("system.nix", "nix-build", &self.libraries[0], module, &["--no-out-link"]);
+        Ok(said(built)?.trim().to_owned())
+    }
+
+    /// Checks that the configuration file does not build with any library, and that the error has these words.
+    fn refuses(&self, module: &str, expected: &[&str]) -> Result<()> {
+        for library in &self.libraries {
+            let output = self.run("nix-build", library, module, &["--no-out-link", "-A", FILE]);
+            let said = String::from_utf8_lossy(&output.stderr);
+            ensure!(!output.status.success(), "{library} takes {module}");
+            for words in expected {
+                ensure!(said.contains(words), "{library}: {words:?} is not in {said}");
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes a fake program, and returns a `PATH` that finds it first.
+    fn fake(&self, name: &str, script: &str) -> Result<String> {
+        let bin = self.nixery.path("bin");
+        fs::create_dir_all(&bin)?;
+        fs::write(bin.join(name), format!("#!/bin/sh\n{script}\n"))?;
+        fs::set_permissions(bin.join(name), fs::Permissions::from_mode(0o755))?;
+        Ok(format!("{}:{}", bin.display(), env::var("PATH")?))
+    }
 }
 
 /// The output of a command that has succeeded.
@@ -113,7 +155,10 @@ fn a_host_gets_a_configuration_that_the_agent_takes_and_runs_it_by_the_packaged_
     let units = bench.evaluated(&module, "systemd.services")?;
     let agent = &units["deployinatord"];
     assert_eq!(agent["wantedBy"], json!(["multi-user.target"]));
-    assert_eq!(agent["path"], json!([programs, "/programs/nix", "/programs/openssh", "/programs/nftables"]));
+    let path = agent["path"].as_array().context("packages")?;
+    let names: Vec<_> =
+        path.iter().filter_map(|package| package.as_str()?.rsplit(['-', '/']).next()).collect();
+    assert_eq!(names, ["programs", "nix", "openssh", "nftables"]);
     assert_eq!(agent["restartTriggers"], json!([file]), "another configuration restarts the agent");
     assert_eq!(agent["stopIfChanged"], false);
     let holder = &units["deployinator-services"];
@@ -129,7 +174,9 @@ fn a_host_gets_a_configuration_that_the_agent_takes_and_runs_it_by_the_packaged_
 
 #[test]
 fn the_package_has_the_systemd_units_and_names_sources_that_are_there() -> Result<()> {
-    let bench = Bench::new()?;
+    let mut bench = Bench::new()?;
+    // Only the fake library lists the sources in place of copying them.
+    bench.libraries.truncate(1);
     let package = bench.evaluated(&host(WEB, ""), "services.deployinator.package.made")?;
     let out = bench.nixery.path("out");
     let mut install = std::process::Command::new("sh");
@@ -219,6 +266,7 @@ fn the_hosts_of_the_test_in_virtual_machines_are_configured_rightly() -> Result<
     let caches = "store.substituters = [\"http://cache\"]\n";
     let [both, _] = checked(&bench, &module, "20-cache.toml", caches)?;
     assert_eq!(said(both)?, "ok: host h1 of cluster test, at 127.0.0.1:7100\n");
+    assert_eq!(bench.evaluated(&module, "nix.enable")?, json!(true));
     Ok(())
 }
 
@@ -234,6 +282,13 @@ fn the_examples_of_the_page_are_taken() -> Result<()> {
     bench.built(&fleet, FILE)?;
     let flake =
         format!("deployinator = (import {ROOT}/flake.nix).outputs {{ nixpkgs.lib.genAttrs = _: _: {{ }}; }}");
+    // Terraform opens ports in the security group only, so the host's firewall must not close them.
+    fs::create_dir(bench.nixery.path("virtualisation"))?;
+    fs::write(bench.nixery.path("virtualisation/amazon-image.nix"), "{ }")?;
+    let given = format!("inherit deployinator; modulesPath = \"{}\";", text(&bench.nixery.path("")));
+    let for_terraform = format!("let {flake}; in ({}) {{ {given} }}", example("amazon-image.nix")?);
+    assert_eq!(bench.evaluated(&for_terraform, "networking.firewall.enable")?, json!(false));
+
     let example = example("services.deployinator.builder")?;
     let builder = format!("let {flake}; in ({example}) {{ inherit deployinator; }}");
     assert_eq!(bench.evaluated(&builder, "services.github-runners.deployinator.enable")?, json!(true));
@@ -277,73 +332,11 @@ fn what_is_wrong_is_refused_before_it_reaches_a_host_with_the_way_out() -> Resul
         (with("service.web.prot = 1;"), ["service.web.prot", "unknown key"]),
         (with("service.api.port = \"8081\";"), ["service.api.port", "must be a whole number"]),
     ] {
-        for library in &bench.libraries {
-            let output = bench.run("nix-build", library, &module, &["--no-out-link", "-A", FILE]);
-            let said = String::from_utf8_lossy(&output.stderr);
-            ensure!(!output.status.success(), "{library} takes {module}");
-            for words in expected {
-                ensure!(said.contains(words), "{library}: {words:?} is not in {said}");
-            }
-        }
+        bench.refuses(&module, &expected)?;
     }
     // And the last two assertions have nothing against what is right.
     let trusted = format!("{other_user} nix.settings.trusted-users = [ \"web\" ];");
     bench.built(&host(&caches, &trusted), FILE)?;
-    Ok(())
-}
-
-#[test]
-fn a_builder_publishes_what_it_has_signed_and_then_names_it_in_the_channel() -> Result<()> {
-    let bench = Bench::new()?;
-    let nixery = &bench.nixery;
-    let module = format!(
-        r#"{{
-          imports = [ {ROOT}/nixos/builder.nix ];
-          services.deployinator.builder = {{
-            enable = true; organisation = "acme"; tokenSecret = "/ci/token"; signingKeySecret = "/ci/key";
-            cache = "{}"; channel = "s3://releases/web";
-          }};
-        }}"#,
-        nixery.cache()
-    );
-    let runner = bench.evaluated(&module, "services.github-runners.deployinator")?;
-    assert_eq!(runner["url"], "https://github.com/acme");
-    let secrets = bench.evaluated(&module, "systemd.services.deployinator-builder-secrets")?;
-    assert_eq!(secrets["requiredBy"], json!(["github-runner-deployinator.service"]));
-
-    // In place of AWS' command line: it keeps what it gets, or says a secret.
-    let (bin, sent, run) = (nixery.path("bin"), nixery.path("sent"), nixery.path("run"));
-    fs::create_dir_all(&bin)?;
-    fs::create_dir_all(&run)?;
-    let aws = format!(
-        "#!/bin/sh\n[ $1 = ssm ] && echo \"secret of $5\" && exit\necho \"$@\" > {0}; cat >> {0}\n",
-        sent.display()
-    );
-    fs::write(bin.join("aws"), aws)?;
-    fs::set_permissions(bin.join("aws"), fs::Permissions::from_mode(0o755))?;
-    let path = format!("{}:{}", bin.display(), env::var("PATH")?);
-
-    let script =
-        secrets["script"].as_str().context("a script")?.replace("/run/deployinator-builder", text(&run));
-    said(std::process::Command::new("bash").args(["-euc", &script]).env("PATH", &path).output()?)?;
-    assert_eq!(fs::read_to_string(run.join("token"))?, "secret of /ci/token");
-    assert_eq!(fs::read_to_string(run.join("signing-key"))?, "secret of /ci/key");
-
-    let publish = bench.built(&module, "services.github-runners.deployinator.extraPackages")?;
-    let release = nixery.build(&Recipe { serve: "exit".into(), ..Recipe::default() });
-    let link = nixery.path("result");
-    std::os::unix::fs::symlink(&release, &link)?;
-    let mut command = nixery.command(&format!("{publish}/bin/deployinator-publish"));
-    command.env("PATH", &path).env("SIGNING_KEY", nixery.path("cache-1.sec")).env("GITHUB_SHA", "1a2b");
-    command.env_remove("GITHUB_RUN_ID").env_remove("GITHUB_ACTOR");
-    said(command.arg(&link).output()?)?;
-    let about = fs::read_to_string(nixery.path("cache").join(format!("{}.narinfo", hash(&release))))?;
-    ensure!(about.contains("\nSig: cache-1:") && about.contains("\nCompression: zstd"), "{about}");
-    let sent = fs::read_to_string(sent)?;
-    assert_eq!(sent, format!("s3 cp - s3://releases/web\n{{\"path\":\"{release}\",\"git_rev\":\"1a2b\"}}\n"));
-
-    let refused = command.arg("another").output()?;
-    assert_eq!(refused.status.code(), Some(64), "{refused:?}");
     Ok(())
 }
 

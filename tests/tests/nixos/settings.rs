@@ -1,0 +1,109 @@
+//! Settings that the module refuses or completes.
+
+use std::fs;
+
+use anyhow::Result;
+use serde_json::json;
+
+use super::{Bench, FILE, LISTEN, STORE, WEB, host};
+use crate::nixery::text;
+
+#[test]
+fn nix_paths_to_secrets_are_refused_before_they_are_copied_to_the_store() -> Result<()> {
+    let bench = Bench::new()?;
+    let secret = bench.nixery.path("private");
+    fs::write(&secret, "PASSWORD=made-up\n")?;
+    let module = |setting: &str, value: &str| {
+        let setting = setting.replace('@', value);
+        host(&[LISTEN, STORE, WEB, "people.ann.role = \"admin\";", &setting].concat(), "")
+    };
+    for (key, setting) in [
+        ("service.web.environment_files", "service.web.environment_files = [ \"/run/keys/a\" @ ];"),
+        ("transport.tls", "transport.tls = @;"),
+        ("transport.tls", "transport.tls = [ \"aws\" @ ];"),
+        ("store.headers", "store.headers = [ { url = \"https://example.com/\"; file = @; } ];"),
+    ] {
+        bench.refuses(&module(setting, text(&secret)), &[key, "in quotes"])?;
+        // A store path in quotes is the user's own choice.
+        bench.evaluated(&module(setting, "\"/nix/store/00000000000000000000000000000000-a\""), FILE)?;
+    }
+    for entry in fs::read_dir(bench.nixery.store_dir())? {
+        let path = entry?.path();
+        assert!(!text(&path).ends_with("-private"), "{} is in the store", path.display());
+    }
+    Ok(())
+}
+
+#[test]
+fn settings_that_need_aws_fail_the_build_with_a_package_without_it() -> Result<()> {
+    let bench = Bench::new()?;
+    let with = |more: &str| host(&[LISTEN, STORE, WEB, more].concat(), "");
+    let on_ec2 = with("people.ann.role = \"admin\";");
+    let on_ec2 = format!(
+        r#"{{ lib, ... }}: {{
+          imports = [ {on_ec2} ];
+          services.deployinator.settings.inventory = lib.mkForce {{ kind = "ec2"; tags.fleet = "prod"; }};
+        }}"#
+    );
+    for module in [
+        on_ec2,
+        with("service.web.channel.url = \"s3://releases/web/stable\";"),
+        with("service.web.secrets.TOKEN = \"ssm:/web/token\";"),
+    ] {
+        bench.refuses(&module, &["AWS", "10-nixos.toml.drv"])?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_default_of_another_module_overrides_the_path_of_a_service() -> Result<()> {
+    let bench = Bench::new()?;
+    let module = host(
+        &[LISTEN, STORE, WEB, "service.web.environment.PATH = lib.mkDefault \"/opt/bin\";"].concat(),
+        "",
+    );
+    let written = fs::read_to_string(bench.built(&format!("{{ lib, ... }}: {module}"), FILE)?)?;
+    assert!(written.contains(r#""PATH" = "/opt/bin""#), "{written}");
+    Ok(())
+}
+
+const AS_DEPLOY: &str = "systemd.services.deployinatord.serviceConfig.User = \"deploy\";";
+
+#[test]
+fn an_agent_that_is_not_root_gets_its_state_directory() -> Result<()> {
+    let bench = Bench::new()?;
+    let own = format!(
+        "{AS_DEPLOY} systemd.services.deployinatord.serviceConfig.StateDirectory = \"deployinator\";"
+    );
+    for (settings, beside, expected) in [
+        ("", "", json!([])),
+        ("", AS_DEPLOY, json!(["d \"/var/lib/deployinator\" 0711 deploy"])),
+        ("agent.state_dir = \"/srv/agent\";", AS_DEPLOY, json!(["d \"/srv/agent\" 0711 deploy"])),
+        ("", &own, json!([])),
+    ] {
+        let module = host(&[LISTEN, STORE, WEB, settings].concat(), beside);
+        assert_eq!(bench.evaluated(&module, "systemd.tmpfiles.rules")?, expected, "{module}");
+    }
+    Ok(())
+}
+
+#[test]
+fn an_agent_that_nix_trusts_by_its_group_may_choose_caches() -> Result<()> {
+    let bench = Bench::new()?;
+    let caches = "store = { kind = \"nix\"; substituters = [ \"https://cache.example.com\" ]; };";
+    let module = |trusted: &str, more: &str| {
+        let beside = format!("{AS_DEPLOY} nix.settings.trusted-users = [ \"{trusted}\" ]; {more}");
+        host(&[LISTEN, WEB, caches].concat(), &beside)
+    };
+    for member in [
+        "users.users.deploy.group = \"ops\";",
+        "users.users.deploy.extraGroups = [ \"ops\" ];",
+        "users.groups.ops.members = [ \"deploy\" ];",
+        "systemd.services.deployinatord.serviceConfig.Group = \"ops\";",
+    ] {
+        bench.evaluated(&module("@ops", member), FILE)?;
+        bench.refuses(&module("@wheel", member), &["Add deploy to nix.settings.trusted-users"])?;
+    }
+    bench.evaluated(&module("*", ""), FILE)?;
+    Ok(())
+}

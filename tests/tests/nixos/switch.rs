@@ -1,0 +1,177 @@
+//! Switches between fake systems in a folder, with a fake `systemctl` for which every unit is active.
+
+use std::{fs, os::unix::fs::symlink, path::PathBuf, process::Command};
+
+use anyhow::{Context, Result};
+use tests::userdata;
+
+use super::{Bench, LISTEN, STORE, WEB, host, said};
+
+/// Notes the calls that change something. A reboot ends its caller.
+const SYSTEMCTL: &str = r#"case $1 in
+is-active) exit 0 ;;
+is-failed) exec test -e "$DESTDIR/failed" ;;
+esac
+echo "$*" >> "$DESTDIR/calls"
+[ "$1" != reboot ] || kill $PPID"#;
+
+/// A host that is a folder.
+struct Host {
+    bench: Bench,
+    root: PathBuf,
+    path: String,
+}
+
+impl Host {
+    fn new() -> Result<Self> {
+        let bench = Bench::new()?;
+        let root = bench.nixery.path("host");
+        for folder in ["run", "dev", "nix/var/nix/profiles"] {
+            fs::create_dir_all(root.join(folder))?;
+        }
+        bench.fake("systemctl", SYSTEMCTL)?;
+        bench.fake("deployinatord", "")?;
+        let path = bench.fake("nix-env", r#"ln -sfn "$DESTDIR/wanted" "$2""#)?;
+        Ok(Self { bench, root, path })
+    }
+
+    fn system(&self, settings: &str, beside: &str) -> Result<String> {
+        self.bench.system(&host(&[LISTEN, STORE, WEB, settings].concat(), beside))
+    }
+
+    fn command(&self, program: &str) -> Command {
+        let mut command = Command::new("timeout");
+        command
+            .args(["60", program])
+            .env("PATH", &self.path)
+            .env("DESTDIR", &self.root)
+            .env("TMPDIR", &self.root);
+        command
+    }
+
+    /// Returns the exit code of the switch.
+    fn switch(&self, system: &str) -> Result<i32> {
+        let switched =
+            self.command(&format!("{system}/bin/switch-to-configuration")).arg("switch").output()?;
+        switched.status.code().context("an exit code")
+    }
+
+    /// Makes this the running system, and runs the userdata as amazon-init does at each boot.
+    fn boot(&self, system: &str) -> Result<String> {
+        let current = self.root.join("run/current-system");
+        let _ = fs::remove_file(&current);
+        symlink(system, current)?;
+        // The fake `nix-env` puts `wanted` in the profile, whatever it is told.
+        let wanted = fs::read_link(self.root.join("wanted"))?.display().to_string();
+        let variables =
+            [("config", ""), ("system", "/nix/store/a"), ("substituters", ""), ("trusted_public_keys", "")];
+        let script = userdata("nixos.sh.tftpl", &variables)?.replace("/nix/store/a", &wanted);
+        // The test's store is not in /nix.
+        let script = script.replace("/nix/store/*) return", "/*) return");
+        said(self.command("bash").args(["-c", &script]).output()?)
+    }
+
+    /// The calls of `systemctl` since the last time.
+    fn calls(&self) -> String {
+        let calls = fs::read_to_string(self.root.join("calls")).unwrap_or_default();
+        let _ = fs::remove_file(self.root.join("calls"));
+        calls
+    }
+
+    /// A system without the module, as NixOS' image is.
+    fn image(&self, module: &str) -> Result<String> {
+        let built = self.bench.system(module)?;
+        let image = self.root.join("image");
+        fs::create_dir(&image)?;
+        fs::copy(format!("{built}/switch-inhibitors"), image.join("switch-inhibitors"))?;
+        Ok(image.display().to_string())
+    }
+}
+
+#[test]
+fn a_switch_restarts_a_changed_agent_and_never_the_holder_of_the_services() -> Result<()> {
+    let host = Host::new()?;
+    let first = host.system("", "")?;
+    let holder = "systemd.services.deployinator-services.serviceConfig.Nice = 1;";
+    let changed = host.system("agent.log = \"debug\";", holder)?;
+    for (system, expected) in [
+        (&first, "daemon-reload\nstart multi-user.target\n"),
+        (&first, "daemon-reload\nstart multi-user.target\n"),
+        (&changed, "daemon-reload\nrestart deployinatord.service\nstart multi-user.target\n"),
+        (&host.bench.system("{ }")?, "stop deployinatord.service\ndaemon-reload\nstart multi-user.target\n"),
+    ] {
+        assert_eq!((host.switch(system)?, host.calls().as_str()), (0, expected));
+    }
+    fs::write(host.root.join("failed"), "")?;
+    assert_eq!(host.switch(&first)?, 4);
+    Ok(())
+}
+
+#[test]
+fn the_units_find_their_programs_without_usr_bin() -> Result<()> {
+    let host = Host::new()?;
+    let system = host.system("", "")?;
+    for (unit, programs) in [
+        ("deployinatord", "deployinatord deployinatord-keeper nix nix-store"),
+        ("deployinator-services", "mkdir sleep"),
+    ] {
+        let text =
+            fs::read_to_string(format!("{system}/etc/systemd/system/{unit}.service.d/overrides.conf"))?;
+        let path = text.lines().find_map(|line| line.strip_prefix("Environment=PATH=")).context("a PATH")?;
+        let finds =
+            |program: &str| path.split(':').any(|folder| PathBuf::from(folder).join(program).exists());
+        for program in programs.split(' ') {
+            assert!(finds(program), "{unit} does not find {program} in {path}");
+        }
+        assert!(!finds("tar"), "{path}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_first_boot_survives_a_failed_unit_and_reports_to_the_console() -> Result<()> {
+    let host = Host::new()?;
+    symlink(host.system("", "")?, host.root.join("wanted"))?;
+    fs::write(host.root.join("failed"), "")?;
+    let journal = host.boot(&host.image("{ }")?)?;
+    assert!(journal.ends_with("this host is set up\n"), "{journal}");
+    assert_eq!(fs::read_to_string(host.root.join("dev/console"))?, journal);
+    assert!(host.calls().ends_with("restart deployinatord\n"));
+    Ok(())
+}
+
+#[test]
+fn a_first_boot_reboots_into_a_system_that_cannot_be_switched_to() -> Result<()> {
+    let host = Host::new()?;
+    let system = host.system("", "system.switch.inhibitors.dbus = \"broker\";")?;
+    symlink(&system, host.root.join("wanted"))?;
+    host.bench.fake("sleep", "")?;
+    host.boot(&host.image("{ system.switch.inhibitors.dbus = \"daemon\"; }")?)?;
+    assert_eq!(host.calls(), "reboot\n");
+    host.boot(&system)?;
+    assert_eq!(host.calls(), "restart deployinatord\n");
+    Ok(())
+}
+
+#[test]
+fn a_host_that_boots_into_the_image_again_switches_back_to_its_system() -> Result<()> {
+    let host = Host::new()?;
+    let (system, image) = (host.system("", "")?, host.image("{ }")?);
+    symlink(&system, host.root.join("wanted"))?;
+    host.boot(&image)?;
+    let (first, config) = (host.calls(), host.root.join("etc/deployinator/20-fleet.toml"));
+    fs::write(&config, "# edited")?;
+
+    assert!(host.boot(&system)?.ends_with("this host is set up already\n"));
+    assert_eq!(host.calls(), "");
+    host.boot(&image)?;
+    assert_eq!(host.calls(), first);
+    assert_eq!(fs::read_to_string(&config)?, "# edited");
+
+    // An administrator has installed a system without the module.
+    let profile = host.root.join("nix/var/nix/profiles/system");
+    fs::remove_file(&profile)?;
+    symlink(&image, &profile)?;
+    assert!(host.boot(&image)?.ends_with("this host is set up already\n"));
+    Ok(())
+}
