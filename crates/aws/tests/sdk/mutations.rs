@@ -170,6 +170,19 @@ async fn an_answer_says_what_stands_in_it_or_nothing() {
 }
 
 #[tokio::test]
+async fn unknown_fields_of_an_answer_are_ignored_at_every_level() {
+    let stage = Stage::new().await;
+    let (_, proof) = host(&stage).await;
+    let oracle = Oracle::new().await;
+    let sts = oracle.sts(&stage);
+    let good = answer(ARN, USER_ID);
+    let expected = oracle.verdict(&sts, &proof, "200 OK", good.as_bytes()).await.expect("as AWS answers");
+    let extended = good.replace('{', r#"{"More":{"Arn":"arn:aws:iam::123456789012:root"},"Size":1,"#);
+    let caller = oracle.verdict(&sts, &proof, "200 OK", extended.as_bytes()).await;
+    assert_eq!(caller.expect("new fields are allowed"), expected);
+}
+
+#[tokio::test]
 async fn an_answer_of_another_form_is_none() {
     let stage = Stage::new().await;
     let (_, proof) = host(&stage).await;
@@ -181,11 +194,7 @@ async fn an_answer_of_another_form_is_none() {
     for (head, body, words) in [
         ("200 OK", twice, "answered 200, which is not an AWS response"),
         ("200 OK", good.clone() + &good, "answered 200, which is not an AWS response"),
-        (
-            "200 OK",
-            good.replace("{\"Account", "{\"More\":1,\"Account"),
-            "answered 200, which is not an AWS response",
-        ),
+        ("200 OK", good.replace("UserId", "More"), "answered 200, which is not an AWS response"),
         (
             "200 OK",
             answer(ARN, "AROAIOSFODNN7EXAMPLE1:i-0fedcba9876543210"),

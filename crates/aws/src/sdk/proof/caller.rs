@@ -165,17 +165,15 @@ fn is_instance(session: &str) -> bool {
     session.strip_prefix("i-").is_some_and(is_fit)
 }
 
-// The one form of an answer. No field may be missing, there twice, or unknown.
+// No field may be missing or doubled. Unknown ones are ignored: AWS adds fields without a new API version.
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
 struct Answer {
     #[serde(rename = "GetCallerIdentityResponse")]
     response: Response,
 }
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
 struct Response {
     #[serde(rename = "GetCallerIdentityResult")]
     result: Said,
@@ -184,7 +182,7 @@ struct Response {
 }
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "PascalCase")]
+#[serde(rename_all = "PascalCase")]
 struct Said {
     account: String,
     arn: String,
@@ -192,7 +190,7 @@ struct Said {
 }
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "PascalCase")]
+#[serde(rename_all = "PascalCase")]
 struct Metadata {
     request_id: String,
 }
