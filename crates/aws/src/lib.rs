@@ -8,7 +8,7 @@
 //! `sdk`, because they take the compiler minutes and up to 9 GB of memory.
 //!
 //! Promises: an answer that is missing, late or partial removes no host. A terminated instance stays terminated. Every
-//! call has a deadline, and goes through one function that knows its permission and its rate.
+//! call has a deadline, a known permission and a rate limit.
 //!
 //! Absent on purpose: retries, which the host machine makes and `status` shows; and anything that creates or deletes
 //! what an operator owns.

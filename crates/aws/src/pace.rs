@@ -1,7 +1,9 @@
 //! How often anything is asked.
 //!
-//! [`Bucket`] bounds all calls of one agent. AWS counts calls per account, so a rollout must leave some to other
+//! [`Bucket`] bounds all calls of one agent, except reads of [`secrets`]. AWS counts calls per account, so a rollout must leave some to other
 //! programs. [`Rhythm`] says when the inventory is asked again.
+
+pub mod secrets;
 
 use std::time::Duration;
 
@@ -39,14 +41,23 @@ impl Bucket {
 
     /// Takes a turn at `now`, which never goes back. Returns how long to wait for it; none when that is too long, and no turn is taken.
     pub fn take(&mut self, now: Duration) -> Option<Duration> {
-        // A rest fills it, up to the burst: shifted by it, so that nothing is below zero.
-        let due = self.due.max(now) + self.every;
-        let wait = due.saturating_sub(now + self.slack);
+        let wait = self.wait(now);
         if LONGEST_WAIT < wait {
             return None;
         }
-        self.due = due;
+        self.due = self.due.max(now) + self.every;
         Some(wait)
+    }
+
+    /// The time until the next turn.
+    fn wait(&self, now: Duration) -> Duration {
+        // A rest fills it, up to the burst: shifted by it, so that nothing is below zero.
+        (self.due.max(now) + self.every).saturating_sub(now + self.slack)
+    }
+
+    /// Discards the burst: the next turn is at `time`, or later.
+    fn empty_until(&mut self, time: Duration) {
+        self.due = self.due.max(time + self.slack - self.every);
     }
 }
 

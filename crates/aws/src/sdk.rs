@@ -7,6 +7,7 @@ mod member;
 mod object;
 mod preflight;
 pub mod proof;
+mod proxy;
 mod recall;
 mod scaling;
 mod secrets;
@@ -14,6 +15,7 @@ mod signed;
 mod standings;
 mod sweep;
 mod targets;
+mod user;
 
 pub use identity::{Identity, IdentityError, identity};
 pub use inventory::Ec2Inventory;
@@ -32,14 +34,14 @@ use std::{
 };
 
 use aws_config::{BehaviorVersion, Region, SdkConfig, retry::RetryConfig, timeout::TimeoutConfig};
-use aws_credential_types::provider::error::CredentialsError;
+use aws_credential_types::{Credentials, provider::error::CredentialsError};
 use aws_smithy_runtime_api::client::{orchestrator::HttpResponse, result::SdkError};
 use aws_smithy_types::error::metadata::ProvideErrorMetadata;
 use model::notice::Notice;
 use ports::channel::Address;
 use tokio::time::timeout;
 
-use self::{credentials::Kept, identity::Service};
+use self::{credentials::Kept, identity::Service, proxy::SdkClient, secrets::Queues};
 use crate::{
     Fleet, Group,
     pace::Bucket,
@@ -59,6 +61,9 @@ pub struct Session {
     api: Arc<Api>,
     /// The metadata of the instance that this is.
     instance: Option<Service>,
+    /// Shared by the secrets of all services.
+    secret_queues: Arc<Queues>,
+    user_credentials: Arc<tokio::sync::Mutex<Option<Credentials>>>,
 }
 
 impl Session {
@@ -68,6 +73,7 @@ impl Session {
         let mut loader = aws_config::defaults(BehaviorVersion::v2026_01_12())
             // Retries are decided by whoever asks, who knows what it costs to wait.
             .retry_config(RetryConfig::disabled())
+            .http_client(SdkClient::default())
             .timeout_config(limits.build());
         if let Some(region) = region {
             loader = loader.region(Region::new(region.to_owned()));
@@ -87,7 +93,13 @@ impl Session {
             .identity_cache(kept.clone())
             .build();
         let api = Api::new(Bucket::default(), kept);
-        Self { config, api: Arc::new(api), instance: None }
+        Self {
+            config,
+            api: Arc::new(api),
+            instance: None,
+            secret_queues: Arc::default(),
+            user_credentials: Arc::default(),
+        }
     }
 
     /// On an instance, which is not registered with any target group while its Auto Scaling group is about to take it away.
@@ -195,10 +207,15 @@ impl Api {
     ) -> Result<T, Trouble> {
         let turn = self.bucket.lock().unwrap_or_else(PoisonError::into_inner).take(self.began.elapsed());
         tokio::time::sleep(turn.ok_or(Trouble::Paced)?).await;
-        let answer = timeout(CALL_LIMIT, call).await.unwrap_or(Err(Trouble::Late));
-        tracing::debug!(permission = action.permission(), worked = answer.is_ok(), "called AWS");
-        answer
+        timed(action, call).await
     }
+}
+
+/// Makes a call that has had its turn.
+async fn timed<T>(action: Action, call: impl Future<Output = Result<T, Trouble>>) -> Result<T, Trouble> {
+    let answer = timeout(CALL_LIMIT, call).await.unwrap_or(Err(Trouble::Late));
+    tracing::debug!(permission = action.permission(), worked = answer.is_ok(), "called AWS");
+    answer
 }
 
 /// What an error of the clients means.

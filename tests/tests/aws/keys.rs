@@ -19,9 +19,9 @@ const ACCOUNT: &str = "123456789012";
 type Who = Vec<(String, String)>;
 
 /// A fleet whose admin has a certificate and is a user of AWS.
-struct World {
-    cloud: Cloud,
-    stage: Stage,
+pub(crate) struct World {
+    pub(crate) cloud: Cloud,
+    pub(crate) stage: Stage,
     issuer: Issuer,
     admin: Who,
 }
@@ -49,7 +49,7 @@ impl World {
     }
 
     /// Its hosts have nothing but their roles, and serve.
-    async fn by_aws(hosts: usize) -> Result<Self> {
+    pub(crate) async fn by_aws(hosts: usize) -> Result<Self> {
         let mut world = Self::new(hosts).await?;
         for number in 0..hosts {
             world.start(number, "'aws'\nca = 'FOLDER/ca.crt'").await?;
@@ -59,7 +59,7 @@ impl World {
         Ok(world)
     }
 
-    fn user(&self, more: &[(&str, &str)]) -> Who {
+    pub(crate) fn user(&self, more: &[(&str, &str)]) -> Who {
         let api = self.cloud.account().api;
         let all = [
             ("DEPLOYINATOR_TLS", "aws:demo"),

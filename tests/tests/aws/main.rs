@@ -3,6 +3,8 @@
 mod at_rest;
 mod buckets;
 mod keys;
+mod profiles;
+mod proxies;
 mod registrations;
 mod scaling;
 mod secrets;

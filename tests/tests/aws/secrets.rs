@@ -11,7 +11,7 @@ use demo::{
     releases::Recipe,
 };
 use fakeaws::{Fault, FaultKind};
-use tests::{Stage, done, policy, within};
+use tests::{OneDaemon, Stage, done, policy, within};
 
 const SECRETS: &str =
     r#"secrets = { PASSWORD = "ssm:/web/password", USER_NAME = "secretsmanager:web#user" }"#;
@@ -77,6 +77,54 @@ async fn secrets_are_read_before_each_start_and_known_while_aws_is_silent() -> R
     let calls = cloud.control.calls().await?;
     let calls = calls.iter().filter(|count| count.action == "ssm:GetParameter");
     assert_eq!(calls.map(|count| count.calls).sum::<u64>(), 1);
+    drop(stage);
+    drop(kept);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_hundred_secrets_roll_out_on_ten_hosts_within_the_accounts_quota() -> Result<()> {
+    const HOSTS: u64 = 10;
+    const COUNT: u64 = 200;
+    let cloud = Cloud::start(&quick()).await?;
+    let mut lines = String::new();
+    for number in 0..COUNT {
+        cloud.control.put_object("ssm", &format!("/web/{number}"), b"x".to_vec()).await?;
+        lines += &format!("secrets.SECRET_{number} = \"ssm:/web/{number}\"\n");
+    }
+    let mut stage = Stage::in_cloud(HOSTS as usize, &cloud, &lines).await?;
+    let kept = Kept::of(stage.dir());
+    let agent = &stage.fleet.agents[0];
+    let mut daemon = OneDaemon::new(stage.agent_program(), &agent.config);
+    daemon.environment.clone_from(&agent.environment);
+    let ended = daemon.checks().await?;
+    ensure!(ended.code == 0 && !ended.said.contains("ssm:"), "{ended:?}");
+
+    cloud.control.reset_calls().await?;
+    stage.fleet.start_all()?;
+    stage.fleet.formed().await?;
+    let seen = stage.dir().join("seen");
+    let first = format!("env | grep -c '^SECRET_.*=x$' >> '{}'", seen.display());
+    let source = stage.release(&Recipe { first, ..Recipe::good("release-1") })?;
+    let push = stage.push(&source, policy()).await?;
+    // In steps, because reading them all takes a minute.
+    for quarter in 1..=4 {
+        within("the hosts to read more secrets", async || {
+            let calls = cloud.control.calls().await.ok()?;
+            let reads = calls.iter().filter(|count| count.action == "ssm:GetParameter");
+            let read: u64 = reads.map(|count| count.calls - count.throttled).sum();
+            (HOSTS * COUNT * quarter / 4 <= read).then_some(())
+        })
+        .await?;
+    }
+    let calls = cloud.control.calls().await?;
+    let throttled: u64 =
+        calls.iter().filter(|count| count.action.starts_with("ssm:")).map(|count| count.throttled).sum();
+    println!("{throttled} reads were throttled");
+    ensure!(throttled < HOSTS * COUNT / 5, "{calls:#?}");
+    let ended = stage.watch(&push).ended().await?;
+    ensure!(ended.exit_code == 0, "{ended:#?}");
+    assert_eq!(fs::read_to_string(&seen)?, format!("{COUNT}\n").repeat(HOSTS as usize));
     drop(stage);
     drop(kept);
     Ok(())

@@ -2,9 +2,12 @@
 
 use std::{collections::BTreeMap, error::Error, net::IpAddr};
 
-use aws_config::imds::{
-    client::{Builder, Client, error::ImdsError},
-    credentials::ImdsCredentialsProvider,
+use aws_config::{
+    imds::{
+        client::{Builder, Client, error::ImdsError},
+        credentials::ImdsCredentialsProvider,
+    },
+    provider_config::ProviderConfig,
 };
 use aws_credential_types::{
     Credentials,
@@ -13,7 +16,7 @@ use aws_credential_types::{
 use model::{HostId, notice::Notice};
 use tokio::time::timeout;
 
-use super::{CONNECT_LIMIT, root};
+use super::{CONNECT_LIMIT, proxy::SdkClient, root};
 use crate::{lifecycle, listing::Addresses};
 
 const ZONE: &str = "/latest/meta-data/placement/availability-zone";
@@ -90,7 +93,12 @@ pub async fn identity(endpoint: Option<&str>) -> Result<Identity, IdentityError>
 }
 
 fn builder() -> Builder {
-    Client::builder().connect_timeout(CONNECT_LIMIT).read_timeout(CONNECT_LIMIT).max_attempts(2)
+    let config = ProviderConfig::default().with_http_client(SdkClient::default());
+    Client::builder()
+        .configure(&config)
+        .connect_timeout(CONNECT_LIMIT)
+        .read_timeout(CONNECT_LIMIT)
+        .max_attempts(2)
 }
 
 /// The metadata service of the instance that this is.

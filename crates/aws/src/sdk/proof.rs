@@ -16,13 +16,12 @@ mod regions;
 use std::{fmt, time::SystemTime};
 
 pub use aws_credential_types::Credentials;
-use aws_credential_types::provider::ProvideCredentials as _;
 use aws_smithy_runtime_api::client::orchestrator::HttpRequest;
 use model::ClusterId;
 use ports::{Fault, FaultKind};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
-use web::Client;
+use web::{Client, Url};
 
 pub use self::{
     caller::{Caller, Principal, Stranger},
@@ -94,20 +93,9 @@ impl Session {
     /// What makes and verifies proofs. A signature is for one host, so where an endpoint of STS is set at one end, it has to be set at the other.
     #[must_use]
     pub fn sts(&self) -> Sts {
-        Sts { own: own_endpoint(&self.config, Service::Sts), client: Client::new().direct() }
-    }
-
-    /// The credentials of whoever runs this, from wherever AWS's own tools have them: an environment, a profile, single sign-on.
-    ///
-    /// # Errors
-    /// There are none, or they cannot be had now.
-    pub async fn own_credentials(&self) -> Result<Credentials, Fault> {
-        let attempted = "get your AWS credentials";
-        let Some(provider) = self.config.credentials_provider() else {
-            return Err(Fault::new(FaultKind::Permanent, attempted, "no credential provider is configured"));
-        };
-        let found = provider.provide_credentials().await;
-        found.map_err(|error| Fault::new(FaultKind::Permanent, attempted, root(&error).to_string()))
+        let own = own_endpoint(&self.config, Service::Sts);
+        let client = if may_use_proxy(own.as_deref()) { Client::new() } else { Client::new().direct() };
+        Sts { own, client }
     }
 
     /// The credentials of the instance that this is, for a proof that it makes. They come from its metadata service alone: with what an
@@ -196,7 +184,7 @@ impl Sts {
         Ok(request)
     }
 
-    /// What STS answers. The client follows no redirect, knows no proxy, and trusts the CAs that this host trusts.
+    /// What STS answers. The client follows no redirect, and trusts the CAs that this host trusts.
     async fn answer(&self, proof: &Proof, binding: &Binding) -> Result<Vec<u8>, Trouble> {
         let question = self.question(&proof.region, binding).and_then(|question| filled(question, proof));
         let question = question.map_err(|words| Trouble::Cut { words })?;
@@ -208,6 +196,11 @@ impl Sts {
             status => Err(Trouble::read(status, &String::from_utf8_lossy(&bytes))),
         }
     }
+}
+
+/// A proxy only tunnels https, which all regional endpoints use. It could forge an answer over plain http.
+fn may_use_proxy(own_endpoint: Option<&str>) -> bool {
+    own_endpoint.is_none_or(|url| Url::parse(url).is_ok_and(|url| url.is_https()))
 }
 
 /// A question with the signature that somebody made for it.
@@ -229,4 +222,15 @@ fn filled(mut question: HttpRequest, proof: &Proof) -> Result<HttpRequest, Strin
 
 fn hex(bytes: &[u8; 32]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_https_goes_through_a_proxy() {
+        assert!(may_use_proxy(None) && may_use_proxy(Some("https://sts.example")));
+        assert!(!may_use_proxy(Some("http://sts.example")) && !may_use_proxy(Some("sts.example")));
+    }
 }

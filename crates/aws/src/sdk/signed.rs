@@ -70,21 +70,42 @@ pub(super) fn own_endpoint(config: &SdkConfig, service: Service) -> Option<Strin
     own.or_else(|| config.endpoint_url().map(str::to_owned))
 }
 
-/// Where the API of a service is; not for S3, whose buckets have their own. The endpoints follow the same rules as those of load balancers, whose client
-/// knows all partitions, and differ in the first word.
+/// The endpoint of a service's API. Not for S3, whose buckets have their own.
 pub(super) async fn endpoint(config: &SdkConfig, service: Service, region: &str) -> Result<String, String> {
-    if let Some(url) = own_endpoint(config, service) {
-        return Ok(url);
+    match own_endpoint(config, service) {
+        Some(url) => Ok(url),
+        None => {
+            let (fips, dual_stack) = (config.use_fips() == Some(true), config.use_dual_stack() == Some(true));
+            regional_endpoint(service, region, fips, dual_stack).await
+        }
     }
-    let parameters = Params::builder()
-        .region(region)
-        .set_use_fips(config.use_fips())
-        .set_use_dual_stack(config.use_dual_stack())
-        .build()
-        .map_err(|error| error.to_string())?;
-    let found = ResolveEndpoint::resolve_endpoint(&DefaultResolver::new(), &parameters).await;
-    let found = found.map_err(|error| error.to_string())?;
-    Ok(found.url().replacen("elasticloadbalancing", service.name(), 1))
+}
+
+/// Derived from the load balancers' endpoint, because their client knows all partitions.
+async fn regional_endpoint(
+    service: Service,
+    region: &str,
+    fips: bool,
+    dual_stack: bool,
+) -> Result<String, String> {
+    let resolve = async |dual_stack| {
+        let parameters = Params::builder().region(region).use_fips(fips).use_dual_stack(dual_stack).build();
+        let parameters = parameters.map_err(|error| error.to_string())?;
+        let found = ResolveEndpoint::resolve_endpoint(&DefaultResolver::new(), &parameters).await;
+        found.map(|found| found.url().to_owned()).map_err(|error| error.to_string())
+    };
+    let mut url = resolve(dual_stack).await?;
+    if service == Service::SecretsManager {
+        // In the commercial, GovCloud and China partitions, its standard name is dual-stack already.
+        if url.ends_with(".api.aws") || url.ends_with(".api.amazonwebservices.com.cn") {
+            url = resolve(false).await?;
+        }
+        // Unlike the others, it has a separate FIPS name in GovCloud too.
+        if fips {
+            url = url.replacen("elasticloadbalancing.", "elasticloadbalancing-fips.", 1);
+        }
+    }
+    Ok(url.replacen("elasticloadbalancing", service.name(), 1))
 }
 
 /// A request that is not signed yet.
@@ -171,6 +192,11 @@ pub(super) fn signed_at(
     Ok(())
 }
 
+/// Whether cached credentials can still be used.
+pub(super) fn is_fresh(credentials: &Credentials) -> bool {
+    credentials.expiry().is_none_or(|expiry| SystemTime::now() + BEFORE_EXPIRY < expiry)
+}
+
 /// Credentials, for as long as they are good.
 #[derive(Debug)]
 pub(super) struct Purse {
@@ -186,10 +212,7 @@ impl Purse {
 
     pub(super) async fn credentials(&self) -> Result<Credentials, Trouble> {
         let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let good = |credentials: &Credentials| {
-            credentials.expiry().is_none_or(|expiry| SystemTime::now() + BEFORE_EXPIRY < expiry)
-        };
-        if let Some(credentials) = kept.filter(good) {
+        if let Some(credentials) = kept.filter(is_fresh) {
             return Ok(credentials);
         }
         let none = |words: String| Trouble::NoCredentials { words };
@@ -204,6 +227,34 @@ impl Purse {
     pub(super) fn refused(&self, api: &Api, trouble: &Trouble) {
         if api.is_due(&self.renewal, trouble) {
             *self.kept.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The expected names are those that botocore 1.43 resolves. Nothing is sent.
+    #[tokio::test]
+    async fn secrets_manager_has_its_own_rules_for_fips_and_dual_stack() {
+        use Service::{ParameterStore, SecretsManager};
+        for (service, region, fips, dual_stack, host) in [
+            (SecretsManager, "eu-central-1", false, false, "secretsmanager.eu-central-1.amazonaws.com"),
+            (SecretsManager, "eu-central-1", false, true, "secretsmanager.eu-central-1.amazonaws.com"),
+            (SecretsManager, "eu-central-1", true, false, "secretsmanager-fips.eu-central-1.amazonaws.com"),
+            (SecretsManager, "eu-central-1", true, true, "secretsmanager-fips.eu-central-1.amazonaws.com"),
+            (SecretsManager, "us-gov-west-1", false, true, "secretsmanager.us-gov-west-1.amazonaws.com"),
+            (SecretsManager, "us-gov-west-1", true, false, "secretsmanager-fips.us-gov-west-1.amazonaws.com"),
+            (SecretsManager, "us-gov-west-1", true, true, "secretsmanager-fips.us-gov-west-1.amazonaws.com"),
+            (SecretsManager, "cn-north-1", false, true, "secretsmanager.cn-north-1.amazonaws.com.cn"),
+            (SecretsManager, "cn-north-1", true, true, "secretsmanager-fips.cn-north-1.amazonaws.com.cn"),
+            (SecretsManager, "us-iso-east-1", false, true, "secretsmanager.us-iso-east-1.api.aws.ic.gov"),
+            (ParameterStore, "eu-central-1", true, true, "ssm-fips.eu-central-1.api.aws"),
+            (ParameterStore, "us-gov-west-1", true, false, "ssm.us-gov-west-1.amazonaws.com"),
+        ] {
+            let url = regional_endpoint(service, region, fips, dual_stack).await;
+            assert_eq!(url, Ok(format!("https://{host}")), "FIPS: {fips}, dual stack: {dual_stack}");
         }
     }
 }

@@ -10,6 +10,7 @@ mod object;
 mod preflight;
 mod proof;
 mod scaling;
+mod secrets;
 mod stage;
 mod standings;
 mod surroundings;

@@ -66,6 +66,16 @@ mod tests {
     }
 
     #[test]
+    fn an_account_reads_forty_parameters_a_second() {
+        let mut rates = Rates::default();
+        rates.set(Rate::all_of_aws(), Duration::ZERO);
+        for second in 0..3 {
+            let admitted = (0..100).filter(|_| rates.admit("ssm:GetParameter", Duration::from_secs(second)));
+            assert_eq!(admitted.count(), 40);
+        }
+    }
+
+    #[test]
     fn an_account_registers_and_deregisters_from_one_bucket() {
         let mut rates = Rates::default();
         rates.set(Rate::all_of_aws(), Duration::ZERO);

@@ -6,21 +6,22 @@ mod lifecycle;
 mod registrations;
 mod targets;
 
-use std::{collections::BTreeSet, path::Path, sync::Arc};
+use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use aws::{AddressKind, Before, Fleet, Group, Session, Standings, TargetGroups};
 use config::{Partial, Settings, TargetGroup};
-use futures_util::future::join_all;
 use ports::{
     Balancer, BalancerGroups, Channel, Fault, FaultKind, Inventory, Lifecycle, Secret, SecretSource,
     channel::Address,
-    fault::Chain,
     origin::{Opened, Resume},
 };
 
 use self::{identity::AwsIdentity, targets::Targets};
 use super::{AdapterError, instance::Unknown};
 use crate::{cluster::link::Link, trust::keys::CloudIdentity};
+
+/// Shorter than the limit for the whole check, so that the errors found by then are reported.
+const SECRETS_CHECK_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A session with AWS. Clones share it.
 #[derive(Debug, Clone)]
@@ -112,18 +113,38 @@ impl Aws {
     }
 
     pub(super) async fn warnings(&self, settings: &Settings, found: &mut Vec<String>) {
-        found.extend(self.session.scaling_warnings(settings.cluster.bootstrap_expect).await);
-        for (name, service) in &settings.services {
-            if let Some(config::Balancer::Aws { groups }) = &service.balancer {
-                let groups = self.target_groups(groups, service.address.port(), &Before::default());
-                found.extend(groups.warnings().await.iter().map(|text| format!("service {name}: {text}")));
+        let infrastructure = async {
+            found.extend(self.session.scaling_warnings(settings.cluster.bootstrap_expect).await);
+            for (name, service) in &settings.services {
+                if let Some(config::Balancer::Aws { groups }) = &service.balancer {
+                    let groups = self.target_groups(groups, service.address.port(), &Before::default());
+                    found
+                        .extend(groups.warnings().await.iter().map(|text| format!("service {name}: {text}")));
+                }
             }
-            let source = self.secrets();
-            let whole: BTreeSet<_> = service.secrets.values().map(Secret::whole).collect();
-            let read = join_all(whole.iter().map(|secret| source.read(secret))).await;
-            let faults = read.into_iter().filter_map(Result::err);
-            found.extend(faults.map(|fault| format!("service {name}: {}", Chain(&fault))));
+        };
+        let ((), secrets) = tokio::join!(infrastructure, self.secret_warnings(settings));
+        found.extend(secrets);
+    }
+
+    async fn secret_warnings(&self, settings: &Settings) -> Vec<String> {
+        let all = settings.services.values().flat_map(|service| service.secrets.values());
+        let all: BTreeSet<_> = all.map(Secret::whole).collect();
+        let (errors, unchecked) = self.session.check_secrets(&all, SECRETS_CHECK_TIMEOUT).await;
+        let mut warnings = Vec::new();
+        for (name, service) in &settings.services {
+            let own: BTreeSet<_> = service.secrets.values().map(Secret::whole).collect();
+            let errors = errors.iter().filter(|(secret, _)| own.contains(secret));
+            warnings.extend(errors.map(|(_, error)| format!("service {name}: {error}")));
         }
+        if 0 < unchecked {
+            warnings.push(format!(
+                "{unchecked} of {} secrets were not checked: reading them all takes over {} s. The agent reads them before a rollout",
+                all.len(),
+                SECRETS_CHECK_TIMEOUT.as_secs()
+            ));
+        }
+        warnings
     }
 
     fn target_groups(&self, groups: &[TargetGroup], first_port: u16, before: &Before) -> TargetGroups {
@@ -143,9 +164,9 @@ impl Aws {
 }
 
 /// Shortens the two minutes that a target of an NLB drains. Release builds ignore the variable.
-fn nlb_drain_for_tests() -> Option<std::time::Duration> {
+fn nlb_drain_for_tests() -> Option<Duration> {
     let secs = cfg!(debug_assertions).then(|| std::env::var("DEPLOYINATOR_NLB_DRAIN_SECS").ok())??;
-    secs.parse().ok().map(std::time::Duration::from_secs)
+    secs.parse().ok().map(Duration::from_secs)
 }
 
 fn kind(kind: config::AddressKind) -> AddressKind {

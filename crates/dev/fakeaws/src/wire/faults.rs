@@ -123,6 +123,7 @@ impl Rate {
             Self::of(&changes, 20, 4),
             Self::of(&["elasticloadbalancing:Modify*"], 20, 3),
             Self::of(&["ec2:Describe*"], 100, 20),
+            Self::of(&["ssm:GetParameter*"], 40, 40),
         ]
     }
 }

@@ -1,0 +1,106 @@
+//! The rate limit for reads from one secret store, and the backoff when that store throttles.
+
+use std::time::Duration;
+
+use super::Bucket;
+
+/// Parameter Store allows an account 40 calls a second by default. Ten hosts that stage together leave a quarter of that to other programs.
+pub const PARAMETERS_PER_SECOND: u32 = 3;
+/// Secrets Manager's quota is far higher.
+pub const SECRETS_PER_SECOND: u32 = 20;
+/// The rate for a configuration check, which runs once and has only seconds.
+pub const CHECKS_PER_SECOND: u32 = 30;
+/// With this burst, 30 parameters are read in the two seconds that a start waits.
+const BURST: u32 = 25;
+
+const FIRST_BACKOFF: Duration = Duration::from_millis(500);
+/// The backoff doubles up to 8 s.
+const MAX_DOUBLINGS: u32 = 4;
+
+/// Decides when the next read may begin. The caller supplies the time, which never goes back.
+#[derive(Debug)]
+pub struct Limiter {
+    bucket: Bucket,
+    paused_until: Duration,
+    doublings: u32,
+}
+
+impl Limiter {
+    /// Starts with a full burst.
+    #[must_use]
+    pub fn new(reads_per_second: u32) -> Self {
+        Self { bucket: Bucket::new(reads_per_second, BURST), paused_until: Duration::ZERO, doublings: 0 }
+    }
+
+    /// Takes a turn, or returns how long to wait before asking again. Nothing is reserved, so a cancelled wait costs no turn.
+    pub fn wait(&mut self, now: Duration) -> Option<Duration> {
+        let wait = self.paused_until.saturating_sub(now).max(self.bucket.wait(now));
+        if wait.is_zero() {
+            self.bucket.take(now);
+            return None;
+        }
+        Some(wait)
+    }
+
+    /// Pauses all reads. `chance` is from 0 to 1, and spreads hosts that were throttled together.
+    pub fn throttled(&mut self, now: Duration, chance: f64) {
+        // Reads that were in flight together count once.
+        if now < self.paused_until {
+            return;
+        }
+        let backoff = FIRST_BACKOFF * 2_u32.pow(self.doublings);
+        self.paused_until = now + backoff.mul_f64(0.5 + 0.5 * chance.clamp(0.0, 1.0));
+        self.doublings = (self.doublings + 1).min(MAX_DOUBLINGS);
+        // A burst after the pause would be throttled again.
+        self.bucket.empty_until(self.paused_until);
+    }
+
+    /// Halves the next backoff. One success does not show that the overload is over.
+    pub fn succeeded(&mut self) {
+        self.doublings = self.doublings.saturating_sub(1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Advances `now` to the next turn, and takes it.
+    fn read(limiter: &mut Limiter, now: &mut Duration) -> Duration {
+        while let Some(wait) = limiter.wait(*now) {
+            *now += wait;
+        }
+        *now
+    }
+
+    #[test]
+    fn thirty_parameters_take_under_two_seconds_and_two_hundred_under_a_minute() {
+        let (mut limiter, mut now) = (Limiter::new(PARAMETERS_PER_SECOND), Duration::ZERO);
+        let times: Vec<u64> = (0..200).map(|_| read(&mut limiter, &mut now).as_secs()).collect();
+        assert_eq!((times[24], times[29], times[199]), (0, 1, 58));
+    }
+
+    #[test]
+    fn throttling_doubles_the_pause_and_success_halves_it() {
+        let (mut limiter, mut now) = (Limiter::new(1000), Duration::ZERO);
+        let mut pause = |limiter: &mut Limiter, chance| {
+            let began = now;
+            limiter.throttled(now, chance);
+            limiter.throttled(now, chance);
+            (read(limiter, &mut now) - began).as_millis()
+        };
+        let pauses: Vec<u128> = (0..6).map(|_| pause(&mut limiter, 1.0)).collect();
+        assert_eq!(pauses, [500, 1000, 2000, 4000, 8000, 8000]);
+        assert_eq!(pause(&mut limiter, 0.0), 4000, "jitter takes off up to half");
+        limiter.succeeded();
+        assert_eq!(pause(&mut limiter, 1.0), 4000);
+    }
+
+    #[test]
+    fn no_burst_follows_a_pause() {
+        let (mut limiter, mut now) = (Limiter::new(4), Duration::ZERO);
+        limiter.throttled(now, 1.0);
+        let times: Vec<u128> = (0..3).map(|_| read(&mut limiter, &mut now).as_millis()).collect();
+        assert_eq!(times, [500, 750, 1000]);
+    }
+}
