@@ -2,53 +2,64 @@
 //!
 //! The keeper reads that file like any other environment file, so it can restart a program by itself, even while AWS is
 //! unreachable. Without root the file is in `/dev/shm`, which systemd empties at an ordinary user's last logout.
+//!
+//! Reading many secrets takes up to minutes, because the source limits its rate. So a background task reads them and
+//! caches each value as it arrives. Callers only mark secrets as due, and wait for as long as they can afford.
+
+mod file;
+mod schedule;
+#[cfg(test)]
+mod tests;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    fs::{self, DirBuilder, OpenOptions},
-    io::{self, Write as _},
-    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _},
+    collections::BTreeMap,
     path::{Path, PathBuf},
-    sync::Arc,
-    time::{Duration, Instant},
+    sync::{Arc, OnceLock},
+    time::Duration,
 };
 
-use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use model::ServiceName;
-use ports::{
-    Fault, FaultKind, Secret, SecretSource, fault::Chain, secret::Provider, supervisor::EnvironmentFile,
-};
+use ports::{Fault, FaultKind, Secret, SecretSource, fault::Chain, supervisor::EnvironmentFile};
 use rustix::process::geteuid;
-use serde_json::Value;
-use tokio::{sync::Mutex, time::timeout};
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, sleep, timeout_at},
+};
+use tokio_util::task::AbortOnDropHandle;
 use tracing::{error, warn};
+
+use self::{file::SecretsFile, schedule::Schedule};
 
 /// Maximum age of the cache for the prestart checks. They run every few seconds while a service is up, and AWS counts
 /// and bills each read.
-pub(crate) const MAX_AGE: Duration = Duration::from_secs(300);
+const MAX_AGE: Duration = Duration::from_secs(300);
 /// Maximum age after a process exits, possibly because a secret was rotated. It limits the calls that a crash loop causes.
-pub(crate) const MAX_AGE_AFTER_EXIT: Duration = Duration::from_secs(10);
-/// The prestart checks wait this long before they retry a failed read.
-const RETRY_DELAY: Duration = Duration::from_secs(10);
-/// Timeout for a read when cached values exist. It is short, because the host may be out of service.
+const MAX_AGE_AFTER_EXIT: Duration = Duration::from_secs(10);
+/// How long a start waits for cached values to be refreshed. It is short, because the host may be out of service.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for a read without cached values. The call also has its own timeout.
+/// How long to wait for missing values.
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// Concurrent reads of one service.
+const CONCURRENCY: usize = 8;
+/// The least delay before a throttled read is retried. The source adds its own backoff.
+const THROTTLED_DELAY: Duration = Duration::from_millis(100);
+/// An outage fails every read, so failures are logged only this often.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The secrets of one service on this host.
+/// The secrets of one service on this host. Dropping it stops the reads.
 pub struct Secrets {
+    reader: Arc<Reader>,
+    task: OnceLock<AbortOnDropHandle<()>>,
+}
+
+struct Reader {
     service: ServiceName,
     source: Arc<dyn SecretSource>,
     cache: SecretsFile,
-    /// Held during a read.
-    last: Mutex<Option<LastRead>>,
-}
-
-/// The time of the last read, and its error.
-#[derive(Debug)]
-struct LastRead {
-    at: Instant,
-    fault: Option<(FaultKind, String, String)>,
+    /// The cache is only accessed under this lock, so that both agree on which values are missing.
+    schedule: watch::Sender<Schedule>,
+    wake: Notify,
 }
 
 impl Secrets {
@@ -59,56 +70,119 @@ impl Secrets {
         state: &Path,
         service: &ServiceName,
     ) -> Self {
-        let cache = SecretsFile { wanted, root: runtime_dir(), file: file_of(state, service) };
-        Self { service: service.clone(), source, cache, last: Mutex::default() }
+        Self::with_cache(
+            SecretsFile { wanted, root: runtime_dir(), file: file_of(state, service) },
+            source,
+            service,
+        )
     }
 
-    /// Reads the secrets, unless they were read within `age`.
+    fn with_cache(cache: SecretsFile, source: Arc<dyn SecretSource>, service: &ServiceName) -> Self {
+        let schedule = watch::Sender::new(Schedule::new(cache.wanted.values().map(Secret::whole)));
+        let reader = Reader { service: service.clone(), source, cache, schedule, wake: Notify::new() };
+        Self { reader: Arc::new(reader), task: OnceLock::new() }
+    }
+
+    /// For the prestart checks: refreshes old values in the background, and waits only for missing ones.
+    ///
+    /// # Errors
+    /// A secret has no cached value yet. Reading continues.
+    pub(crate) async fn check(&self) -> Result<(), Fault> {
+        self.request(MAX_AGE)?;
+        self.wait(Instant::now() + FIRST_READ_TIMEOUT, Schedule::is_reading_missing).await;
+        self.reader.schedule.borrow().verdict()
+    }
+
+    /// Refreshes all values, and waits briefly for that. Waits for missing values as long as more of them arrive.
     ///
     /// # Errors
     /// A secret could not be read, and has no cached value.
-    pub(crate) async fn renew(&self, age: Duration) -> Result<(), Fault> {
-        let mut last = self.last.lock().await;
-        let known = self.cache.read()?;
-        let is_complete = self.cache.wanted.len() == known.len();
-        match &*last {
-            Some(LastRead { at, .. }) if is_complete && at.elapsed() < age => return Ok(()),
-            Some(LastRead { at, fault: Some((kind, attempted, message)) })
-                if !is_complete && at.elapsed() < age.min(RETRY_DELAY) =>
-            {
-                return Err(Fault::new(*kind, attempted.clone(), message.clone()));
+    pub(crate) async fn before_start(&self) -> Result<(), Fault> {
+        let began = Instant::now();
+        self.request(Duration::ZERO)?;
+        let missing = || self.reader.schedule.borrow().missing();
+        loop {
+            let before = missing();
+            self.wait(Instant::now() + FIRST_READ_TIMEOUT, Schedule::is_reading_missing).await;
+            if before <= missing() {
+                break;
             }
-            _ => (),
         }
-        let answers = self.fetch(if is_complete { REFRESH_TIMEOUT } else { FIRST_READ_TIMEOUT }).await;
-        let updated = self.cache.update(known, answers);
-        let fault = updated.as_ref().err();
-        let fault =
-            fault.map(|fault| (fault.kind, fault.attempted.clone(), Chain(&*fault.source).to_string()));
-        *last = Some(LastRead { at: Instant::now(), fault });
-        match updated? {
-            Some(fault) if fault.kind == FaultKind::Permanent => {
-                error!(service = %self.service, error = %Chain(&fault), "cannot read a secret: using its cached value until the next boot");
-            }
-            Some(fault) => {
-                warn!(service = %self.service, error = %Chain(&fault), "cannot read a secret for now: using its cached value");
-            }
-            None => (),
-        }
-        Ok(())
+        self.wait(began + REFRESH_TIMEOUT, Schedule::is_reading).await;
+        self.reader.schedule.borrow().verdict()
     }
 
-    /// Reads each secret with a single call, so that values that belong together change together.
-    async fn fetch(&self, limit: Duration) -> Vec<(Secret, Result<String, Fault>)> {
-        let whole: BTreeSet<Secret> = self.cache.wanted.values().map(Secret::whole).collect();
-        let read = whole.into_iter().map(|secret| async {
-            let answer = timeout(limit, self.source.read(&secret)).await;
-            let late =
-                |_| Err(Fault::new(FaultKind::Transient, format!("read {secret}"), "no answer in time"));
-            let answer = answer.unwrap_or_else(late);
-            (secret, answer)
+    /// Refreshes the values in the background.
+    ///
+    /// # Errors
+    /// The cache's directory is unusable.
+    pub(crate) fn after_exit(&self) -> Result<(), Fault> {
+        self.request(MAX_AGE_AFTER_EXIT)
+    }
+
+    /// Marks the values that are missing or older than `max_age` as due.
+    fn request(&self, max_age: Duration) -> Result<(), Fault> {
+        let mut result = Ok(());
+        self.reader.schedule.send_modify(|schedule| {
+            result = self.reader.cache.missing().map(|missing| schedule.request(&missing, max_age));
         });
-        join_all(read).await
+        self.task.get_or_init(|| AbortOnDropHandle::new(tokio::spawn(self.reader.clone().run())));
+        self.reader.wake.notify_one();
+        result
+    }
+
+    async fn wait(&self, deadline: Instant, is_busy: fn(&Schedule) -> bool) {
+        let mut schedule = self.reader.schedule.subscribe();
+        let _ = timeout_at(deadline, schedule.wait_for(|schedule| !is_busy(schedule))).await;
+    }
+}
+
+impl Reader {
+    async fn run(self: Arc<Self>) {
+        let mut reads = FuturesUnordered::new();
+        let mut next_log = Instant::now();
+        loop {
+            self.schedule.send_modify(|schedule| {
+                let due = std::iter::from_fn(|| schedule.begin_next()).take(CONCURRENCY - reads.len());
+                reads.extend(due.map(|secret| self.read(secret)));
+            });
+            tokio::select! {
+                Some((secret, answer)) = reads.next() => {
+                    if let Some(fault) = self.finish(&secret, answer) && next_log <= Instant::now() {
+                        next_log = Instant::now() + LOG_INTERVAL;
+                        self.log(&fault);
+                    }
+                }
+                () = self.wake.notified() => (),
+            }
+        }
+    }
+
+    async fn read(&self, secret: Secret) -> (Secret, Result<String, Fault>) {
+        let answer = self.source.read(&secret).await;
+        if answer.as_ref().is_err_and(|fault| fault.kind == FaultKind::Throttled) {
+            sleep(THROTTLED_DELAY).await;
+        }
+        (secret, answer)
+    }
+
+    /// Caches the answer. Returns a fault only if a cached value covers for it: callers report the others.
+    fn finish(&self, secret: &Secret, answer: Result<String, Fault>) -> Option<Fault> {
+        let mut covered = None;
+        self.schedule.send_modify(|schedule| {
+            let fault = answer.and_then(|text| self.cache.store(secret, &text)).err();
+            schedule.finish(secret, fault.as_ref());
+            covered = fault.filter(|_| !schedule.is_missing(secret));
+        });
+        covered
+    }
+
+    fn log(&self, fault: &Fault) {
+        if fault.kind == FaultKind::Permanent {
+            error!(service = %self.service, error = %Chain(fault), "cannot read a secret: using its cached value until the next boot");
+        } else {
+            warn!(service = %self.service, error = %Chain(fault), "cannot read a secret for now: using its cached value");
+        }
     }
 }
 
@@ -134,185 +208,4 @@ fn runtime_dir() -> PathBuf {
         return "/run/deployinator".into();
     }
     format!("/dev/shm/deployinator-{}", user.as_raw()).into()
-}
-
-/// The cache file, and the secrets that belong in it.
-#[derive(Debug)]
-struct SecretsFile {
-    wanted: BTreeMap<String, Secret>,
-    /// Only the agent's user may access this directory.
-    root: PathBuf,
-    file: PathBuf,
-}
-
-impl SecretsFile {
-    /// The cached values of the configured secrets.
-    fn read(&self) -> Result<BTreeMap<String, String>, Fault> {
-        self.ensure_private_dir()?;
-        let text = fs::read_to_string(&self.file).unwrap_or_default();
-        let head: BTreeSet<&str> = text.lines().next().unwrap_or_default().split(' ').collect();
-        let file = EnvironmentFile { path: self.file.clone(), optional: true };
-        let mut known = supervisor::environment::read(&[file]).unwrap_or_default();
-        // Discard a value that was read from a different address.
-        known.retain(|name, _| {
-            self.wanted.get(name).is_some_and(|secret| head.contains(format!("{name}={secret}").as_str()))
-        });
-        Ok(known)
-    }
-
-    /// Stores the new values, and keeps the cached ones for failed reads. Returns the fault as `Ok` if every secret still has a value.
-    fn update(
-        &self,
-        known: BTreeMap<String, String>,
-        answers: Vec<(Secret, Result<String, Fault>)>,
-    ) -> Result<Option<Fault>, Fault> {
-        let (mut values, mut last_fault) = (known.clone(), None);
-        for (whole, answer) in answers {
-            let variables = self.wanted.iter().filter(|(_, secret)| secret.whole() == whole);
-            match answer {
-                Ok(text) => {
-                    for (name, secret) in variables {
-                        match value(secret, &text) {
-                            Ok(value) => drop(values.insert(name.clone(), value)),
-                            Err(fault) => last_fault = Some(fault),
-                        }
-                    }
-                }
-                Err(fault) => last_fault = Some(fault),
-            }
-        }
-        if values != known
-            && let Err(error) = self.write(&values)
-        {
-            let _ = fs::remove_file(self.temporary());
-            last_fault =
-                Some(Fault::new(FaultKind::Transient, format!("write {}", self.file.display()), error));
-            values = known;
-        }
-        if values.len() == self.wanted.len() {
-            Ok(last_fault)
-        } else {
-            Err(last_fault.expect("a missing value has a fault"))
-        }
-    }
-
-    /// Creates the directory and checks its owner and mode. Outside `/run`, another user could have created it.
-    fn ensure_private_dir(&self) -> Result<(), Fault> {
-        let attempted = || format!("store secrets in {}", self.root.display());
-        match DirBuilder::new().mode(0o700).create(&self.root) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-                return Err(Fault::new(FaultKind::Transient, attempted(), error));
-            }
-            _ => (),
-        }
-        let found = fs::symlink_metadata(&self.root);
-        let found = found.map_err(|error| Fault::new(FaultKind::Transient, attempted(), error))?;
-        if found.is_dir() && found.uid() == geteuid().as_raw() && found.mode() & 0o077 == 0 {
-            return Ok(());
-        }
-        Err(Fault::new(FaultKind::Permanent, attempted(), "other users can read or change it: remove it"))
-    }
-
-    fn temporary(&self) -> PathBuf {
-        self.file.with_extension("new")
-    }
-
-    fn write(&self, values: &BTreeMap<String, String>) -> io::Result<()> {
-        DirBuilder::new().recursive(true).mode(0o700).create(self.file.parent().unwrap_or(&self.root))?;
-        let temporary = self.temporary();
-        // An earlier run may have left one behind.
-        let _ = fs::remove_file(&temporary);
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-        let addresses = values.keys().filter_map(|name| Some(format!(" {name}={}", self.wanted.get(name)?)));
-        writeln!(file, "#{}", addresses.collect::<String>())?;
-        for (name, value) in values {
-            writeln!(file, "{name}=\"{}\"", quoted(value))?;
-        }
-        fs::rename(&temporary, &self.file)
-    }
-}
-
-/// Extracts a variable's value from the whole secret.
-fn value(secret: &Secret, whole: &str) -> Result<String, Fault> {
-    let Provider::SecretsManager { key: Some(key) } = &secret.provider else { return Ok(whole.to_owned()) };
-    let invalid = |message: &str| Fault::new(FaultKind::Permanent, format!("read {secret}"), message);
-    // The error must not quote the content, which is secret.
-    let values: Value = serde_json::from_str(whole).map_err(|_| invalid("it is not JSON"))?;
-    match &values[key] {
-        Value::String(value) => Ok(value.clone()),
-        value @ (Value::Number(_) | Value::Bool(_)) => Ok(value.to_string()),
-        _ => Err(invalid("its JSON has no string, number or boolean with that key")),
-    }
-}
-
-/// Escapes a value for double quotes in an environment file.
-fn quoted(value: &str) -> String {
-    let mut text = String::with_capacity(value.len());
-    for c in value.chars() {
-        if matches!(c, '\\' | '"' | '`' | '$') {
-            text.push('\\');
-        }
-        text.push(c);
-    }
-    text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn cache(dir: &Path, wanted: &[(&str, &str)]) -> SecretsFile {
-        let secret =
-            |(name, address): &(&str, &str)| ((*name).to_owned(), address.parse().expect("an address"));
-        let root = dir.join("a");
-        SecretsFile { wanted: wanted.iter().map(secret).collect(), file: root.join("b/web.env"), root }
-    }
-
-    fn update(cache: &SecretsFile, answers: &[(&str, Option<&str>)]) -> Result<Option<Fault>, Fault> {
-        let silent = || Fault::new(FaultKind::Transient, "read it", "no answer in time");
-        let answer = |(address, text): &(&str, Option<&str>)| {
-            (address.parse().expect("an address"), text.map(str::to_owned).ok_or_else(silent))
-        };
-        cache.update(cache.read().expect("a folder"), answers.iter().map(answer).collect())
-    }
-
-    fn read(cache: &SecretsFile) -> BTreeMap<String, String> {
-        let file = EnvironmentFile { path: cache.file.clone(), optional: false };
-        supervisor::environment::read(&[file]).expect("the keeper can read it")
-    }
-
-    #[test]
-    fn a_secret_is_stored_unchanged_and_private() {
-        let dir = tempfile::tempdir().unwrap();
-        let odd = " a'b\"c\\d`e$f\n# g=h\n\\\"i ";
-        let cache = cache(dir.path(), &[("PASSWORD", "ssm:/web")]);
-        assert!(update(&cache, &[("ssm:/web", Some(odd))]).unwrap().is_none());
-        assert_eq!(read(&cache), BTreeMap::from([("PASSWORD".to_owned(), odd.to_owned())]));
-        assert_eq!(fs::metadata(&cache.file).unwrap().mode() & 0o777, 0o600);
-        assert_eq!(cache.read().unwrap(), read(&cache), "the agent reads it as the keeper does");
-    }
-
-    #[test]
-    fn an_unreadable_secret_keeps_only_its_own_cached_value() {
-        let dir = tempfile::tempdir().unwrap();
-        let both = [("PASSWORD", "ssm:/web"), ("TOKEN", "secretsmanager:web#token")];
-        let of = |password, token| [("ssm:/web", password), ("secretsmanager:web", token)];
-        let first = cache(dir.path(), &both);
-        update(&first, &of(Some("1"), None)).expect_err("no token is known yet");
-        assert_eq!(read(&first)["PASSWORD"], "1", "the value that was read is cached for the next attempt");
-        update(&first, &of(None, Some(r#"{"token":7}"#))).unwrap().expect("a warning about the password");
-        update(&first, &of(Some("2"), None)).unwrap().expect("a warning about the token");
-        assert_eq!((read(&first)["PASSWORD"].as_str(), read(&first)["TOKEN"].as_str()), ("2", "7"));
-        let moved = cache(dir.path(), &[("PASSWORD", "ssm:/other")]);
-        update(&moved, &[("ssm:/other", None)]).expect_err("that one was never read");
-    }
-
-    #[test]
-    fn a_folder_that_others_may_change_is_not_used() {
-        let dir = tempfile::tempdir().unwrap();
-        let cache = cache(dir.path(), &[("PASSWORD", "ssm:/web")]);
-        DirBuilder::new().mode(0o755).create(&cache.root).unwrap();
-        let fault = cache.read().expect_err("other users can read it");
-        assert!(Chain(&fault).to_string().ends_with("other users can read or change it: remove it"));
-    }
 }

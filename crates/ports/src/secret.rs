@@ -10,6 +10,8 @@ use crate::Fault;
 #[async_trait]
 pub trait SecretSource: Send + Sync + 'static {
     /// The whole current value. The caller picks a JSON key out of it.
+    ///
+    /// A read waits for the store's rate limit and for the backoff after a throttled read. The call itself has a timeout.
     async fn read(&self, secret: &Secret) -> Result<String, Fault>;
 }
 

@@ -33,7 +33,7 @@ impl World {
     ) -> Result<Launch, Denied> {
         let login = self.login().await.map_err(|fault| Denied::Fault(convert::fault(&fault)))?;
         if let Some(secrets) = &self.secrets {
-            secrets.renew(Duration::ZERO).await.map_err(|fault| Denied::Fault(convert::fault(&fault)))?;
+            secrets.before_start().await.map_err(|fault| Denied::Fault(convert::fault(&fault)))?;
         }
         if let Some(rule) = &self.metadata {
             rule.renew(Duration::ZERO).await.map_err(|fault| Denied::Fault(convert::fault(&fault)))?;

@@ -33,7 +33,7 @@ pub use self::{
     staging_progress::StagingProgress,
     world::{Site, World},
 };
-use crate::{clock, ledger, secrets, state_file::FileError};
+use crate::{clock, ledger, state_file::FileError};
 
 /// Delay before the supervisor is called again after an error.
 const WATCH_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -226,12 +226,9 @@ async fn watch_process(world: Arc<World>, done: mpsc::UnboundedSender<Event>) {
                 {
                     // A rotated secret may have caused the exit. The keeper restarts the service itself, with the
                     // values cached by then.
-                    let known = secrets.clone();
-                    tokio::spawn(async move {
-                        if let Err(fault) = known.renew(secrets::MAX_AGE_AFTER_EXIT).await {
-                            warn!(error = %Chain(&fault), "cannot refresh the secrets");
-                        }
-                    });
+                    if let Err(fault) = secrets.after_exit() {
+                        warn!(error = %Chain(&fault), "cannot refresh the secrets");
+                    }
                 }
                 if done.send(Event::ProcessChanged(observation)).is_err() {
                     return;

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use super::world::World;
 use crate::{
     checks::{self, Listener},
-    metadata_firewall, secrets,
+    metadata_firewall,
 };
 
 /// Timeout for the checks. A hung file system or user database is not an obstacle, and does not block a rollout.
@@ -35,7 +35,7 @@ impl World {
             (foreign.first, foreign.untried) = (first, untried.clone());
         }
         if let Some(secrets) = &self.secrets
-            && let Err(fault) = secrets.renew(secrets::MAX_AGE).await
+            && let Err(fault) = secrets.check().await
         {
             return Outlook { host: Some(Chain(&fault).to_string()), ..Outlook::default() };
         }

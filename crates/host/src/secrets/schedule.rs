@@ -1,0 +1,102 @@
+//! Tracks which secrets are due, and which one is read next. No I/O.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use ports::{Fault, FaultKind, Secret, fault::Chain};
+use tokio::time::Instant;
+
+/// The prestart checks wait this long before they retry a missing value.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// One entry per whole secret.
+#[derive(Debug)]
+pub(super) struct Schedule(BTreeMap<Secret, Entry>);
+
+#[derive(Debug, Default)]
+struct Entry {
+    /// One of its variables has no cached value.
+    missing: bool,
+    due: bool,
+    in_flight: bool,
+    /// When the last read began. Failed reads count, so that they cannot starve the others.
+    last_read: Option<Instant>,
+    /// The last read's fault: its kind, what was attempted, and the cause.
+    fault: Option<(FaultKind, String, String)>,
+}
+
+impl Entry {
+    fn is_pending(&self) -> bool {
+        self.due || self.in_flight
+    }
+}
+
+impl Schedule {
+    pub(super) fn new(secrets: impl Iterator<Item = Secret>) -> Self {
+        Self(secrets.map(|secret| (secret, Entry::default())).collect())
+    }
+
+    pub(super) fn request(&mut self, missing: &BTreeSet<Secret>, max_age: Duration) {
+        for (secret, entry) in &mut self.0 {
+            entry.missing = missing.contains(secret);
+            let max_age = match (entry.missing, entry.fault.is_some() || entry.in_flight) {
+                (false, _) => max_age,
+                (true, true) => max_age.min(RETRY_DELAY),
+                // It was never read, or the cache was deleted.
+                (true, false) => Duration::ZERO,
+            };
+            entry.due |= entry.last_read.is_none_or(|at| max_age <= at.elapsed());
+        }
+    }
+
+    /// Missing values go first, then the oldest.
+    pub(super) fn begin_next(&mut self) -> Option<Secret> {
+        let due = self.0.iter_mut().filter(|(_, entry)| entry.due && !entry.in_flight);
+        let (secret, entry) = due.min_by_key(|(_, entry)| (!entry.missing, entry.last_read))?;
+        (entry.due, entry.in_flight, entry.last_read) = (false, true, Some(Instant::now()));
+        Some(secret.clone())
+    }
+
+    /// A throttled read is due again at once. Other failures wait for the next request.
+    pub(super) fn finish(&mut self, secret: &Secret, fault: Option<&Fault>) {
+        let Some(entry) = self.0.get_mut(secret) else { return };
+        entry.in_flight = false;
+        entry.missing &= fault.is_some();
+        entry.due |= fault.is_some_and(|fault| fault.kind == FaultKind::Throttled);
+        entry.fault =
+            fault.map(|fault| (fault.kind, fault.attempted.clone(), Chain(&*fault.source).to_string()));
+    }
+
+    pub(super) fn is_missing(&self, secret: &Secret) -> bool {
+        self.0.get(secret).is_some_and(|entry| entry.missing)
+    }
+
+    pub(super) fn missing(&self) -> usize {
+        self.0.values().filter(|entry| entry.missing).count()
+    }
+
+    pub(super) fn is_reading(&self) -> bool {
+        self.0.values().any(Entry::is_pending)
+    }
+
+    pub(super) fn is_reading_missing(&self) -> bool {
+        self.0.values().any(|entry| entry.missing && entry.is_pending())
+    }
+
+    /// Fails if a value is missing, preferably with a fault that an operator must fix.
+    pub(super) fn verdict(&self) -> Result<(), Fault> {
+        let faults = self.0.values().filter(|entry| entry.missing).filter_map(|entry| entry.fault.as_ref());
+        match faults.min_by_key(|(kind, ..)| (*kind != FaultKind::Permanent, *kind == FaultKind::Throttled)) {
+            Some((kind, attempted, cause)) => Err(Fault::new(*kind, attempted.clone(), cause.clone())),
+            None if self.missing() == 0 => Ok(()),
+            // Without a count of the progress: each change of this text is reported to the fleet.
+            None => Err(Fault::new(
+                FaultKind::Transient,
+                "read the secrets",
+                "still in progress, because reads are rate-limited",
+            )),
+        }
+    }
+}
