@@ -246,7 +246,7 @@ async fn the_calls_that_are_made_are_those_of_the_policy() {
     ports::Inventory::list(&session.inventory(fleet)).await.expect("list");
     stage.control.put_object("releases", "web", b"/a".to_vec()).await.expect("an object");
     let object = session.object(&"s3://releases/web".parse().expect("an address")).expect("a channel");
-    ports::Channel::look(&object, None).await.expect("look");
+    ports::Channel::poll(&object, None).await.expect("poll");
     for (keeper, name) in [("ssm", "/web"), ("secretsmanager", "web")] {
         stage.control.put_object(keeper, name, b"secret".to_vec()).await.expect("a secret");
         let secret = format!("{keeper}:{name}").parse().expect("an address");
