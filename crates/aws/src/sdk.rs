@@ -192,6 +192,8 @@ impl Api {
     where
         E: ProvideErrorMetadata + Error + 'static,
     {
+        // Boxed: the SDK's futures are large, and each layer would copy one on the stack.
+        let call = Box::pin(call);
         let answer = self.within(action, async { call.await.map_err(|error| trouble(&error)) }).await;
         if answer.as_ref().is_err_and(|trouble| self.is_due(&self.renewal, trouble)) {
             self.kept.forget();

@@ -124,7 +124,7 @@ async fn a_single_sign_on_profile_works_until_its_session_expires() -> Result<()
     )
     .await?;
     let expired = (5, "if your session has expired, run `aws sso login --profile work`");
-    println!("{}", user.whoami(expired).await?);
+    user.whoami(expired).await?;
     for (access, expires, refresh, expected) in
         [(VALID, FUTURE, "old", SIGNED_IN), ("old", PAST, VALID, SIGNED_IN), ("old", PAST, "old", expired)]
     {
@@ -133,7 +133,7 @@ async fn a_single_sign_on_profile_works_until_its_session_expires() -> Result<()
             "clientId": "client", "clientSecret": "secret", "registrationExpiresAt": FUTURE,
         });
         user.write(SSO_CACHE, &token.to_string())?;
-        println!("{}", user.whoami(expected).await?);
+        user.whoami(expected).await?;
     }
     Ok(())
 }
@@ -158,7 +158,7 @@ async fn an_aws_login_profile_works_until_its_session_expires() -> Result<()> {
             "accessToken": access, "tokenType": "aws_sigv4", "refreshToken": refresh, "clientId": "client", "dpopKey": dpop_key,
         });
         user.write(LOGIN_CACHE, &token.to_string())?;
-        println!("{}", user.whoami(expected).await?);
+        user.whoami(expected).await?;
     }
     Ok(())
 }
@@ -174,7 +174,6 @@ async fn a_credential_process_runs_once_and_its_error_output_stays_local() -> Re
 
     user.write("process", "echo confidential >&2\nexit 3\n")?;
     let said = user.whoami((5, "run the credential_process of profile work to see its error")).await?;
-    println!("{said}");
     ensure!(!said.contains("confidential"), "{said}");
     Ok(())
 }

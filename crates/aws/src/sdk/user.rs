@@ -48,7 +48,8 @@ impl Session {
 fn cause(error: &CredentialsError) -> String {
     let is_specific =
         |cause: &&(dyn Error + 'static)| !cause.is::<CredentialsError>() && !cause.is::<TokenError>();
-    let texts: Vec<String> = causes(error).filter(is_specific).map(ToString::to_string).collect();
+    let mut texts: Vec<String> = causes(error).filter(is_specific).map(ToString::to_string).collect();
+    texts.dedup();
     if texts.is_empty() {
         return error.to_string();
     }
