@@ -89,9 +89,10 @@ async fn the_action_checks_its_download_pushes_and_reports_the_result() -> Resul
         environment: issuer.github_environment(&[("repository_id", "7")]),
         ..job.with("oidc", "github")
     };
+    issuer.fail_with(&[503, 403]);
     by_token
         .with("tls", &format!("ca:demo:{tls}/ca.crt"))
-        .ends(0, &["### Deployinator: completed", "ci, deployer"])
+        .ends(0, &["### Deployinator: completed", "retrying in 2 s", "ci, deployer"])
         .await?;
     let bad = stage.release(&Recipe { bad: Some(Bad::Migrate), ..Recipe::good("release-3") })?;
     job.fetching(&files, &program)?
@@ -100,4 +101,34 @@ async fn the_action_checks_its_download_pushes_and_reports_the_result() -> Resul
         .await?;
     assert_eq!(stage.history_at(0).await?.len(), 3);
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_outage_at_github_is_unavailability_and_spares_a_job_that_is_known() -> Result<()> {
+    let issuer = oidc::fake::Issuer::start().await?;
+    let rule = "[people.ci]\nrole = 'deployer'\noidc.claims.repository_id = '7'";
+    let mut stage = Stage::headless(1, &format!("{rule}\noidc.issuer = '{}'\n", issuer.url()))?;
+    stage.fleet.start_all()?;
+    stage.fleet.formed().await?;
+    let tls = format!("ca:demo:{}/h1.tls/ca.crt", stage.dir().display());
+    let variables = || issuer.github_environment(&[("repository_id", "7")]);
+    let mut known = tokio::process::Command::from(stage.fleet.cli());
+    known.args(["whoami", "--oidc", "github", "--tls", &tls]).envs(variables());
+    known.env("XDG_CONFIG_HOME", stage.dir().join("job"));
+    ensure!(known.output().await?.status.success());
+
+    issuer.fail_with(&[503; 100]);
+    let output = known.output().await?;
+    ensure!(output.status.success() && output.stderr.is_empty(), "{output:?}");
+
+    let (files, program) = (Files::start().await?, stage.dir().join("deployinator"));
+    fs::write(&program, format!("#!/bin/sh\nexec '{}' \"$@\"\n", stage.fleet.cli().get_program().display()))?;
+    Job { environment: variables(), ..Job::default() }
+        .fetching(&files, &program)?
+        .with("agents", &stage.fleet.agents[0].address.to_string())
+        .with("tls", &tls)
+        .with("oidc", "github")
+        .with("release", "/unused")
+        .ends(69, &["### Deployinator: unavailable", "6 attempts failed", "503"])
+        .await
 }

@@ -16,7 +16,7 @@ use tls::{Book, Credentials, Kind, Name, OwnKey, Sources};
 use crate::{
     failure::Failure,
     fleets::Fleets,
-    notary::{Account, Token, UserNotary},
+    notary::{Account, GitHub, Token, UserNotary},
 };
 
 /// Keys of other profiles and jobs are deleted at this age, and so is what was learnt of agents so long ago.
@@ -79,14 +79,30 @@ impl fmt::Display for Shown {
     }
 }
 
+/// Credentials, and the notary that proves their key if they have no certificate.
+pub(crate) struct Login {
+    credentials: Credentials,
+    notary: Option<Arc<UserNotary>>,
+}
+
+impl Login {
+    /// Gets ready to call agents.
+    pub(crate) async fn prepare(self) -> Result<Credentials, Failure> {
+        if let Some((notary, key)) = self.notary.zip(self.credentials.own_key()) {
+            notary.prepare(key).await?;
+        }
+        Ok(self.credentials)
+    }
+
+    fn trusting(self, agents: Vec<KeyId>) -> Self {
+        Self { credentials: self.credentials.trusting(agents), ..self }
+    }
+}
+
 /// What a connection needs to show it. Agents with one of the `pinned` keys need no other check.
-pub(crate) fn credentials(
-    shown: &Shown,
-    token: Option<Token>,
-    pinned: &[KeyId],
-) -> Result<Credentials, Failure> {
+pub(crate) fn login(shown: &Shown, token: Option<Token>, pinned: &[KeyId]) -> Result<Login, Failure> {
     match (shown, &token) {
-        (Shown::Folder(folder), None) => of_folder(folder, pinned),
+        (Shown::Folder(folder), None) => Ok(Login { credentials: of_folder(folder, pinned)?, notary: None }),
         (Shown::Ca { fleet, file }, Some(_)) if !fleet.is_empty() => {
             Ok(of_key(shown, fleet, token, None, Some(file.clone()))?.trusting(pinned.to_vec()))
         }
@@ -140,7 +156,7 @@ fn of_key(
     token: Option<Token>,
     aws: Option<Account>,
     ca: Option<PathBuf>,
-) -> Result<Credentials, Failure> {
+) -> Result<Login, Failure> {
     let next = "set HOME or XDG_CONFIG_HOME to a writable folder; your key is stored there";
     let folder = Fleets::of_user()
         .ok_or_else(|| usage("no configuration folder to store a key in", next))?
@@ -167,9 +183,13 @@ fn of_key(
         let _ = fs::remove_file(old);
     }
     let name = Name { fleet: format!("spiffe://{fleet}"), kind: Kind::Person, own: "you".into() };
-    let notary = Arc::new(UserNotary { book: Book::open(&book, fleet), fleet: fleet.into(), token, aws });
-    let sources = Sources { folder: None, own: Some(OwnKey { file, name, ca }), notary: Some(notary) };
-    Credentials::new(sources).map_err(|error| usage(Chain(&error).to_string(), next))
+    let github = GitHub::new(file.with_extension("sent"));
+    let notary =
+        Arc::new(UserNotary { book: Book::open(&book, fleet), fleet: fleet.into(), token, github, aws });
+    let sources =
+        Sources { folder: None, own: Some(OwnKey { file, name, ca }), notary: Some(notary.clone()) };
+    let credentials = Credentials::new(sources).map_err(|error| usage(Chain(&error).to_string(), next))?;
+    Ok(Login { credentials, notary: Some(notary) })
 }
 
 /// Only a name for a file: if another build gives another one, a key is proven again.

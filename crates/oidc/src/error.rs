@@ -54,6 +54,14 @@ pub enum Error {
     /// GitHub Actions gave no token.
     #[error("ask GitHub Actions for a token: {0}; run the job again")]
     Github(String),
+    /// GitHub Actions failed on every attempt, in a way that may be temporary.
+    #[error("ask GitHub Actions for a token: {attempts} attempts failed, the last one with: {cause}")]
+    GithubUnavailable {
+        /// The number of requests.
+        attempts: usize,
+        /// Why the last one failed.
+        cause: String,
+    },
 }
 
 /// Shortens untrusted text for a log.

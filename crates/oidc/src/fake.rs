@@ -1,7 +1,7 @@
 //! An issuer on loopback, for tests. It also hands out tokens as GitHub Actions does.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     io,
     sync::{Arc, Mutex},
     time::UNIX_EPOCH,
@@ -12,7 +12,7 @@ use aws_lc_rs::{
     signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _},
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
-use http::{Request, Response, StatusCode, header};
+use http::{Request, Response, header};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use serde_json::{Map, Value, json};
@@ -35,6 +35,8 @@ struct State {
     key: EcdsaKeyPair,
     /// By the secret with which a job asks for tokens.
     jobs: Mutex<BTreeMap<String, Claims>>,
+    /// The statuses with which the next requests for a token fail.
+    failures: Mutex<VecDeque<u16>>,
 }
 
 impl Issuer {
@@ -43,7 +45,7 @@ impl Issuer {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let url = format!("http://{}", listener.local_addr()?);
         let key = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).map_err(io::Error::other)?;
-        let state = Arc::new(State { url, key, jobs: Mutex::default() });
+        let state = Arc::new(State { url, key, jobs: Mutex::default(), failures: Mutex::default() });
         Ok(Self { server: tokio::spawn(serve(listener, state.clone())), state })
     }
 
@@ -55,6 +57,11 @@ impl Issuer {
     /// A token with a new `jti` that lasts five minutes.
     pub fn token(&self, audience: &str, claims: &[(&str, &str)]) -> String {
         self.state.token(audience, owned(claims))
+    }
+
+    /// Answers the next requests for a token with these statuses, as GitHub does during an outage.
+    pub fn fail_with(&self, statuses: &[u16]) {
+        *self.state.failures.lock().expect("no holder panics") = statuses.iter().copied().collect();
     }
 
     /// The variables with which [`crate::github_token`] gets tokens with these claims.
@@ -77,8 +84,8 @@ async fn serve(listener: TcpListener, state: Arc<State>) {
         let state = state.clone();
         let service = service_fn(move |request| {
             std::future::ready(match state.answer(&request) {
-                Some(body) => Response::builder().body(body.to_string()),
-                None => Response::builder().status(StatusCode::FORBIDDEN).body(String::new()),
+                Ok(body) => Response::builder().body(body.to_string()),
+                Err(status) => Response::builder().status(status).body(String::new()),
             })
         });
         tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
@@ -86,7 +93,16 @@ async fn serve(listener: TcpListener, state: Arc<State>) {
 }
 
 impl State {
-    fn answer(&self, request: &Request<Incoming>) -> Option<Value> {
+    fn answer(&self, request: &Request<Incoming>) -> Result<Value, u16> {
+        if request.uri().path() == "/token"
+            && let Some(status) = self.failures.lock().expect("no holder panics").pop_front()
+        {
+            return Err(status);
+        }
+        self.body(request).ok_or(401)
+    }
+
+    fn body(&self, request: &Request<Incoming>) -> Option<Value> {
         match request.uri().path() {
             "/.well-known/openid-configuration" => {
                 Some(json!({ "issuer": self.url, "jwks_uri": format!("{}/.well-known/jwks", self.url) }))

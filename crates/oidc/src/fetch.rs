@@ -1,4 +1,4 @@
-//! One small GET, without redirects. Errors are text, and never quote a header or a body.
+//! One small GET, without redirects. Errors never quote a header or a body.
 
 use std::time::Duration;
 
@@ -33,17 +33,32 @@ impl Url {
         self.parsed.is_same_origin(&other.parsed)
     }
 
-    pub(crate) async fn get(&self, bearer: Option<&str>) -> Result<Vec<u8>, String> {
+    pub(crate) async fn get(&self, bearer: Option<&str>) -> Result<Vec<u8>, Failure> {
         let mut request = Request::get(&self.text).header("accept", "application/json");
         if let Some(bearer) = bearer {
             request = request.header("authorization", &format!("Bearer {bearer}"));
         }
         let limits = Limits { body_bytes: Some(MAX_BYTES), ..Limits::default() };
         // A new client each time: fetches are rare, and an idle agent should not keep the root certificates in memory.
-        let mut response = Client::new().send(request, limits).await.map_err(|error| error.to_string())?;
+        let mut response = Client::new().send(request, limits).await?;
         if response.status() != StatusCode::OK {
-            return Err(format!("the server answered {}", response.status()));
+            return Err(Failure::Status(response.status()));
         }
-        response.bytes().await.map_err(|error| error.to_string())
+        Ok(response.bytes().await?)
+    }
+}
+
+/// Why a GET failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Failure {
+    #[error("the server answered {0}")]
+    Status(StatusCode),
+    #[error(transparent)]
+    Request(#[from] web::Error),
+}
+
+impl From<Failure> for String {
+    fn from(failure: Failure) -> Self {
+        failure.to_string()
     }
 }

@@ -10,7 +10,7 @@ use crate::{
     fleets::{Fleets, Known},
     notary::Token,
     render::{Done, Printer, suggest_with, warn},
-    shown::{Shown, credentials, unchecked_agents},
+    shown::{Shown, login, unchecked_agents},
 };
 
 pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &Common) -> Result<u8, Failure> {
@@ -39,7 +39,7 @@ pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &Common) ->
             let tls = tls.map(|shown| shown.of_fleet(&fleet)).transpose()?;
             if let Some(shown) = &tls {
                 // What is wrong with it is better known now.
-                credentials(shown, token(common)?, &[])?;
+                login(shown, token(common)?, &[])?;
             }
             let tls = tls.map(|shown| shown.to_string());
             fleets.add(&fleet, &Known { agents: agents.iter().map(ToString::to_string).collect(), tls })?;
@@ -78,7 +78,7 @@ pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &Common) ->
 }
 
 /// The way to the agents to ask, with what was named to show them, else with that of the fleet.
-pub(super) fn client(common: &Common) -> Result<Client, Failure> {
+pub(super) async fn client(common: &Common) -> Result<Client, Failure> {
     let Known { agents, tls } = asked(common)?;
     let agents = args::read_agents("the agents", agents.iter().map(String::as_str)).map_err(misread)?;
     let of_fleet = tls.as_deref().map(Shown::read);
@@ -87,7 +87,7 @@ pub(super) fn client(common: &Common) -> Result<Client, Failure> {
     let typed = typed.or_else(|| of_fleet.clone().filter(|_| common.fleet.is_some()));
     match typed.or_else(|| shown(common)).or(of_fleet) {
         Some(shown) => {
-            let credentials = credentials(&shown, token(common)?, &common.agent_keys)?;
+            let credentials = login(&shown, token(common)?, &common.agent_keys)?.prepare().await?;
             warn_of(credentials.expiries());
             Ok(Client::over_tls(agents, credentials))
         }

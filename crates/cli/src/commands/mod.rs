@@ -65,7 +65,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
             | Command::Completions(_)
             | Command::Man(_)
     );
-    let client = if asks_nobody { Client::new(Vec::new()) } else { fleets::client(&common)? };
+    let client = if asks_nobody { Client::new(Vec::new()) } else { fleets::client(&common).await? };
     let client = if json { client } else { client.for_printing() };
     let mut context = Context { client, printer: Printer::new(common.output, common.color), json };
     let context = &mut context;

@@ -2,14 +2,16 @@
 
 #[cfg(feature = "aws")]
 mod account;
+mod github;
 
 use std::{env, net::IpAddr, str::FromStr};
 
-use model::key::Owner;
+use model::key::{KeyId, Owner};
 use ports::fault::Chain;
 use tls::{Answer, Binding, Book, Notary, Proof};
 
-pub(crate) use self::account::Account;
+pub(crate) use self::{account::Account, github::GitHub};
+use crate::failure::Failure;
 
 #[cfg(not(feature = "aws"))]
 mod account {
@@ -64,8 +66,19 @@ pub(crate) struct UserNotary {
     pub(crate) book: Book,
     pub(crate) fleet: String,
     pub(crate) token: Option<Token>,
+    pub(crate) github: GitHub,
     /// Unless agents are known by a CA.
     pub(crate) aws: Option<Account>,
+}
+
+impl UserNotary {
+    /// Does the part of proving `key` that may take longer than an agent waits.
+    pub(crate) async fn prepare(&self, key: KeyId) -> Result<(), Failure> {
+        match self.token {
+            Some(Token::GitHub(_)) => self.github.prefetch(&tls::audience(&self.fleet, Some(key))).await,
+            _ => Ok(()),
+        }
+    }
 }
 
 impl Notary for UserNotary {
@@ -82,7 +95,7 @@ impl Notary for UserNotary {
             match &self.token {
                 Some(Token::Given(token)) => Ok(Proof::Token(token.clone())),
                 Some(Token::GitHub(_)) => {
-                    let token = oidc::github_token(&tls::audience(&self.fleet, Some(binding.key))).await;
+                    let token = self.github.token(&tls::audience(&self.fleet, Some(binding.key))).await;
                     token.map(Proof::Token).map_err(|error| Chain(&error).to_string())
                 }
                 None => self.aws.as_ref().ok_or("it has no token")?.prove(binding).await.map(Proof::Aws),

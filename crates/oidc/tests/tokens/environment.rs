@@ -1,6 +1,6 @@
 //! What depends on environment variables. A test cannot set its own, so it runs itself again as a child.
 
-use std::{env, sync::Arc};
+use std::{cell::RefCell, env, sync::Arc, time::Duration};
 
 use oidc::{Verifier, github_token};
 use tokio_rustls::rustls::{ServerConfig, pki_types::PrivateKeyDer};
@@ -55,20 +55,55 @@ async fn https_needs_a_trusted_root_and_the_right_name() {
 #[tokio::test]
 async fn a_job_without_a_token_is_told_why() {
     if let Ok(words) = env::var(CASE) {
-        return refused(github_token("a:b").await, &words);
+        return refused(github_token("a:b", |cause, _| panic!("retried after {cause}")).await, &words);
     }
     let stage = Stage::new().await;
-    stage.answer("/denied?audience=a%3Ab", "403 Forbidden", "eyJ");
+    stage.answer("/denied?audience=a%3Ab", "401 Unauthorized", "eyJ");
     stage.answer("/empty?v=2&audience=a%3Ab", "200 OK", "\"eyJ\"");
     rerun("a_job_without", &[(CASE, "id-token: write")]).await;
     for (path, secret, words) in [
         ("/denied", "", "REQUEST_TOKEN is not set"),
         ("/denied", "eyJ\n", "invalid request"),
-        ("/denied", "eyJ", "answered 403"),
+        ("/denied", "eyJ", "answered 401"),
         ("/empty?v=2", "eyJ", "contains no token"),
     ] {
         rerun("a_job_without", &[(CASE, words), (URL, &format!("{}{path}", stage.url)), (SECRET, secret)])
             .await;
+    }
+}
+
+#[tokio::test]
+async fn temporary_failures_are_retried_with_pauses() {
+    if let Ok(words) = env::var(CASE) {
+        // The clock is paused only for the pauses and for a silent server, so that real answers arrive in time.
+        let (is_silent, pauses) = (words.contains("no answer"), RefCell::new(Vec::new()));
+        if is_silent {
+            tokio::time::pause();
+        }
+        let on_retry = |cause: &str, pause: Duration| {
+            assert!(cause.contains(&words), "{cause}");
+            pauses.borrow_mut().push(pause.as_secs());
+            if !is_silent {
+                tokio::spawn(async move {
+                    tokio::time::pause();
+                    tokio::time::advance(pause).await;
+                    tokio::time::resume();
+                });
+            }
+        };
+        let result = github_token("a", on_retry).await;
+        assert!(matches!(result, Err(oidc::Error::GithubUnavailable { attempts: 6, .. })), "{result:?}");
+        return assert_eq!(*pauses.borrow(), [1, 2, 4, 8, 8]);
+    }
+    let stage = Stage::new().await;
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut cases = vec![("no answer within 20 s", format!("http://{}/", silent.local_addr().unwrap()))];
+    for status in ["403", "429", "500", "503"] {
+        stage.answer(&format!("/{status}?audience=a"), &format!("{status} No"), "");
+        cases.push((status, format!("{}/{status}", stage.url)));
+    }
+    for (words, url) in cases {
+        rerun("temporary_failures", &[(CASE, words), (URL, &url), (SECRET, "eyJ")]).await;
     }
 }
 
@@ -78,7 +113,7 @@ async fn a_job_gets_new_tokens_for_its_audience() {
     if let Ok(issuer) = env::var(CASE) {
         let (verifier, audiences) = (Verifier::new(vec![issuer]), ["deployinator:a/b&c=%+é".to_owned()]);
         let next = async || {
-            let token = github_token(&audiences[0]).await.unwrap();
+            let token = github_token(&audiences[0], |_, _| ()).await.unwrap();
             verifier.verify(&token, &audiences, std::time::SystemTime::now()).await.unwrap()
         };
         let (first, second) = (next().await, next().await);

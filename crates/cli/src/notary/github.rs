@@ -1,0 +1,71 @@
+//! The tokens of a GitHub Actions job.
+//!
+//! An agent waits 20 s for a proof, which is too short to outlast an outage at GitHub. So the job's first token is
+//! fetched before any agent is called. Later commands of the job do not ask GitHub, unless an agent needs a new proof.
+
+use std::{
+    fs,
+    path::PathBuf,
+    sync::{Mutex, PoisonError},
+    time::{Duration, Instant},
+};
+
+use api::Exit;
+
+use crate::{failure::Failure, render::warn};
+
+/// A prefetched token is not used after this time. GitHub's tokens expire after five minutes.
+const MAX_AGE: Duration = Duration::from_secs(120);
+
+/// Gets the tokens for one key.
+pub(crate) struct GitHub {
+    /// Exists once an agent has been sent a token for the key.
+    marker: PathBuf,
+    prefetched: Mutex<Option<(String, Instant)>>,
+}
+
+impl GitHub {
+    pub(crate) fn new(marker: PathBuf) -> Self {
+        Self { marker, prefetched: Mutex::default() }
+    }
+
+    /// Fetches a token now, if an agent is going to ask for one.
+    pub(super) async fn prefetch(&self, audience: &str) -> Result<(), Failure> {
+        if self.marker.exists() {
+            return Ok(());
+        }
+        match fetch(audience).await {
+            Ok(token) => {
+                *self.prefetched.lock().unwrap_or_else(PoisonError::into_inner) =
+                    Some((token, Instant::now()));
+                Ok(())
+            }
+            Err(error @ oidc::Error::GithubUnavailable { .. }) => {
+                let next = "check GitHub's status and the runner's network, and run the job again";
+                Err(Failure::new(Exit::Unavailable, error.to_string(), Some(next)))
+            }
+            // A permanent error occurs again in `token`, and matters only if it is called.
+            Err(_) => Ok(()),
+        }
+    }
+
+    /// A token for an agent that is waiting. During an outage the connection times out before the retries end, so the
+    /// command reports "unavailable" and not a rejection.
+    pub(super) async fn token(&self, audience: &str) -> Result<String, oidc::Error> {
+        let prefetched = self.prefetched.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let token = match prefetched {
+            Some((token, fetched)) if fetched.elapsed() < MAX_AGE => token,
+            _ => fetch(audience).await?,
+        };
+        // Without the marker, the next command only fetches a token that it does not need.
+        let _ = fs::write(&self.marker, "");
+        Ok(token)
+    }
+}
+
+async fn fetch(audience: &str) -> Result<String, oidc::Error> {
+    oidc::github_token(audience, |cause, pause| {
+        warn(&format!("ask GitHub Actions for a token: {cause}; retrying in {} s", pause.as_secs()));
+    })
+    .await
+}
