@@ -1,11 +1,20 @@
 //! Hosts that require signatures, with OpenSSH's own `ssh-keygen`.
 
-use std::{fs, io::ErrorKind, os::unix::fs::PermissionsExt as _, process::Command};
+use std::{
+    env, fs,
+    io::ErrorKind,
+    os::unix::fs::PermissionsExt as _,
+    process::{Command, Stdio},
+};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use api::v1;
 use demo::releases::Recipe;
 use tests::{OneDaemon, PATIENCE, Stage, answer, done, hold, policy, skipped, typed, web, within};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    time::timeout,
+};
 
 /// One host, not started, and keys of which all but eve's may sign. None without `ssh-keygen`.
 fn stage() -> Result<Option<Stage>> {
@@ -131,4 +140,64 @@ async fn one_person_with_two_keys_counts_once_and_a_host_without_the_rule_is_nam
         done(&stage, &[0], &sign(&stage, &format!("r{} --yes", push.rollout), key)).await?;
     }
     waits(&mut stage, "ann@work is the same person as ann@home").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn on_a_desktop_the_passphrase_is_asked_for_at_the_terminal() -> Result<()> {
+    let Some(mut stage) = stage()? else { return Ok(()) };
+    let mut protect = Command::new("ssh-keygen");
+    protect.args(["-p", "-a", "1", "-P", "", "-N", "open sesame", "-f", "ann"]).current_dir(stage.dir());
+    ensure!(protect.output()?.status.success());
+    require(&stage, 0)?;
+    stage.fleet.start_all()?;
+    stage.fleet.formed().await?;
+    let push = stage.push(&stage.release(&Recipe::good("release-1"))?, policy()).await?;
+    waits(&mut stage, "0 of 2 people signed").await?;
+
+    // util-linux's `script` provides the terminal.
+    let (cli, mut script) = (stage.fleet.cli(), tokio::process::Command::new("script"));
+    let typed = format!("\"$PROGRAM\" {}", sign(&stage, &format!("r{}", push.rollout), "ann"));
+    script.args(["-q", "-e", "-c", &typed, "/dev/null"]).env_clear().env("PATH", env::var("PATH")?);
+    script.envs(cli.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    script.env("PROGRAM", cli.get_program()).env("DISPLAY", ":0");
+    script.env("SSH_ASKPASS", stage.dir().join("not-installed"));
+    let mut child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
+    let (mut keys, mut output) = child.stdin.take().zip(child.stdout.take()).context("its pipes")?;
+    let mut screen = Vec::new();
+    for (prompt, reply) in [("type yes", "yes\n"), ("Enter passphrase", "open sesame\n")] {
+        while !String::from_utf8_lossy(&screen).contains(prompt) {
+            let read = timeout(PATIENCE, output.read_buf(&mut screen)).await??;
+            ensure!(0 < read, "no {prompt:?} in {}", String::from_utf8_lossy(&screen));
+        }
+        keys.write_all(reply.as_bytes()).await?;
+    }
+    ensure!(timeout(PATIENCE, child.wait()).await??.success());
+    waits(&mut stage, "1 of 2 people signed (ann)").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_crash_of_ssh_keygen_is_reported_as_such() -> Result<()> {
+    let Some(mut stage) = stage()? else { return Ok(()) };
+    // Like OpenSSH 8.7, it crashes where it would find the signer.
+    let (bin, path) = (stage.dir().join("bin"), env::var("PATH")?);
+    let script = format!(
+        "#!/bin/sh\nPATH='{path}' ssh-keygen \"$@\" || exit\n[ \"$2\" != find-principals ] || {{ ulimit -c 0; kill -SEGV $$; }}\n"
+    );
+    fs::create_dir(&bin)?;
+    fs::write(bin.join("ssh-keygen"), script)?;
+    fs::set_permissions(bin.join("ssh-keygen"), fs::Permissions::from_mode(0o755))?;
+    let mut daemon = require(&stage, 0)?;
+    daemon.environment.push(("PATH".into(), format!("{}:{path}", bin.display())));
+    let reason = "it was killed by signal 11; install OpenSSH 8.8 or later";
+    let said = daemon.checks().await?.said;
+    assert!(said.contains(reason), "{said}");
+
+    stage.fleet.agents[0].environment.extend(daemon.environment);
+    stage.fleet.start_all()?;
+    stage.fleet.formed().await?;
+    let push = stage.push(&stage.release(&Recipe::good("release-1"))?, policy()).await?;
+    waits(&mut stage, "0 of 2 people signed").await?;
+    let (code, said) = typed(&stage, &[0], &sign(&stage, &format!("r{} --yes", push.rollout), "ann")).await?;
+    assert!(code == 5 && said.contains(reason), "{said}");
+    Ok(())
 }

@@ -1,6 +1,8 @@
 //! `sign`: shows what is signed, and has `ssh-keygen` sign it. Private keys, passphrases and hardware keys are OpenSSH's business.
 
 use std::{
+    env,
+    fs::File,
     io::{self, Write as _},
     path::Path,
     process::{Command, Stdio},
@@ -17,6 +19,9 @@ use model::{
 
 use super::{Context, confirm, naming, only, operator};
 use crate::{args::Sign, failure::Failure, render::Done};
+
+/// Tells OpenSSH whether to ask for a passphrase or PIN in a window.
+const ASKPASS_VARIABLE: &str = "SSH_ASKPASS_REQUIRE";
 
 pub(super) async fn sign(context: &mut Context, args: Sign) -> Result<u8, Failure> {
     let service = context.service(args.service).await?;
@@ -119,6 +124,10 @@ fn show(statement: &Statement, now: &ServiceStatus, rollouts: &[Rollout]) {
 fn keygen(key: &Path, statement: &Statement) -> io::Result<String> {
     let mut command = Command::new("ssh-keygen");
     command.args(["-q", "-Y", "sign", "-n", NAMESPACE, "-f"]).arg(key);
+    // Its standard input is a pipe, so on a desktop it would run `ssh-askpass`, which may not be installed.
+    if env::var_os(ASKPASS_VARIABLE).is_none() && File::open("/dev/tty").is_ok() {
+        command.env(ASKPASS_VARIABLE, "never");
+    }
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
     let written = child.stdin.take().map(|mut stdin| stdin.write_all(statement.to_string().as_bytes()));
     let output = child.wait_with_output()?;

@@ -1,7 +1,9 @@
 //! The warnings of `deployinatord check` for a service that requires signatures.
 
 use std::{
+    env, fs,
     io::{self, Write as _},
+    os::unix::process::ExitStatusExt as _,
     process::{Command, Stdio},
 };
 
@@ -12,10 +14,22 @@ use ports::fault::Chain;
 
 use super::{
     guard::{Admitted, FILE},
-    keygen::{PROGRAM, read_signers},
+    keygen::{Crashed, PROGRAM, TempFile, read_signers},
     signers,
 };
 use crate::state_file;
+
+/// A list with one signer, and a signature by its key. ECDSA also works in FIPS mode.
+const SAMPLE_SIGNERS: &str = "sample ecdsa-sha2-nistp256 AAAAE2VjZHNhLXNoYTItbmlzdHAyNTYAAAAIbmlzdHAyNTYAAABBBCZVC6LI76Td6m+FeUsMZb/Sb06zfhoA+QauWNLpdJbFR8jthTayEzG7gpVgy85PU1a6AmtUxAYLbH9bgv+nMBk=\n";
+const SAMPLE_SIGNATURE: &str = "\
+-----BEGIN SSH SIGNATURE-----
+U1NIU0lHAAAAAQAAAGgAAAATZWNkc2Etc2hhMi1uaXN0cDI1NgAAAAhuaXN0cDI1NgAAAE
+EEJlULosjvpN3qb4V5Swxlv9JvTrN+GgD5Bq5Y0ul0lsVHyO2FNrITMbuClWDLzk9TVroC
+a1TEBgtsf1uC/6cwGQAAAAVjaGVjawAAAAAAAAAGc2hhNTEyAAAAZAAAABNlY2RzYS1zaG
+EyLW5pc3RwMjU2AAAASQAAACEAxTMK3BHF7JFUOe+7mk+JIC8cRsQOQs7ql/TejARM3gMA
+AAAge7nWZM/DQSRh1YFDVALrXx3GDK8TD/HI4nNmxATkh+E=
+-----END SSH SIGNATURE-----
+";
 
 pub(crate) fn warnings(settings: &Settings, service: &ServiceName) -> Vec<String> {
     let Some(rule) = settings.services.get(service).and_then(|configured| configured.signatures.as_ref())
@@ -28,8 +42,22 @@ pub(crate) fn warnings(settings: &Settings, service: &ServiceName) -> Vec<String
         }),
         Err(fault) => vec![format!("cannot check signatures: {}", Chain(&fault))],
     };
+    found.extend(crash_warning());
     found.extend(running_release_warning(settings, service));
     found
+}
+
+/// Tries `ssh-keygen` on a sample. Its version would not tell: some builds of 8.7 carry the fix.
+fn crash_warning() -> Option<String> {
+    let [signers, signature] = [SAMPLE_SIGNERS, SAMPLE_SIGNATURE].map(|text| {
+        let file = TempFile(env::temp_dir().join(format!("deployinator-{}", uuid::Uuid::new_v4().simple())));
+        fs::write(&file.0, text).is_ok().then_some(file)
+    });
+    let (signers, signature) = (signers?, signature?);
+    let mut command = Command::new(PROGRAM);
+    command.args(["-Y", "find-principals", "-f"]).arg(&signers.0).arg("-s").arg(&signature.0);
+    let signal = command.output().ok()?.status.signal()?;
+    Some(format!("cannot check signatures: run {PROGRAM}: {}", Crashed(signal)))
 }
 
 fn running_release_warning(settings: &Settings, service: &ServiceName) -> Option<String> {

@@ -22,7 +22,7 @@ use tokio::sync::{Mutex, watch};
 use tracing::{info, warn};
 
 use super::{
-    keygen::{self, Signer},
+    keygen::{self, Crashed, Signer},
     signers,
 };
 use crate::state_file::{self, FileError};
@@ -138,14 +138,18 @@ impl Guard {
         let (cluster, service) = (self.cluster.clone(), self.service.clone());
         let statement = Statement { cluster, service, release: release.clone(), content: content.to_owned() };
         let (mut valid, mut reasons) = (Vec::<Signer>::new(), BTreeSet::new());
+        let mut crash = None;
         for signature in self.signatures(release).iter().take(SIGNATURES_KEPT) {
             if signature.content != content {
                 reasons.insert(format!("it is for other content than {content}"));
                 continue;
             }
-            match keygen::verify(&self.rule.signers, &self.dir, &statement, &signature.armored).await? {
-                Ok(signer) => valid.push(signer),
-                Err(why) => drop(reasons.insert(why.to_owned())),
+            match keygen::verify(&self.rule.signers, &self.dir, &statement, &signature.armored).await {
+                Ok(Ok(signer)) => valid.push(signer),
+                Ok(Err(why)) => drop(reasons.insert(why.to_owned())),
+                // One malformed signature must not block a release that has enough valid ones.
+                Err(fault) if fault.source.is::<Crashed>() => crash = Some(fault),
+                Err(fault) => return Err(fault),
             }
         }
         let mut people = Vec::new();
@@ -164,6 +168,9 @@ impl Guard {
         }
         if self.rule.people <= people.len() {
             return Ok(people);
+        }
+        if let Some(fault) = crash {
+            return Err(fault);
         }
         let who = if people.is_empty() { String::new() } else { format!(" ({})", people.join(", ")) };
         let reasons: String =

@@ -2,7 +2,7 @@
 
 use std::{
     fs, io,
-    os::unix::fs::PermissionsExt as _,
+    os::unix::{fs::PermissionsExt as _, process::ExitStatusExt as _},
     path::{Path, PathBuf},
     process::Stdio,
     time::Duration,
@@ -17,6 +17,11 @@ use super::signers::{self, Aliases};
 pub(super) const PROGRAM: &str = "ssh-keygen";
 /// Timeout for one run of `ssh-keygen`.
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The cause of a fault if a signal ended `ssh-keygen`. That of OpenSSH 8.7 crashes on valid signatures.
+#[derive(Debug, thiserror::Error)]
+#[error("it was killed by signal {0}; install OpenSSH 8.8 or later")]
+pub(super) struct Crashed(pub(super) i32);
 
 /// The author of a valid signature.
 pub struct Signer {
@@ -88,14 +93,16 @@ async fn run(mut command: Command, input: &str) -> Result<Option<String>, Fault>
         child.wait_with_output().await
     };
     let output = timeout(TIMEOUT, ran).await.unwrap_or_else(|late| Err(late.into()));
-    let output = output.map_err(|error| {
-        Fault::new(FaultKind::Permanent, format!("run {PROGRAM} to check a signature"), error)
-    })?;
+    let attempted = format!("run {PROGRAM} to check a signature");
+    let output = output.map_err(|error| Fault::new(FaultKind::Permanent, &attempted, error))?;
+    if let Some(signal) = output.status.signal() {
+        return Err(Fault::new(FaultKind::Permanent, attempted, Crashed(signal)));
+    }
     Ok(output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned()))
 }
 
 /// A temporary file that is removed even if the check is cancelled.
-struct TempFile(PathBuf);
+pub(super) struct TempFile(pub(super) PathBuf);
 
 impl Drop for TempFile {
     fn drop(&mut self) {
