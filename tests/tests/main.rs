@@ -33,6 +33,7 @@ mod pushes;
 mod quorum;
 mod reboots;
 mod recover;
+mod redirects;
 mod refusals;
 mod relay;
 mod released;

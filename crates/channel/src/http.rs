@@ -7,14 +7,18 @@ use ports::{
     Channel, Fault, FaultKind,
     channel::{Content, Headers, LIMIT_BYTES, Poll, Web},
 };
-use web::{Client, Limits, Request};
+use web::{Client, Limits, Request, Url};
+
+use crate::redirects::{Redirects, is_plaintext};
 
 /// The time to the last byte of a pointer, or to the first byte of an archive.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same, with time for the handshake.
 const HTTPS_TIMEOUT: Duration = Duration::from_secs(6);
+const MAX_REDIRECTS: u8 = 5;
 
-/// A channel or an archive at an `http://` or `https://` address. Redirects are not followed.
+/// A channel or an archive at an `http://` or `https://` address. Each request starts at that address, because the
+/// target of a redirect may expire.
 #[derive(Debug, Clone)]
 pub struct Http {
     pub(crate) client: Client,
@@ -38,13 +42,21 @@ impl Http {
 
     fn new(scheme: &str, Web { authority, path }: &Web, timeout: Duration) -> Self {
         let url = format!("{scheme}://{authority}{path}");
-        Self { client: Client::new(), timeout, url, headers: Headers::default() }
+        let client = Client::new().follow_redirects(MAX_REDIRECTS);
+        Self { client, timeout, url, headers: Headers::default() }.with_redirects(Redirects::default())
     }
 
     /// Sends these headers with each request.
     #[must_use]
     pub fn with_headers(self, headers: Headers) -> Self {
         Self { headers, ..self }
+    }
+
+    /// Restricts redirects. An address that is itself plaintext may always redirect to plaintext.
+    #[must_use]
+    pub fn with_redirects(self, mut redirects: Redirects) -> Self {
+        redirects.allows_plaintext |= Url::parse(&self.url).is_ok_and(|url| is_plaintext(&url));
+        Self { client: self.client.redirect_policy(redirects), ..self }
     }
 
     pub(crate) fn request(&self) -> Request {
@@ -61,7 +73,9 @@ impl Http {
 
     pub(crate) fn request_fault(&self, error: web::Error) -> Fault {
         match error {
-            web::Error::Invalid(_) => self.fault(FaultKind::Permanent, error),
+            web::Error::Invalid(_) | web::Error::Redirect(_) | web::Error::RedirectPolicy { .. } => {
+                self.fault(FaultKind::Permanent, error)
+            }
             _ => self.fault(FaultKind::Transient, error),
         }
     }
@@ -75,7 +89,7 @@ impl Channel for Http {
         let mut response =
             self.client.send(request, limits).await.map_err(|error| self.request_fault(error))?;
         let status = response.status().as_u16();
-        let (kind, advice) = match status {
+        let kind = match status {
             200 => {
                 let bytes =
                     response.prefix(LIMIT_BYTES + 1).await.map_err(|error| self.request_fault(error))?;
@@ -83,12 +97,11 @@ impl Channel for Http {
             }
             304 => return Ok(Poll::NotModified),
             404 | 410 => return Ok(Poll::NotFound),
-            429 => (FaultKind::Throttled, ""),
-            300..400 => (FaultKind::Permanent, ": redirects are not followed; use the final URL"),
-            400..500 => (FaultKind::Permanent, ""),
-            _ => (FaultKind::Transient, ""),
+            429 => FaultKind::Throttled,
+            300..500 => FaultKind::Permanent,
+            _ => FaultKind::Transient,
         };
-        Err(self.fault(kind, format!("it answered {status}{advice}")))
+        Err(self.fault(kind, format!("it answered {status}")))
     }
 }
 
@@ -151,7 +164,7 @@ mod tests {
     #[tokio::test]
     async fn what_goes_wrong_is_told_and_classified() {
         let (channel, _served) = serve(vec![
-            answer("301 Moved Permanently", "location: /x\r\n", ""),
+            answer("301 Moved Permanently", "", ""),
             answer("403 Forbidden", "", "no"),
             answer("429 Too Many Requests", "", ""),
             answer("503 Unavailable", "", ""),
@@ -159,7 +172,7 @@ mod tests {
         ])
         .await;
         for (kind, words) in [
-            (FaultKind::Permanent, "it answered 301: redirects are not followed"),
+            (FaultKind::Permanent, "redirect refused: its location"),
             (FaultKind::Permanent, "it answered 403"),
             (FaultKind::Throttled, "it answered 429"),
             (FaultKind::Transient, "it answered 503"),
@@ -169,6 +182,19 @@ mod tests {
             assert_eq!(fault.kind, kind, "{}", Chain(&fault));
             assert!(Chain(&fault).to_string().contains(words), "{}", Chain(&fault));
         }
+    }
+
+    #[tokio::test]
+    async fn each_poll_follows_up_to_five_redirects() {
+        let moved = answer("302 Found", "location: /next\r\n", "");
+        let answers = [vec![moved.clone(); 5], vec![answer("200 OK", "", "/a")], vec![moved; 6]];
+        let (channel, served) = serve(answers.concat()).await;
+        let content = Content { bytes: b"/a".to_vec(), tag: None };
+        assert_eq!(channel.poll(None).await.unwrap(), Poll::Content(content));
+        let fault = channel.poll(None).await.unwrap_err();
+        assert_eq!(fault.kind, FaultKind::Permanent);
+        assert!(Chain(&fault).to_string().contains("too many redirects"), "{}", Chain(&fault));
+        assert!(served.await.unwrap()[6].starts_with("GET /web?a=b "));
     }
 
     #[tokio::test]

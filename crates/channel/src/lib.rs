@@ -11,8 +11,10 @@ mod archive;
 mod file;
 mod http;
 mod pointer;
+mod redirects;
 
 pub use archive::Arriving;
 pub use file::File;
 pub use http::Http;
 pub use pointer::{Pointer, Unfit, mark};
+pub use redirects::Redirects;

@@ -92,7 +92,8 @@ impl Head {
                 (FaultKind::Transient, "it answered 206 without a valid Content-Range header".to_owned())
             }
             300..400 => {
-                let message = format!("it answered {status}: push the address that it redirects to");
+                let message =
+                    format!("it answered {status}, a redirect that cannot be followed: correct the address");
                 (FaultKind::Permanent, message)
             }
             401 | 403 => {
@@ -144,7 +145,7 @@ mod tests {
     #[test]
     fn an_answer_without_an_archive_says_what_to_do() {
         for (status, kind, message) in [
-            (302, FaultKind::Permanent, "push the address that it redirects to"),
+            (302, FaultKind::Permanent, "cannot be followed: correct the address"),
             (403, FaultKind::Permanent, "give the hosts read access"),
             (404, FaultKind::Permanent, "upload the archive"),
             (412, FaultKind::Permanent, "replaced"),

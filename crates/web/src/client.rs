@@ -9,7 +9,7 @@ use crate::{
     Error, Limits, Request, Response,
     limits::Deadline,
     network::System,
-    redirect,
+    redirect::{self, RedirectPolicy},
     request::Parts,
     route,
     transport::{self, Exchange, Transport},
@@ -22,6 +22,7 @@ pub struct Client {
     pub(crate) transport: Transport,
     pub(crate) proxies: Option<Arc<Matcher>>,
     max_redirects: u8,
+    redirect_policy: Option<Arc<dyn RedirectPolicy>>,
 }
 
 impl Default for Client {
@@ -37,6 +38,7 @@ impl Client {
             transport: Transport { network: Arc::new(System), tls: Arc::default(), reset_on_close: false },
             proxies: route::proxies_from_env().map(Arc::new),
             max_redirects: 0,
+            redirect_policy: None,
         }
     }
 
@@ -48,11 +50,17 @@ impl Client {
     /// Follows up to `max` redirects per request.
     ///
     /// A redirect fails if it leads from https to http, leads to a link-local address, or would send the request's body
-    /// to another origin. From the first change of origin on, none of the request's headers are sent, not even `Range`.
+    /// to another origin. From the first change of origin on, only the headers `Range` and `If-Range` are sent.
+    /// `If-None-Match` is sent to the first URL only.
     ///
     /// A proxy resolves names again by itself, so it must protect its own metadata service.
     pub fn follow_redirects(self, max: u8) -> Self {
         Self { max_redirects: max, ..self }
+    }
+
+    /// Applies these rules to each redirect.
+    pub fn redirect_policy(self, policy: impl RedirectPolicy + 'static) -> Self {
+        Self { redirect_policy: Some(Arc::new(policy)), ..self }
     }
 
     /// Closes connections with a TCP reset, so that frequent requests do not fill the port range with `TIME_WAIT`.
@@ -87,7 +95,7 @@ impl Client {
                 return Ok(exchange);
             }
             let location = exchange.response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
-            request = redirect::follow(request, status, location)?;
+            request = redirect::follow(request, status, location, self.redirect_policy.as_deref())?;
         }
         Err(Error::Redirect("there are too many redirects"))
     }

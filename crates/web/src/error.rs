@@ -50,8 +50,16 @@ pub enum Error {
     #[error("the response is larger than {0} bytes")]
     TooLarge(u64),
     /// A redirect was not followed, for this reason.
-    #[error("redirect refused: {0}; use the final URL instead")]
+    #[error("redirect refused: {0}; correct the redirect, or use another URL")]
     Redirect(&'static str),
+    /// The caller's [`RedirectPolicy`](crate::RedirectPolicy) refused a redirect.
+    #[error("redirect to {origin} refused: {reason}")]
+    RedirectPolicy {
+        /// The scheme, host and port of the target.
+        origin: String,
+        /// The policy's reason.
+        reason: String,
+    },
 }
 
 /// The innermost error. The outer ones of hyper only name the layer that failed.

@@ -26,5 +26,6 @@ mod url;
 pub use http::{Method, StatusCode};
 
 pub use crate::{
-    client::Client, error::Error, limits::Limits, request::Request, response::Response, url::Url,
+    client::Client, error::Error, limits::Limits, redirect::RedirectPolicy, request::Request,
+    response::Response, url::Url,
 };

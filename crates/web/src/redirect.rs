@@ -1,19 +1,44 @@
 //! The request that follows a redirect. The check for link-local addresses needs a name lookup, and is in `route`.
 
-use bytes::Bytes;
-use http::{Method, StatusCode, header};
+use std::{fmt::Debug, mem};
 
-use crate::{Error, request::Parts};
+use bytes::Bytes;
+use http::{HeaderName, Method, StatusCode, header};
+
+use crate::{Error, Url, request::Parts};
+
+/// Headers that hold no credential, and that a resumed download needs at its final URL.
+const ALWAYS_SENT: [HeaderName; 2] = [header::RANGE, header::IF_RANGE];
+
+/// A caller's rules for redirects, in addition to the client's own.
+pub trait RedirectPolicy: Debug + Send + Sync {
+    /// Checks the target of a redirect, before its name is resolved.
+    ///
+    /// # Errors
+    /// The reason for refusing it, and the fix.
+    fn check(&self, target: &Url) -> Result<(), String>;
+
+    /// Whether the request's headers may be sent to a target of the same origin.
+    fn keeps_headers(&self, target: &Url) -> bool;
+}
 
 pub(crate) fn is_redirect(status: StatusCode) -> bool {
     matches!(status.as_u16(), 301 | 302 | 303 | 307 | 308)
 }
 
-pub(crate) fn follow(mut request: Parts, status: StatusCode, location: Option<&str>) -> Result<Parts, Error> {
+pub(crate) fn follow(
+    mut request: Parts,
+    status: StatusCode,
+    location: Option<&str>,
+    policy: Option<&dyn RedirectPolicy>,
+) -> Result<Parts, Error> {
     let url = location.and_then(|location| request.url.join(location).ok());
     let url = url.ok_or(Error::Redirect("its location is not an http or https URL without a user"))?;
     if request.url.is_https() && !url.is_https() {
         return Err(Error::Redirect("it leads from https to http"));
+    }
+    if let Some(Err(reason)) = policy.map(|policy| policy.check(&url)) {
+        return Err(Error::RedirectPolicy { origin: url.origin(), reason });
     }
     let becomes_get = match status.as_u16() {
         301 | 302 => request.method == Method::POST,
@@ -26,12 +51,18 @@ pub(crate) fn follow(mut request: Parts, status: StatusCode, location: Option<&s
             request.headers.remove(name);
         }
     }
-    // Any header, and the body, may hold a credential.
-    if !url.is_same_origin(&request.url) {
-        if !request.body.is_empty() {
-            return Err(Error::Redirect("it would send the request's body to another origin"));
-        }
-        request.headers.clear();
+    // Two resources can have the same tag, and a false 304 would hide a change of target.
+    request.headers.remove(header::IF_NONE_MATCH);
+    // Other headers, and the body, may hold a credential.
+    let is_same_origin = url.is_same_origin(&request.url);
+    if !is_same_origin && !request.body.is_empty() {
+        return Err(Error::Redirect("it would send the request's body to another origin"));
+    }
+    if !is_same_origin || policy.is_some_and(|policy| !policy.keeps_headers(&url)) {
+        let mut all = mem::take(&mut request.headers);
+        request
+            .headers
+            .extend(ALWAYS_SENT.into_iter().filter_map(|name| Some((name.clone(), all.remove(name)?))));
     }
     Ok(Parts { url, ..request })
 }

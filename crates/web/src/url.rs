@@ -60,6 +60,18 @@ impl Url {
         (self.is_https, &self.host, self.port) == (other.is_https, &other.host, other.port)
     }
 
+    /// Whether the host is a loopback address or `localhost`.
+    #[must_use]
+    pub fn is_loopback(&self) -> bool {
+        self.host == "localhost" || self.ip().is_some_and(|ip| ip.is_loopback())
+    }
+
+    /// The normalised URL without its query, for comparisons. Its path may hold a token.
+    #[must_use]
+    pub fn without_query(&self) -> String {
+        self.origin() + split_query(&self.target).0
+    }
+
     /// The host without brackets.
     pub(crate) fn host(&self) -> &str {
         self.host.trim_matches(['[', ']'])

@@ -5,7 +5,7 @@ use ports::{
     channel::{Address, Poll},
 };
 
-use super::{AdapterError, Adapters, headers_for};
+use super::{AdapterError, Adapters, web};
 use crate::configuration::Configuration;
 
 pub(super) const S3_KEY: &str = "channel.url = \"s3://…\"";
@@ -39,7 +39,7 @@ struct WebChannel {
 #[ports::async_trait]
 impl Channel for WebChannel {
     async fn poll(&self, known: Option<&str>) -> Result<Poll, Fault> {
-        let headers = headers_for(&self.configuration.settings().headers, &self.address.to_string())?;
-        self.http.clone().with_headers(headers).poll(known).await
+        let settings = self.configuration.settings();
+        web::configure(self.http.clone(), &self.address.to_string(), &settings, Vec::new())?.poll(known).await
     }
 }

@@ -9,10 +9,14 @@ use ports::{
 };
 use tonic::codegen::http::{HeaderName, HeaderValue};
 
+/// The entry of `store.headers` that applies to this address.
+pub(super) fn entry_for<'a>(files: &'a [HeaderFile], address: &str) -> Option<&'a HeaderFile> {
+    files.iter().filter(|entry| is_below(address, &entry.url)).max_by_key(|entry| entry.url.len())
+}
+
 /// The headers for a request to this address. The file is read each time, so that a token can be rotated.
 pub(crate) fn headers_for(files: &[HeaderFile], address: &str) -> Result<Headers, Fault> {
-    let matching = files.iter().filter(|entry| is_below(address, &entry.url));
-    let Some(HeaderFile { file, .. }) = matching.max_by_key(|entry| entry.url.len()) else {
+    let Some(HeaderFile { file, .. }) = entry_for(files, address) else {
         return Ok(Headers::default());
     };
     let text = fs::read(file).map_err(|error| error.to_string());

@@ -2,25 +2,25 @@
 
 use std::sync::Arc;
 
-use config::{HeaderFile, Settings};
 use ports::{
     Fault, FaultKind, Origin,
-    channel::Address,
+    channel::{Address, is_below},
     origin::{Opened, Resume},
 };
 
-use super::{Adapters, headers_for};
+use super::{Adapters, web};
+use crate::configuration::Configuration;
 
 impl Adapters {
     /// Downloads archives from any kind of address.
-    pub(crate) fn origin(&self, settings: &Settings) -> Arc<dyn Origin> {
-        Arc::new(Origins { adapters: self.clone(), headers: settings.headers.clone() })
+    pub(crate) fn origin(&self, configuration: &Configuration) -> Arc<dyn Origin> {
+        Arc::new(Origins { adapters: self.clone(), configuration: configuration.clone() })
     }
 }
 
 struct Origins {
     adapters: Adapters,
-    headers: Vec<HeaderFile>,
+    configuration: Configuration,
 }
 
 impl Origins {
@@ -30,8 +30,14 @@ impl Origins {
         address: &Address,
         resume: Option<&Resume>,
     ) -> Result<Opened, Fault> {
-        let headers = headers_for(&self.headers, &address.to_string())?;
-        http.with_headers(headers).open(resume).await.map(Opened::boxed)
+        let (settings, address) = (self.configuration.settings(), address.to_string());
+        // Services share downloads, so the redirects must suit every service whose `sources` allow this address.
+        let sources = settings
+            .services
+            .iter()
+            .filter(|(_, service)| service.sources.iter().any(|prefix| is_below(&address, prefix)))
+            .map(|(name, service)| (name.clone(), service.sources.clone()));
+        web::configure(http, &address, &settings, sources.collect())?.open(resume).await.map(Opened::boxed)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Redirects.
 
 use super::support::{Fixture, LIMITS, fetch, get, ok, redirect};
-use crate::{Error, Method, Request};
+use crate::{Error, Method, RedirectPolicy, Request, Url};
 
 #[tokio::test]
 async fn redirects_are_not_followed_by_default() {
@@ -46,6 +46,49 @@ async fn headers_stay_with_their_origin() {
     assert_eq!(fetch(&fixture.client().follow_redirects(3), request).await.unwrap(), "end");
     assert_eq!(first.requests()[1].matches("SECRET").count(), 2);
     assert!(!other.requests().concat().contains("SECRET"), "{:?}", other.requests());
+}
+
+#[tokio::test]
+async fn a_range_follows_every_redirect_and_a_known_tag_follows_none() {
+    let fixture = Fixture::new();
+    let other = fixture.serve(None, &[ok("")]).await;
+    let first = fixture
+        .serve(None, &[redirect(302, "/b"), redirect(302, &other.url("http://other.test", "/"))])
+        .await;
+    let request = Request::get(&first.url("http://files.test", "/a")).headers([
+        ("range", "bytes=2-"),
+        ("if-range", "1"),
+        ("if-none-match", "1"),
+    ]);
+    fetch(&fixture.client().follow_redirects(2), request).await.unwrap();
+    for sent in [&first.requests()[1], &other.requests()[0]] {
+        assert!(sent.contains("range: bytes=2-\r\n") && sent.contains("if-range: 1\r\n"), "{sent}");
+        assert!(!sent.contains("if-none-match"), "{sent}");
+    }
+}
+
+#[tokio::test]
+async fn a_policy_can_withhold_headers_and_refuse_a_target_before_its_lookup() {
+    #[derive(Debug)]
+    struct Policy;
+    impl RedirectPolicy for Policy {
+        fn check(&self, target: &Url) -> Result<(), String> {
+            if target.host() == "other.test" { Err("no".into()) } else { Ok(()) }
+        }
+        fn keeps_headers(&self, target: &Url) -> bool {
+            target.target() == "/in"
+        }
+    }
+    let fixture = Fixture::new();
+    let targets = ["/in", "/out", "/in", "http://other.test/?SECRET"];
+    let server = fixture.serve(None, &targets.map(|target| redirect(302, target))).await;
+    let request = Request::get(&server.url("http://127.0.0.1", "/")).header("x-token", "SECRET");
+    let error =
+        fetch(&fixture.client().follow_redirects(5).redirect_policy(Policy), request).await.unwrap_err();
+    assert_eq!(error.to_string(), "redirect to http://other.test refused: no");
+    let has_token: Vec<_> = server.requests().iter().map(|sent| sent.contains("SECRET")).collect();
+    assert_eq!(has_token, [true, true, false, false]);
+    assert!(fixture.network.lookups.lock().unwrap().is_empty());
 }
 
 #[tokio::test]

@@ -1,0 +1,72 @@
+//! Archives behind redirects, as on GitHub Releases.
+
+use std::sync::{Arc, Mutex};
+
+use anyhow::{Context, Result, ensure};
+use tests::{Files, OneDaemon, Stage, packed, policy, typed};
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
+    net::TcpListener,
+};
+
+/// Redirects `/private/NAME` to `/public/NAME`, and that to the file in `files`. Returns its URL and its requests.
+async fn redirector(files: &Files) -> Result<(String, Arc<Mutex<Vec<String>>>)> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let (url, requests) = (format!("http://{}", listener.local_addr()?), Arc::new(Mutex::new(Vec::new())));
+    let (target, seen) = (files.url(), requests.clone());
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let (mut stream, mut request) = (BufReader::new(stream), String::new());
+            while stream.read_line(&mut request).await.is_ok_and(|read| "\r\n".len() < read) {}
+            let path = request.split(' ').nth(1).unwrap_or_default();
+            let location = match path.strip_prefix("/private/") {
+                Some(name) => format!("/public/{name}"),
+                None => format!("{target}{}?sig=SECRET", path.replace("/public/", "/releases/")),
+            };
+            seen.lock().unwrap().push(request);
+            let answer = format!("HTTP/1.1 302 Found\r\nlocation: {location}\r\ncontent-length: 0\r\n\r\n");
+            let _ = stream.write_all(answer.as_bytes()).await;
+        }
+    });
+    Ok((url, requests))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_download_follows_redirects_within_sources_and_resumes_through_them() -> Result<()> {
+    let files = Files::start().await?;
+    let (url, requests) = redirector(&files).await?;
+    let mut stage = Stage::headless(1, "")?;
+    let headers = stage.dir().join("headers");
+    std::fs::write(&headers, "private-token: TOKEN\n")?;
+    let daemon = OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config);
+    daemon.replace(
+        "[store]",
+        &format!("[store]\nheaders = [{{ url = '{url}/private/', file = {headers:?} }}]"),
+    )?;
+    daemon.replace("[service.web]", &format!("[service.web]\nsources = ['{url}/']"))?;
+    stage.fleet.start_all()?;
+    stage.fleet.formed().await?;
+    let (_, archive) = packed(&stage, "release-1").await?;
+    let address =
+        files.put(&archive)?.replace(&format!("{}/releases", files.url()), &format!("{url}/private"));
+
+    let (code, said) = typed(&stage, &[0], &format!("push {address} --service web")).await?;
+    ensure!(code == 5 && said.contains("outside service.web.sources"), "{code}: {said}");
+    ensure!(files.answered() == 0 && !said.contains("SECRET"), "{said}");
+
+    daemon.replace("sources = [", &format!("sources = ['{}/releases', ", files.url()))?;
+    stage.fleet.stop(0).await?;
+    stage.fleet.start(0)?;
+    stage.fleet.formed().await?;
+    files.break_off(2);
+    let push = stage.push(&address, policy()).await?;
+    assert_eq!(push.release.as_ref().context("a release")?.source, address);
+    assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
+    assert_eq!((files.answered(), files.rests()), (3, 2));
+    let requests = requests.lock().unwrap();
+    assert_eq!(requests.len(), 8, "each of four fetches starts at the pushed address: {requests:?}");
+    for request in requests.iter() {
+        assert_eq!(request.contains("TOKEN"), request.starts_with("GET /private/"), "{request}");
+    }
+    Ok(())
+}
