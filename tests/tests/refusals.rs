@@ -43,6 +43,36 @@ async fn a_wrong_configuration_is_refused_with_every_problem_at_once() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_build_without_aws_refuses_the_same_settings_in_check_and_run() -> Result<()> {
+    let (stage, daemon) = fresh(1)?;
+    let plain = fs::read_to_string(&daemon.config)?;
+    let arn = "arn:aws:elasticloadbalancing:eu-west-1:123456789012:targetgroup/api/1";
+    let services = format!(
+        "{plain}\n[service.api]\nport = 9\nchannel.url = 's3://releases/api'\nsecrets.A = 'ssm:/a'\n\
+         balancer = {{ kind = 'aws', target_groups = [{{ arn = '{arn}' }}] }}\n"
+    );
+    let ec2 = "cluster.name = 'c'\nstore.kind = 'directory'\nservice.web.port = 80\ntransport.tls = 'aws'\n\
+               inventory = { kind = 'ec2', tags = { a = 'b' } }";
+    // A missing certificate, as in a build sandbox, must not hide the refusal.
+    fs::remove_dir_all(stage.dir().join("h1.tls"))?;
+    for (text, keys) in [
+        (services.as_str(), &["balancer.kind = \"aws\"", "channel.url", "service.NAME.secrets"][..]),
+        (ec2, &["inventory.kind = \"ec2\""]),
+    ] {
+        fs::write(&daemon.config, text)?;
+        let refuses = |ended: tests::Ended| {
+            assert_eq!(ended.code, 64, "{ended:#?}");
+            says(&ended.said, keys);
+            let refusals = ended.said.lines().filter(|line| line.starts_with("deployinatord: "));
+            assert_eq!(refusals.count(), keys.len(), "{ended:#?}");
+        };
+        refuses(daemon.checks().await?);
+        refuses(daemon.ends().await?);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn plaintext_beyond_loopback_is_refused_unless_it_is_allowed() -> Result<()> {
     let (_stage, daemon) = fresh(1)?;
     let text = fs::read_to_string(&daemon.config)?;

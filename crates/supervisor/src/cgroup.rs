@@ -22,6 +22,9 @@ pub(crate) use group::{Group, Visit};
 const ADVICE: &str = "run it with the systemd units of packaging/systemd";
 /// By this name below it a cgroup is known to be the agent's to divide, where systemd does not say so.
 const SUBGROUP: &str = "agent";
+/// The cgroup of the unit that holds the services. The units of packaging/systemd use the same path.
+const SERVICES_UNIT: &str = "system.slice/deployinator-services.service";
+const MOUNTS: &str = "/proc/self/mountinfo";
 
 /// What a cgroup can limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -87,17 +90,37 @@ fn trouble(attempted: &'static str, path: &Path) -> impl FnOnce(io::Error) -> No
     move |error| NoCgroups::Io { attempted, path, problem: error.to_string() }
 }
 
+fn read(path: &str) -> Result<String, NoCgroups> {
+    fs::read_to_string(path).map_err(trouble("read", Path::new(path)))
+}
+
 impl Delegation {
     /// Finds what this process may divide. Looks, and changes nothing.
     ///
     /// # Errors
     /// There is nothing, or it cannot be used.
     pub fn find() -> Result<Self, NoCgroups> {
-        let read = |path: &'static str| fs::read_to_string(path).map_err(trouble("read", Path::new(path)));
-        let (mounts, own) = (read("/proc/self/mountinfo")?, read("/proc/self/cgroup")?);
+        let (mounts, own) = (read(MOUNTS)?, read("/proc/self/cgroup")?);
         let mount = mount(&mounts).ok_or(NoCgroups::Missing)?;
         let path = own.lines().find_map(|line| line.strip_prefix("0::")).ok_or(NoCgroups::Missing)?;
         Self::at(&mount, Path::new(path))
+    }
+
+    /// Finds the cgroup that the agent would use, from another process: that of `deployinator-services.service` if it
+    /// exists, and otherwise the one that this process may divide. Changes nothing.
+    ///
+    /// # Errors
+    /// As [`Self::find`].
+    pub fn find_for_agent() -> Result<Self, NoCgroups> {
+        let of_unit = mount(&read(MOUNTS)?).and_then(|mount| Self::of_services_unit(&mount));
+        of_unit.map_or_else(Self::find, Ok)
+    }
+
+    /// Does not check write access: the caller may have fewer rights than the agent.
+    fn of_services_unit(mount: &Path) -> Option<Self> {
+        let base = mount.join(SERVICES_UNIT);
+        let controllers = controllers(&base).ok().filter(|found| !found.is_empty())?;
+        base.join(SUBGROUP).is_dir().then_some(Self { base, controllers })
     }
 
     fn at(mount: &Path, own: &Path) -> Result<Self, NoCgroups> {

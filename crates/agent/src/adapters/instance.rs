@@ -42,6 +42,8 @@ pub(crate) enum SettingsError {
         /// The keys to set in order to skip the lookup.
         keys: String,
     },
+    /// This build cannot read an instance's identity.
+    Unsupported(AdapterError),
     /// The instance's values conflict with the files.
     Problems(Vec<Problem>),
 }
@@ -52,6 +54,9 @@ pub(crate) async fn resolve_settings(partial: &Partial, limit: Duration) -> Resu
     let instance: Instance = loop {
         match Aws::instance(partial).await {
             Ok(instance) => break instance,
+            Err(MetadataError::Unsupported(error @ AdapterError::NoAws(_))) => {
+                return Err(SettingsError::Unsupported(error));
+            }
             Err(why)
                 if matches!(why, MetadataError::Unsupported(_))
                     || deadline <= Instant::now() + RETRY_DELAY =>

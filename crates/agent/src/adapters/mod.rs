@@ -13,6 +13,7 @@ mod instance;
 mod no_aws;
 mod origin;
 pub(crate) mod static_inventory;
+mod web;
 
 use std::sync::Arc;
 
@@ -120,18 +121,30 @@ impl Adapters {
 
 /// The first key of the configuration that needs AWS.
 pub(crate) fn key_needing_aws(settings: &Settings) -> Option<&'static str> {
-    let of_service = |service: &config::Service| {
-        let groups = matches!(service.balancer, Some(config::Balancer::Aws { .. }))
-            .then_some("balancer.kind = \"aws\"");
-        let in_bucket =
-            service.channel.as_ref().is_some_and(|channel| matches!(channel.url, Address::S3 { .. }));
-        let secrets = (!service.secrets.is_empty()).then_some("service.NAME.secrets");
-        groups.or(in_bucket.then_some(channel::S3_KEY)).or(secrets)
+    keys_needing_aws(settings).next()
+}
+
+fn keys_needing_aws(settings: &Settings) -> impl Iterator<Item = &'static str> {
+    let any = |test: fn(&config::Service) -> bool| settings.services.values().any(test);
+    let in_bucket = |service: &config::Service| {
+        service.channel.as_ref().is_some_and(|channel| matches!(channel.url, Address::S3 { .. }))
     };
-    match settings.inventory {
-        InventorySettings::Ec2(_) => Some("inventory.kind = \"ec2\""),
-        InventorySettings::Static { .. } => settings.services.values().find_map(of_service),
-    }
+    [
+        ("inventory.kind = \"ec2\"", matches!(settings.inventory, InventorySettings::Ec2(_))),
+        (
+            "balancer.kind = \"aws\"",
+            any(|service| matches!(service.balancer, Some(config::Balancer::Aws { .. }))),
+        ),
+        (channel::S3_KEY, any(in_bucket)),
+        ("service.NAME.secrets", any(|service| !service.secrets.is_empty())),
+    ]
+    .into_iter()
+    .filter_map(|(key, is_used)| is_used.then_some(key))
+}
+
+/// One error for each setting that this build cannot serve.
+pub(crate) fn unsupported(settings: &Settings) -> Vec<AdapterError> {
+    keys_needing_aws(settings).filter(|_| !cfg!(feature = "aws")).map(AdapterError::NoAws).collect()
 }
 
 #[cfg(all(test, not(feature = "aws")))]

@@ -11,6 +11,7 @@ use std::{
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use config::{Loaded, Problem, Settings};
 use ports::fault::Chain;
+use supervisor::cgroup::Delegation;
 use tokio::{
     runtime::Runtime,
     signal::unix::{SignalKind, signal},
@@ -20,7 +21,11 @@ use tokio::{
 use crate::{
     adapters::{self, SettingsError},
     configuration::Configuration,
-    startup::{logging, run::Outcome},
+    startup::{
+        logging,
+        preflight::{self, Refusal},
+        run::{Outcome, RunError},
+    },
 };
 
 /// For upgrade tests: makes a debug build support one more fleet level, like the next release. Release builds ignore it.
@@ -116,6 +121,9 @@ pub fn main(version: &'static str) -> ExitCode {
 }
 
 fn check(settings: &Settings, metadata_runtime: Option<Runtime>) -> ExitCode {
+    if let Err(refusal) = preflight::check_settings(settings) {
+        return refuse(&refusal);
+    }
     if let Err(error) = crate::trust::certificates::from_files(settings) {
         return fail(&error);
     }
@@ -124,7 +132,7 @@ fn check(settings: &Settings, metadata_runtime: Option<Runtime>) -> ExitCode {
     let metadata_runtime = metadata_runtime.or_else(|| has_secrets.then(single_threaded_runtime)?.ok());
     let cloud =
         metadata_runtime.map(|runtime| runtime.block_on(cloud_warnings(settings))).unwrap_or_default();
-    for warning in crate::startup::preflight::warnings(settings).into_iter().chain(cloud) {
+    for warning in preflight::warnings(settings, &Delegation::find_for_agent()).into_iter().chain(cloud) {
         eprintln!("warning: {}", model::output::redact(&warning));
     }
     let agent = &settings.agent;
@@ -151,9 +159,10 @@ fn man(dir: Option<&Path>) -> io::Result<()> {
 async fn cloud_warnings(settings: &Settings) -> Vec<String> {
     let mut found = Vec::new();
     let collect = async {
-        // The agent reports adapters that cannot be built when it starts.
-        if let Ok(adapters) = adapters::Adapters::open(settings).await {
-            adapters.warnings(settings, &mut found).await;
+        match adapters::Adapters::open(settings).await {
+            Ok(adapters) => adapters.warnings(settings, &mut found).await,
+            // Only a warning: the agent's environment may differ from this one.
+            Err(error) => found.push(format!("the agent may not start: {}", Chain(&error))),
         }
     };
     let finished = timeout(adapters::CHECK_TIMEOUT, collect).await;
@@ -187,11 +196,19 @@ fn with_settings(
     match resolved {
         Ok(settings) => then(settings, metadata_runtime),
         Err(SettingsError::Problems(problems)) => report_problems(&problems),
+        Err(SettingsError::Unsupported(error)) => refuse(&Refusal(vec![error])),
         Err(SettingsError::Metadata { why, keys }) => {
             eprintln!("deployinatord: {}; or set {keys}", Chain(&why));
             ExitCode::FAILURE
         }
     }
+}
+
+fn refuse(Refusal(errors): &Refusal) -> ExitCode {
+    for error in errors {
+        eprintln!("deployinatord: {error}");
+    }
+    ExitCode::from(EXIT_USAGE)
 }
 
 fn report_problems(problems: &[Problem]) -> ExitCode {
@@ -225,6 +242,7 @@ fn run(path: &Path, settings: Settings) -> ExitCode {
     match result {
         Ok(Outcome::Stopped) => ExitCode::SUCCESS,
         Ok(Outcome::Restart { open_files }) => fail(&restart_in_place(open_files)),
+        Err(RunError::Refused(refusal)) => refuse(&refusal),
         Err(error) => {
             // A full disk causes many different errors, and few of them name the cause.
             if let Some(full) = host::checks::full(&state) {

@@ -7,7 +7,6 @@ use std::{
     time::Duration,
 };
 
-use config::Settings;
 use futures_util::FutureExt as _;
 use model::forming::Record;
 use supervisor::cgroup::{Delegation, NoCgroups};
@@ -49,6 +48,8 @@ const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RunError {
     #[error(transparent)]
+    Refused(#[from] preflight::Refusal),
+    #[error(transparent)]
     State(#[from] StateError),
     #[error(transparent)]
     Listen(#[from] ListenError),
@@ -87,25 +88,26 @@ pub(crate) async fn run(
     shutdown: impl Future<Output = ()>,
 ) -> Result<Outcome, RunError> {
     let settings = configuration.settings();
-    for warning in preflight::warnings(&settings) {
+    for warning in preflight::warnings(&settings, &Delegation::find()) {
         warn!("{warning}");
     }
     let open_files = grpc::raise_open_files();
     let state = Arc::new(StateDir::open(&settings.agent.state_dir, &settings.agent.host)?);
     let result = serve(&configuration, state.clone(), open_files, shutdown).await;
     if result.is_err() {
-        rescue_services(&configuration.settings(), &state, open_files).await;
+        rescue_services(&configuration, &state, open_files).await;
     }
     result
 }
 
 /// A service that ran before a reboot must not stay down because the agent cannot run.
-async fn rescue_services(settings: &Settings, state: &StateDir, open_files: Option<u64>) {
+async fn rescue_services(configuration: &Configuration, state: &StateDir, open_files: Option<u64>) {
+    let settings = &*configuration.settings();
     let has_secrets = settings.services.values().any(|service| !service.secrets.is_empty());
     let adapters = if has_secrets { Adapters::open(settings).await } else { Ok(Adapters::default()) };
     let opened = adapters
         .map_err(RunError::from)
-        .and_then(|adapters| Ok((open_store(settings, state, &adapters)?, adapters)));
+        .and_then(|adapters| Ok((open_store(configuration, state, &adapters)?, adapters)));
     match opened {
         Ok((store, adapters)) => {
             let (secrets, cgroups, masks) = (adapters.secrets(), &cgroups(), &ServiceMasks::default());
@@ -124,11 +126,16 @@ async fn rescue_services(settings: &Settings, state: &StateDir, open_files: Opti
 }
 
 fn open_store(
-    settings: &Settings,
+    configuration: &Configuration,
     state: &StateDir,
     adapters: &Adapters,
 ) -> Result<Arc<HostStore>, RunError> {
-    let store = HostStore::open(settings, state.releases(), &state.nix(), adapters.origin(settings));
+    let store = HostStore::open(
+        &configuration.settings(),
+        state.releases(),
+        &state.nix(),
+        adapters.origin(configuration),
+    );
     store.map(Arc::new).map_err(RunError::Store)
 }
 
@@ -143,6 +150,8 @@ async fn serve(
     shutdown: impl Future<Output = ()>,
 ) -> Result<Outcome, RunError> {
     let settings = configuration.settings();
+    // Checked after the state directory is open, so that a refusal still restarts stopped services.
+    preflight::check_settings(&settings)?;
     let listener = grpc::bind(settings.agent.listen)?;
     let socket = state.socket();
     let local = grpc::bind_local(&socket);
@@ -234,7 +243,7 @@ async fn context(
     let inventory = adapters.inventory(&configuration);
     let trust = certificates::open(&configuration, &state, adapters.identity(&settings, &inventory))?;
     let record: Record = state_file::read(&state.forming())?.unwrap_or_default();
-    let store = open_store(&settings, &state, &adapters)?;
+    let store = open_store(&configuration, &state, &adapters)?;
     let peers = Peers::open(state.peers());
     let credentials = trust.as_ref().map(|trust| trust.credentials.clone());
     let connections =

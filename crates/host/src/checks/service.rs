@@ -21,13 +21,12 @@ pub fn directory_warnings(settings: &Settings) -> Vec<String> {
 
 /// Warnings about each service.
 #[must_use]
-pub fn warnings(settings: &Settings) -> Vec<String> {
-    let cgroups = Delegation::find();
+pub fn warnings(settings: &Settings, cgroups: Result<&Delegation, &NoCgroups>) -> Vec<String> {
     let of_service = |(name, service)| {
         let found = check_service(settings, name, service).all().chain(signatures::warnings(settings, name));
         let found = found.chain(beside_warnings(service, super::outgoing_ports()));
         let found = found.map(|text| format!("service {name}: {text}"));
-        found.chain(limit_warnings(name, &service.programs, cgroups.as_ref())).collect::<Vec<_>>()
+        found.chain(limit_warnings(name, &service.programs, cgroups)).collect::<Vec<_>>()
     };
     settings.services.iter().flat_map(of_service).collect()
 }

@@ -45,6 +45,17 @@ fn the_cgroup_above_the_agents_is_divided() {
 }
 
 #[test]
+fn a_process_outside_the_units_finds_the_cgroup_of_the_services() {
+    let agent = format!("{SERVICES_UNIT}/{SUBGROUP}");
+    let tree = Tree::new(&[("", "cpu memory pids"), (SERVICES_UNIT, "memory pids"), (&agent, "")]);
+    assert!(tree.find("/system.slice/amazon-init.service").is_err());
+    assert_eq!(Delegation::of_services_unit(tree.0.path()), Some(tree.find(&agent).unwrap()));
+    assert_eq!(Delegation::of_services_unit(Tree::new(&[("", "memory")]).0.path()), None);
+    let unit = include_str!("../../../../packaging/systemd/deployinatord.service");
+    assert!(unit.contains(&format!("group=/sys/fs/cgroup/{agent};")));
+}
+
+#[test]
 fn what_was_not_handed_over_is_left_alone() {
     let tree = Tree::new(&[("", "cpu memory pids"), ("system.slice/deployinatord.service", "cpu")]);
     for own in ["/system.slice/deployinatord.service", "/"] {

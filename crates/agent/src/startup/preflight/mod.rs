@@ -1,6 +1,6 @@
-//! Warnings about the configuration and about requirements that this host does not meet.
+//! The checks that `deployinatord check` and `deployinatord run` share.
 //!
-//! None of them stops the agent: an unmet requirement prevents a service from starting, or the setting is skipped.
+//! A refusal stops the agent. A warning does not: an unmet requirement prevents a service from starting, or the setting is skipped.
 
 mod exposure;
 mod unintended;
@@ -11,9 +11,24 @@ use config::{Inventory, Settings, Store};
 use rustix::fs::Access;
 
 use host::checks::service;
+use supervisor::cgroup::{Delegation, NoCgroups};
+
+use crate::adapters::{self, AdapterError};
+
+/// Valid settings that this build cannot run with.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
+pub(crate) struct Refusal(pub(crate) Vec<AdapterError>);
+
+/// Refuses every setting with which this build would not start on any host. It must not depend on this host's files,
+/// users or network: NixOS runs `check` in a build sandbox.
+pub(crate) fn check_settings(settings: &Settings) -> Result<(), Refusal> {
+    let unsupported = adapters::unsupported(settings);
+    if unsupported.is_empty() { Ok(()) } else { Err(Refusal(unsupported)) }
+}
 
 /// All warnings, for `deployinatord check` and the startup log. Changes nothing.
-pub(crate) fn warnings(settings: &Settings) -> Vec<String> {
+pub(crate) fn warnings(settings: &Settings, cgroups: &Result<Delegation, NoCgroups>) -> Vec<String> {
     let nix = match &settings.store {
         Store::Directory { .. } => None,
         Store::Nix(nix) => nixstore::obstacle(nix.nix_bin.as_deref()),
@@ -26,7 +41,7 @@ pub(crate) fn warnings(settings: &Settings) -> Vec<String> {
         .chain(nix)
         .chain(state_dir_warning(&settings.agent.state_dir))
         .chain(service::directory_warnings(settings))
-        .chain(service::warnings(settings))
+        .chain(service::warnings(settings, cgroups.as_ref()))
         .chain(unintended::warnings(settings))
         .chain(exposure::warnings(settings, rustix::process::geteuid().is_root()))
         .chain(host::orphans::notices(settings).into_iter().map(|notice| format!("this host {notice}")))
@@ -64,6 +79,10 @@ mod tests {
     use std::{fs, os::unix::fs::PermissionsExt as _};
 
     use super::*;
+
+    fn warnings(settings: &Settings) -> Vec<String> {
+        super::warnings(settings, &Err(NoCgroups::Missing))
+    }
 
     fn settings(state_dir: &Path, service: &str) -> Settings {
         let text = format!("[agent]\nstate_dir = {state_dir:?}\n[service.web]\nport = 9\n{service}");
