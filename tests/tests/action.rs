@@ -121,6 +121,15 @@ async fn an_outage_at_github_is_unavailability_and_spares_a_job_that_is_known() 
     let output = known.output().await?;
     ensure!(output.status.success() && output.stderr.is_empty(), "{output:?}");
 
+    // With a new key, the job needs a token while the agent is waiting.
+    for file in fs::read_dir(stage.dir().join("job/deployinator/keys/demo"))? {
+        let path = file?.path();
+        if path.extension().is_some_and(|extension| extension == "key") {
+            fs::remove_file(path)?;
+        }
+    }
+    let forgotten = tokio::spawn(known.output());
+
     let (files, program) = (Files::start().await?, stage.dir().join("deployinator"));
     fs::write(&program, format!("#!/bin/sh\nexec '{}' \"$@\"\n", stage.fleet.cli().get_program().display()))?;
     Job { environment: variables(), ..Job::default() }
@@ -130,5 +139,9 @@ async fn an_outage_at_github_is_unavailability_and_spares_a_job_that_is_known() 
         .with("oidc", "github")
         .with("release", "/unused")
         .ends(69, &["### Deployinator: unavailable", "6 attempts failed", "503"])
-        .await
+        .await?;
+    let output = forgotten.await??;
+    let said = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.code() == Some(69) && said.contains("retrying in 8 s"), "{output:?}");
+    Ok(())
 }
