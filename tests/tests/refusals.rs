@@ -51,13 +51,16 @@ async fn a_build_without_aws_refuses_the_same_settings_in_check_and_run() -> Res
         "{plain}\n[service.api]\nport = 9\nchannel.url = 's3://releases/api'\nsecrets.A = 'ssm:/a'\n\
          balancer = {{ kind = 'aws', target_groups = [{{ arn = '{arn}' }}] }}\n"
     );
-    let ec2 = "cluster.name = 'c'\nstore.kind = 'directory'\nservice.web.port = 80\ntransport.tls = 'aws'\n\
-               inventory = { kind = 'ec2', tags = { a = 'b' } }";
+    let address = stage.fleet.agents[0].address;
+    let ec2 = format!(
+        "agent.listen = '{address}'\ncluster.name = 'c'\nstore.kind = 'directory'\nservice.web.port = 80\n\
+         transport.tls = 'aws'\ninventory = {{ kind = 'ec2', tags = {{ a = 'b' }} }}"
+    );
     // A missing certificate, as in a build sandbox, must not hide the refusal.
     fs::remove_dir_all(stage.dir().join("h1.tls"))?;
     for (text, keys) in [
         (services.as_str(), &["balancer.kind = \"aws\"", "channel.url", "service.NAME.secrets"][..]),
-        (ec2, &["inventory.kind = \"ec2\""]),
+        (ec2.as_str(), &["inventory.kind = \"ec2\""]),
     ] {
         fs::write(&daemon.config, text)?;
         let refuses = |ended: tests::Ended| {
