@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, future::BoxFuture};
 use model::forming::Record;
 use supervisor::cgroup::{Delegation, NoCgroups};
 use tokio::{
@@ -85,6 +85,7 @@ pub(crate) enum Outcome {
 /// Runs the agent until `shutdown` completes. Its services keep running (P8).
 pub(crate) async fn run(
     configuration: Configuration,
+    reloads: BoxFuture<'static, ()>,
     shutdown: impl Future<Output = ()>,
 ) -> Result<Outcome, RunError> {
     let settings = configuration.settings();
@@ -93,7 +94,7 @@ pub(crate) async fn run(
     }
     let open_files = grpc::raise_open_files();
     let state = Arc::new(StateDir::open(&settings.agent.state_dir, &settings.agent.host)?);
-    let result = serve(&configuration, state.clone(), open_files, shutdown).await;
+    let result = serve(&configuration, state.clone(), open_files, reloads, shutdown).await;
     if result.is_err() {
         rescue_services(&configuration, &state, open_files).await;
     }
@@ -147,6 +148,7 @@ async fn serve(
     configuration: &Configuration,
     state: Arc<StateDir>,
     open_files: Option<u64>,
+    reloads: BoxFuture<'static, ()>,
     shutdown: impl Future<Output = ()>,
 ) -> Result<Outcome, RunError> {
     let settings = configuration.settings();
@@ -164,6 +166,7 @@ async fn serve(
     let (requests, requested) = mpsc::channel(64);
     let controls = Controls { failed, stop: stop.clone(), requests: requests.clone() };
     let context = context(configuration.clone(), state, open_files, controls).await?;
+    context.tasks.spawn("configuration reload", reloads);
     let credentials = context.trust.as_ref().map(|trust| trust.credentials.clone());
     if let Some(credentials) = &credentials {
         tokio::spawn(context.tasks.repeat(CertificateReload::new(credentials.clone())));

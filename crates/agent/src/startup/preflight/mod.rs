@@ -2,8 +2,8 @@
 //!
 //! A refusal stops the agent. A warning does not: an unmet requirement prevents a service from starting, or the setting is skipped.
 
-mod exposure;
-mod unintended;
+mod likely_mistakes;
+mod unsafe_defaults;
 
 use std::path::Path;
 
@@ -42,8 +42,8 @@ pub(crate) fn warnings(settings: &Settings, cgroups: &Result<Delegation, NoCgrou
         .chain(state_dir_warning(&settings.agent.state_dir))
         .chain(service::directory_warnings(settings))
         .chain(service::warnings(settings, cgroups.as_ref()))
-        .chain(unintended::warnings(settings))
-        .chain(exposure::warnings(settings, rustix::process::geteuid().is_root()))
+        .chain(likely_mistakes::warnings(settings))
+        .chain(unsafe_defaults::warnings(settings, rustix::process::geteuid().is_root()))
         .chain(host::orphans::notices(settings).into_iter().map(|notice| format!("this host {notice}")))
         .collect()
 }
@@ -85,7 +85,9 @@ mod tests {
     }
 
     fn settings(state_dir: &Path, service: &str) -> Settings {
-        let text = format!("[agent]\nstate_dir = {state_dir:?}\n[service.web]\nport = 9\n{service}");
+        let text = format!(
+            "access.local_accounts = 'root'\n[agent]\nstate_dir = {state_dir:?}\n[service.web]\nport = 9\n{service}"
+        );
         let sources = [
             ("1.toml".to_owned(), config::EXAMPLE.replace("user = \"web\"\n", "")),
             ("2.toml".to_owned(), text),
