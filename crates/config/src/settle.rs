@@ -189,7 +189,7 @@ fn timers(fragment: TimersFragment, sink: &Sink) -> Option<Timers> {
         sink.at(&place, format!("election_min ({min}) must be at least twice heartbeat ({heartbeat})"));
     }
     if let (Some(min), Some(max), Some(place)) = (election_min, election_max, range_place)
-        && max <= min
+        && max.as_millis() <= min.as_millis()
     {
         let (min, max) = (shown(min), shown(max));
         sink.at(&place, format!("election_max ({max}) must be above election_min ({min})"));

@@ -101,6 +101,9 @@ impl Configuration {
             });
             format!("is invalid at {}; run `deployinatord check` for details", location.unwrap_or_default())
         })?;
+        if let Err(refusal) = crate::startup::preflight::check_settings(&new) {
+            return Err(format!("cannot be used: {}", refusal.to_string().replace('\n', "; ")));
+        }
         if let Some(key) =
             adapters::key_needing_aws(&new).filter(|_| adapters::key_needing_aws(started).is_none())
         {

@@ -120,6 +120,11 @@ fn timers_are_checked_against_each_other() {
         "timers.heartbeat = \"501ms\"",
         "20.toml: timers.heartbeat: election_min (1s) must be at least twice heartbeat (501ms)",
     );
+    // Raft counts in whole milliseconds.
+    check(
+        "timers.election_max = \"1s 500us\"",
+        "20.toml: timers.election_max: election_max (1s 500us) must be above election_min (1s)",
+    );
     check(
         "timers.election_min = \"2s\"",
         "20.toml: timers.election_min: election_max (2s) must be above election_min (2s)",

@@ -7,14 +7,8 @@ use anyhow::Result;
 use crate::{house::Tree, shell::Shell, verify::StepResult};
 
 /// Scripts that do not pass. Do not add any.
-const EXEMPT: [&str; 6] = [
-    "nixos/publish.sh",
-    "nixos/tests/runner.sh",
-    "terraform/fleet/userdata/common.sh",
-    "crates/dev/bench/src/peers/ctl",
-    "crates/dev/xtask/rustc",
-    "packaging/trial/inside.sh",
-];
+const EXEMPT: [&str; 3] =
+    ["crates/dev/bench/src/peers/ctl", "crates/dev/xtask/rustc", "packaging/trial/inside.sh"];
 
 pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let tree = Tree::read(shell.root())?;

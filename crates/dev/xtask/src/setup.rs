@@ -76,8 +76,8 @@ const PARTS: [Part; 7] = [
     Part {
         name: "nix",
         about: "Nix, for the tests of releases that are store paths (`cargo xtask nix`)",
-        packages: &["nix-bin"],
-        programs: &["nix", "nix-store", "nix-build", "nix-daemon"],
+        packages: &["nix-bin", "shellcheck"],
+        programs: &["nix", "nix-store", "nix-build", "nix-daemon", "shellcheck"],
         works: &[],
     },
     Part {
@@ -95,6 +95,7 @@ const PARTS: [Part; 7] = [
             "binutils",
             "awscli",
             "jq",
+            "shellcheck",
         ],
         programs: &[
             "nix",
@@ -109,6 +110,7 @@ const PARTS: [Part; 7] = [
             CLOUD_INIT,
             "curl",
             "strip",
+            "shellcheck",
             // There: the lab's hosts have no other folder of it.
             "/usr/bin/aws",
             "/usr/bin/jq",

@@ -70,7 +70,11 @@ pub async fn verify(
             run(command(&["verify", "-n", NAMESPACE, "-I", name]), &statement.to_string()).await?
         {
             // Good "NAMESPACE" signature for NAME with TYPE key FINGERPRINT
-            let fingerprint = output.split_whitespace().next_back().unwrap_or_default().to_owned();
+            let fingerprint = output
+                .split_whitespace()
+                .rfind(|word| word.starts_with("SHA256:"))
+                .unwrap_or_default()
+                .to_owned();
             let own: Aliases = names.iter().cloned().chain([fingerprint]).collect();
             let listed =
                 signers::people(signers::lines(&list)).into_iter().filter(|person| !person.is_disjoint(&own));
