@@ -11,7 +11,8 @@ let
   cfg = config.services.deployinator.builder;
   runner = "github-runner-deployinator.service";
   secrets = "/run/deployinator-builder";
-  user = "deployinator-builder";
+  # The name of the dynamic user that NixOS gives a runner, which a host's Nix settings may list.
+  user = "github-runner-deployinator";
   work = "deployinator-builder";
 
   publish = pkgs.writeShellApplication {
@@ -65,7 +66,6 @@ in
       user = lib.mkDefault user;
       extraPackages = [ publish ];
       serviceOverrides = {
-        CacheDirectory = work;
         # Only root can read the file, so systemd hands the key to the runner.
         LoadCredential = "signing-key:${secrets}/signing-key";
         # By default, a runner that GitHub refused once is never started again. Each start reads the secrets anew.
@@ -73,6 +73,9 @@ in
         RestartSec = 30;
       };
     };
+
+    # A list, and not in `serviceOverrides`, so that it merges with a host's own.
+    systemd.services.github-runner-deployinator.serviceConfig.CacheDirectory = [ work ];
 
     users.users.${user} = {
       isSystemUser = true;

@@ -44,7 +44,14 @@ async fn a_wrong_configuration_is_refused_with_every_problem_at_once() -> Result
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_build_without_aws_refuses_the_same_settings_in_check_and_run() -> Result<()> {
-    let (stage, daemon) = fresh(1)?;
+    let (stage, mut daemon) = fresh(1)?;
+    // If the program is an AWS build by mistake, the test must fail without reaching AWS.
+    let nowhere =
+        ["AWS_EC2_METADATA_SERVICE_ENDPOINT", "AWS_ENDPOINT_URL"].map(|name| (name, "http://127.0.0.1:1"));
+    let empty = ["AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"].map(|name| (name, "/dev/null"));
+    daemon
+        .environment
+        .extend(nowhere.into_iter().chain(empty).map(|(name, value)| (name.into(), value.into())));
     let plain = fs::read_to_string(&daemon.config)?;
     let arn = "arn:aws:elasticloadbalancing:eu-west-1:123456789012:targetgroup/api/1";
     let services = format!(

@@ -284,6 +284,7 @@ mod access;
 mod aws;
 mod beside;
 mod channel;
+mod kinds;
 mod relations;
 
 #[test]

@@ -40,8 +40,6 @@ const MAX_AGE_AFTER_EXIT: Duration = Duration::from_secs(10);
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for missing values.
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// Concurrent reads of one service.
-const CONCURRENCY: usize = 8;
 /// The least delay before a throttled read is retried. The source adds its own backoff.
 const THROTTLED_DELAY: Duration = Duration::from_millis(100);
 /// An outage fails every read, so failures are logged only this often.
@@ -99,6 +97,7 @@ impl Secrets {
     /// A secret could not be read, and has no cached value.
     pub(crate) async fn before_start(&self) -> Result<(), Fault> {
         let began = Instant::now();
+        self.reader.schedule.send_modify(|schedule| schedule.hurry_until(began + REFRESH_TIMEOUT));
         self.request(Duration::ZERO)?;
         let missing = || self.reader.schedule.borrow().missing();
         loop {
@@ -109,6 +108,9 @@ impl Secrets {
             }
         }
         self.wait(began + REFRESH_TIMEOUT, Schedule::is_reading).await;
+        if self.reader.schedule.borrow().is_reading() {
+            warn!(service = %self.reader.service, "not all secrets were refreshed in time: using cached values for the rest");
+        }
         self.reader.schedule.borrow().verdict()
     }
 
@@ -143,7 +145,8 @@ impl Reader {
         let mut next_log = Instant::now();
         loop {
             self.schedule.send_modify(|schedule| {
-                let due = std::iter::from_fn(|| schedule.begin_next()).take(CONCURRENCY - reads.len());
+                let room = schedule.concurrency().saturating_sub(reads.len());
+                let due = std::iter::from_fn(|| schedule.begin_next()).take(room);
                 reads.extend(due.map(|secret| self.read(secret)));
             });
             tokio::select! {
@@ -171,7 +174,10 @@ impl Reader {
         let mut covered = None;
         self.schedule.send_modify(|schedule| {
             let fault = answer.and_then(|text| self.cache.store(secret, &text)).err();
-            schedule.finish(secret, fault.as_ref());
+            // A fault may concern only one of the secret's variables, which has a cached value.
+            let missing = fault.is_some()
+                && self.cache.missing().map_or(schedule.is_missing(secret), |all| all.contains(secret));
+            schedule.finish(secret, fault.as_ref(), missing);
             covered = fault.filter(|_| !schedule.is_missing(secret));
         });
         covered

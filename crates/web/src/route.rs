@@ -41,6 +41,8 @@ pub(crate) async fn choose(
     is_redirect: bool,
 ) -> Result<Route, Error> {
     let proxy = proxies.filter(|_| !is_localhost(url.host())).and_then(|it| it.intercept(&url.origin_uri()));
+    // SOCKS is not supported. Releases before 0.3.0 ignored it too.
+    let proxy = proxy.filter(|it| !it.uri().scheme_str().is_some_and(|scheme| scheme.starts_with("socks")));
     let addresses = if proxy.is_some() {
         let found = timeout(PROXY_LOOKUP_TIMEOUT, resolve(network, url)).await;
         found.ok().and_then(Result::ok).unwrap_or_default()

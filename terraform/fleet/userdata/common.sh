@@ -25,6 +25,7 @@ metadata() { curl --silent --fail --max-time 5 --noproxy '*' --header "x-aws-ec2
 field() { printf '%s\n' "$keys" | sed -n "s/.*\"$1\" *: *\"\([^\"]*\)\".*/\1/p"; }
 
 # Percent-encodes its input as S3 does before it checks a signature. Curl signs the path as it is given.
+# Escapes that the input has already are kept.
 escape() {
     for byte in $(od -An -v -to1); do
         character=$(printf %b "\\0$byte")
@@ -32,7 +33,7 @@ escape() {
         [01]??:[A-Za-z0-9._~/-]) printf %s "$character" ;;
         *) printf %%%02X "0$byte" ;;
         esac
-    done
+    done | sed 's/%25\([0-9A-Fa-f][0-9A-Fa-f]\)/%\1/g'
 }
 
 # Makes of s3://BUCKET/KEY, with ?region=REGION for a bucket elsewhere, where it is, and signs for it as this instance's role.

@@ -88,11 +88,11 @@ fn a_runner_has_the_name_of_its_host_and_builds_flakes_on_the_disk() -> Result<(
         " configure https://github.com/acme %H\n",
         "\nWorkingDirectory=/var/cache/deployinator-builder\n",
         "\nCacheDirectory=deployinator-builder\n",
-        "\nUser=deployinator-builder\n",
+        "\nUser=github-runner-deployinator\n",
     ] {
         assert!(unit.contains(expected), "{expected} is not in {unit}");
     }
-    assert_eq!(bench.evaluated(&module, "users.users.deployinator-builder.isSystemUser")?, json!(true));
+    assert_eq!(bench.evaluated(&module, "users.users.github-runner-deployinator.isSystemUser")?, json!(true));
     let options = bench.evaluated(&module, "nix.extraOptions")?;
     assert_eq!(options, "extra-experimental-features = nix-command flakes");
 

@@ -12,7 +12,10 @@ mod instance;
 #[cfg(not(feature = "aws"))]
 mod no_aws;
 mod origin;
+// Outside `aws`, so that its tests run without the SDK.
 pub(crate) mod static_inventory;
+#[cfg(any(test, feature = "aws"))]
+mod target_registrations;
 mod web;
 
 use std::sync::Arc;

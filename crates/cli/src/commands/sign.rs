@@ -125,7 +125,9 @@ fn keygen(key: &Path, statement: &Statement) -> io::Result<String> {
     let mut command = Command::new("ssh-keygen");
     command.args(["-q", "-Y", "sign", "-n", NAMESPACE, "-f"]).arg(key);
     // Its standard input is a pipe, so on a desktop it would run `ssh-askpass`, which may not be installed.
-    if env::var_os(ASKPASS_VARIABLE).is_none() && File::open("/dev/tty").is_ok() {
+    let has_askpass = env::var_os("SSH_ASKPASS")
+        .is_some_and(|program| !Path::new(&program).is_absolute() || Path::new(&program).is_file());
+    if !has_askpass && env::var_os(ASKPASS_VARIABLE).is_none() && File::open("/dev/tty").is_ok() {
         command.env(ASKPASS_VARIABLE, "never");
     }
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;

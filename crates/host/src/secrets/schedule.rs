@@ -10,10 +10,18 @@ use tokio::time::Instant;
 
 /// The prestart checks wait this long before they retry a missing value.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
+/// Concurrent reads of one service.
+const CONCURRENCY: usize = 8;
+/// The same while nothing waits for them. Services share one queue, and more would delay another service's start.
+const BACKGROUND_CONCURRENCY: usize = 2;
 
-/// One entry per whole secret.
 #[derive(Debug)]
-pub(super) struct Schedule(BTreeMap<Secret, Entry>);
+pub(super) struct Schedule {
+    /// One per whole secret.
+    entries: BTreeMap<Secret, Entry>,
+    /// A start waits for the refresh until then.
+    hurry_until: Instant,
+}
 
 #[derive(Debug, Default)]
 struct Entry {
@@ -35,11 +43,27 @@ impl Entry {
 
 impl Schedule {
     pub(super) fn new(secrets: impl Iterator<Item = Secret>) -> Self {
-        Self(secrets.map(|secret| (secret, Entry::default())).collect())
+        Self {
+            entries: secrets.map(|secret| (secret, Entry::default())).collect(),
+            hurry_until: Instant::now(),
+        }
+    }
+
+    pub(super) fn hurry_until(&mut self, deadline: Instant) {
+        self.hurry_until = deadline;
+    }
+
+    /// How many reads may be in flight.
+    pub(super) fn concurrency(&self) -> usize {
+        if Instant::now() < self.hurry_until || self.is_reading_missing() {
+            CONCURRENCY
+        } else {
+            BACKGROUND_CONCURRENCY
+        }
     }
 
     pub(super) fn request(&mut self, missing: &BTreeSet<Secret>, max_age: Duration) {
-        for (secret, entry) in &mut self.0 {
+        for (secret, entry) in &mut self.entries {
             entry.missing = missing.contains(secret);
             let max_age = match (entry.missing, entry.fault.is_some() || entry.in_flight) {
                 (false, _) => max_age,
@@ -53,41 +77,42 @@ impl Schedule {
 
     /// Missing values go first, then the oldest.
     pub(super) fn begin_next(&mut self) -> Option<Secret> {
-        let due = self.0.iter_mut().filter(|(_, entry)| entry.due && !entry.in_flight);
+        let due = self.entries.iter_mut().filter(|(_, entry)| entry.due && !entry.in_flight);
         let (secret, entry) = due.min_by_key(|(_, entry)| (!entry.missing, entry.last_read))?;
         (entry.due, entry.in_flight, entry.last_read) = (false, true, Some(Instant::now()));
         Some(secret.clone())
     }
 
     /// A throttled read is due again at once. Other failures wait for the next request.
-    pub(super) fn finish(&mut self, secret: &Secret, fault: Option<&Fault>) {
-        let Some(entry) = self.0.get_mut(secret) else { return };
+    pub(super) fn finish(&mut self, secret: &Secret, fault: Option<&Fault>, missing: bool) {
+        let Some(entry) = self.entries.get_mut(secret) else { return };
         entry.in_flight = false;
-        entry.missing &= fault.is_some();
+        entry.missing = missing;
         entry.due |= fault.is_some_and(|fault| fault.kind == FaultKind::Throttled);
         entry.fault =
             fault.map(|fault| (fault.kind, fault.attempted.clone(), Chain(&*fault.source).to_string()));
     }
 
     pub(super) fn is_missing(&self, secret: &Secret) -> bool {
-        self.0.get(secret).is_some_and(|entry| entry.missing)
+        self.entries.get(secret).is_some_and(|entry| entry.missing)
     }
 
     pub(super) fn missing(&self) -> usize {
-        self.0.values().filter(|entry| entry.missing).count()
+        self.entries.values().filter(|entry| entry.missing).count()
     }
 
     pub(super) fn is_reading(&self) -> bool {
-        self.0.values().any(Entry::is_pending)
+        self.entries.values().any(Entry::is_pending)
     }
 
     pub(super) fn is_reading_missing(&self) -> bool {
-        self.0.values().any(|entry| entry.missing && entry.is_pending())
+        self.entries.values().any(|entry| entry.missing && entry.is_pending())
     }
 
     /// Fails if a value is missing, preferably with a fault that an operator must fix.
     pub(super) fn verdict(&self) -> Result<(), Fault> {
-        let faults = self.0.values().filter(|entry| entry.missing).filter_map(|entry| entry.fault.as_ref());
+        let faults =
+            self.entries.values().filter(|entry| entry.missing).filter_map(|entry| entry.fault.as_ref());
         match faults.min_by_key(|(kind, ..)| (*kind != FaultKind::Permanent, *kind == FaultKind::Throttled)) {
             Some((kind, attempted, cause)) => Err(Fault::new(*kind, attempted.clone(), cause.clone())),
             None if self.missing() == 0 => Ok(()),

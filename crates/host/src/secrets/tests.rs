@@ -133,3 +133,21 @@ async fn a_cached_value_covers_for_a_failed_read_unless_the_cache_was_deleted() 
     fs::remove_file(&secrets.reader.cache.file).unwrap();
     secrets.before_start().await.expect_err("it has no value");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_background_refresh_leaves_room_for_the_start_of_another_service() {
+    let dir = tempfile::tempdir().unwrap();
+    let (many, source) = secrets(&dir, COUNT);
+    let (root, wanted) =
+        (dir.path().join("run"), [("P".to_owned(), "ssm:/password".parse().unwrap())].into());
+    let cache = SecretsFile { wanted, file: root.join("api.env"), root };
+    let one = Secrets::with_cache(cache, source.clone(), &"api".parse().unwrap());
+    many.before_start().await.unwrap();
+    one.before_start().await.unwrap();
+    sleep(MAX_AGE).await;
+    many.check().await.unwrap();
+    sleep(READ_TIME).await;
+    source.take_reads();
+    one.before_start().await.unwrap();
+    assert!(source.take_reads().contains(&"/password".to_owned()));
+}

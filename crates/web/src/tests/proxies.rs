@@ -54,15 +54,16 @@ async fn a_refusal_names_the_proxy() {
 }
 
 #[tokio::test]
-async fn an_unusable_proxy_is_not_bypassed() {
+async fn a_malformed_proxy_is_an_error_and_a_socks_proxy_is_ignored() {
     let fixture = Fixture::new();
     let server = fixture.serve(None, &[ok("")]).await;
-    for proxy in ["socks5://proxy.test:1080", "http://ann:a@SECRET@proxy.test"] {
-        let error = get(&fixture.client_with_proxy(proxy), &server.url("http://files.test", "/")).await;
-        let error = error.unwrap_err().to_string();
-        assert!(error.starts_with("proxy: its URL must be") && !error.contains("SECRET"), "{error}");
-    }
+    let (client, url) =
+        (fixture.client_with_proxy("http://ann:a@SECRET@proxy.test"), server.url("http://files.test", "/"));
+    let error = get(&client, &url).await.unwrap_err().to_string();
+    assert!(error.starts_with("proxy: its URL must be") && !error.contains("SECRET"), "{error}");
     assert!(server.requests().is_empty());
+    get(&fixture.client_with_proxy("socks5://proxy.test:1080"), &url).await.unwrap();
+    assert_eq!(server.requests().len(), 1);
 }
 
 #[tokio::test]

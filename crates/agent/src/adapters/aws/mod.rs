@@ -3,7 +3,6 @@
 mod groups;
 mod identity;
 mod lifecycle;
-mod registrations;
 mod targets;
 
 use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};

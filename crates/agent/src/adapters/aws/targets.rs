@@ -10,7 +10,8 @@ use config::TargetGroup;
 use futures_util::future::join_all;
 use ports::{Balancer, Fault, Target, TargetHealth, balancer::combine_health};
 
-use super::{Aws, registrations::Registrations};
+use super::Aws;
+use crate::adapters::target_registrations::Registrations;
 use crate::cluster::link::Link;
 use host::clock;
 
