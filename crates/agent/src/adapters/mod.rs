@@ -41,7 +41,6 @@ use crate::{
 pub(crate) enum AdapterError {
     /// This build has no AWS clients.
     #[error("{0} needs AWS, but this build has no AWS support; build with --features aws")]
-    #[cfg(not(feature = "aws"))]
     NoAws(&'static str),
     /// No region is configured or discoverable.
     #[error(
