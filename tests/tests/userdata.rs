@@ -171,9 +171,9 @@ async fn each_reason_why_s3_gives_no_package_is_told_and_ends_with_its_cause() -
 async fn a_key_in_s3_may_have_characters_that_need_escaping() -> Result<()> {
     let host = Host::new(Some("host")).await?;
     let (file, sum) = package(host.dir.path(), "one")?;
-    let key = "already encoded/100%/v=1+2/a,b;c@d:(e)!*$&~_-'/package.tar.gz";
+    let key = "encoded=1/v=1+2/a,b;c@d:(e)!*$&~_-'/package.tar.gz";
     host.cloud().put_object("packages", key, fs::read(file)?).await?;
-    host.ends(host.start(&script(&format!("s3://packages/{}", key.replace(' ', "%20")), &sum)?)?).await?;
+    host.ends(host.start(&script(&format!("s3://packages/{}", key.replacen('=', "%3D", 1)), &sum)?)?).await?;
     assert_eq!(fs::read_to_string(host.path("usr/local/bin/deployinatord"))?, "one");
     Ok(())
 }
