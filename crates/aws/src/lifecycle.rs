@@ -1,4 +1,4 @@
-//! What an instance's metadata says of its future: the target lifecycle state, and whether EC2 wants its capacity back.
+//! Termination notices in an instance's metadata: the target lifecycle state, and spot interruptions.
 //!
 //! The words are those of "Retrieve the target lifecycle state through instance metadata" in the user guide of Amazon EC2 Auto Scaling, and of
 //! "Spot Instance interruption notices" in that of Amazon EC2.

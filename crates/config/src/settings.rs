@@ -30,7 +30,7 @@ pub struct Settings {
     pub store: Store,
     /// How fast things are noticed.
     pub timers: Timers,
-    /// What people may do, by name.
+    /// People's permissions, by name.
     pub people: People,
     /// The rights of all other callers.
     pub access: Access,

@@ -30,7 +30,7 @@ impl Limits {
         Self { reserve_bytes: self.reserve_bytes.max(share), ..*self }
     }
 
-    /// What is wrong with a tree of this size.
+    /// The limit that a tree of this size exceeds, if any.
     pub(crate) fn problem(&self, entries: usize, bytes: u64) -> Option<String> {
         if entries > self.entries {
             return Some(format!("contains more than {} files and directories", self.entries));

@@ -95,7 +95,7 @@ impl Client {
         self.call("list targets of", Method::GET, &self.of_group("/targets"), &()).await
     }
 
-    /// What is known of one target; asked about as [`Balancer::health`] is, with more detail.
+    /// One target's state: [`Balancer::health`] with more detail.
     ///
     /// # Errors
     /// When the call fails.

@@ -158,7 +158,7 @@ fn a_certificate_is_told_what_is_wrong_with_it() {
         let told = said.unwrap_err().to_string();
         assert!(told.contains(why), "{told:?} does not say {why:?}");
     }
-    assert!(anchors(&h1, now).unwrap_err().contains("not a CA"), "a host's key signs nobody's name");
+    assert!(anchors(&h1, now).unwrap_err().contains("not a CA"), "a host's key cannot issue certificates");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! What commands and logs show of secrets, tokens and other people's text.
+//! Masking of secrets, tokens and control characters in commands and logs.
 
 use std::fs;
 

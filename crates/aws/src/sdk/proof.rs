@@ -184,7 +184,7 @@ impl Sts {
         Ok(request)
     }
 
-    /// What STS answers. The client follows no redirect, and trusts the CAs that this host trusts.
+    /// STS's response. The client follows no redirect, and trusts the CAs that this host trusts.
     async fn answer(&self, proof: &Proof, binding: &Binding) -> Result<Vec<u8>, Trouble> {
         let question = self.question(&proof.region, binding).and_then(|question| filled(question, proof));
         let question = question.map_err(|words| Trouble::Cut { words })?;

@@ -88,7 +88,7 @@ type Releases = HashMap<(Digest, String), Known>;
 #[derive(Debug, Default)]
 pub(super) struct Fetches {
     under_way: Mutex<HashMap<String, watch::Receiver<State>>>,
-    /// What archives have turned out to be.
+    /// The results of earlier fetches.
     releases: Mutex<Releases>,
     begun: AtomicU64,
 }

@@ -33,7 +33,7 @@ const STEP_BYTES: u64 = 32 << 20;
 
 /// How much may be unpacked.
 pub(super) trait Bounds {
-    /// What is wrong with a tree of this size. `name_bytes` counts paths and the targets of links.
+    /// The limit that a tree of this size exceeds, if any. `name_bytes` counts paths and the targets of links.
     fn problem(&self, entries: usize, bytes: u64, name_bytes: u64) -> Option<String>;
     /// Whether the disk has room for so many more bytes.
     fn check_room(&self, bytes: u64) -> Result<(), Trouble>;
