@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use model::Backoff;
+
 use super::Bucket;
 
 /// Parameter Store allows an account 40 calls a second by default. Ten hosts that stage together leave a quarter of that to other programs.
@@ -13,8 +15,8 @@ pub const CHECKS_PER_SECOND: u32 = 30;
 /// With this burst, 30 parameters are read in the two seconds that a start waits.
 const BURST: u32 = 25;
 
-const FIRST_BACKOFF: Duration = Duration::from_millis(500);
-/// The backoff doubles up to 8 s.
+const BACKOFF: Backoff = Backoff { first: Duration::from_millis(500), max: Duration::from_secs(8) };
+/// Enough to reach the longest pause. More would slow the recovery after a success.
 const MAX_DOUBLINGS: u32 = 4;
 
 /// Decides when the next read may begin. The caller supplies the time, which never goes back.
@@ -48,7 +50,7 @@ impl Limiter {
         if now < self.paused_until {
             return;
         }
-        let backoff = FIRST_BACKOFF * 2_u32.pow(self.doublings);
+        let backoff = BACKOFF.pause(self.doublings);
         self.paused_until = now + backoff.mul_f64(0.5 + 0.5 * chance.clamp(0.0, 1.0));
         self.doublings = (self.doublings + 1).min(MAX_DOUBLINGS);
         // A burst after the pause would be throttled again.
