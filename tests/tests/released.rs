@@ -93,7 +93,8 @@ async fn configurations_with_every_key_are_taken(release: Released) -> Result<()
         let ended = OneDaemon::new(stage.agent_program(), &recorded(release, "configuration").join(file))
             .checks()
             .await?;
-        ensure!(ended.code != 64 && !ended.said.contains(&format!("{file}: ")), "{ended:?}");
+        let lacks_aws = ended.said.lines().all(|line| line.contains("this build has no AWS support"));
+        ensure!((ended.code != 64 || lacks_aws) && !ended.said.contains(&format!("{file}: ")), "{ended:?}");
     }
     Ok(())
 }
