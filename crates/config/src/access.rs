@@ -61,7 +61,8 @@ pub(crate) fn header_file(mut section: Section<'_>, refuses_plaintext: bool) -> 
 
 /// Prefixes of the sources of releases.
 pub(crate) fn sources(value: &Value) -> Result<Vec<String>, String> {
-    let sources = texts(value)?;
+    let sources: Vec<String> =
+        texts(value)?.iter().map(|source| crate::values::expand_home(source)).collect::<Result<_, _>>()?;
     let is_prefix = |source: &&String| {
         let is_address = ["s3://", "https://", "http://"]
             .iter()

@@ -136,7 +136,7 @@ fn agent(mut section: Section<'_>) -> AgentFragment {
 }
 
 pub(crate) fn absolute_path(value: &Value) -> Result<PathBuf, String> {
-    let path = PathBuf::from(text(value)?);
+    let path = PathBuf::from(crate::values::expand_home(&text(value)?)?);
     if path.is_absolute() { Ok(path) } else { Err("must be an absolute path".into()) }
 }
 

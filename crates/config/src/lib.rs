@@ -4,7 +4,7 @@
 //! key checked by itself; the fragments become [`Settings`], keys checked against each other. The result cannot hold a
 //! wrong value. Otherwise *all* problems are returned, each with its file and key.
 //!
-//! [`parse`] and [`policy`] are pure; [`load`] only reads files and calls [`parse`]. There is one [`DEFAULTS`], and
+//! [`parse`] and [`policy`] are pure, except that `~` is the home directory; [`load`] only reads files and calls [`parse`]. There is one [`DEFAULTS`], and
 //! `docs/configuration.md` is generated from it by [`reference()`].
 //!
 //! A new key has three places: where it is read (`fragment`), [`Settings`], and the reference. The tests name the one
@@ -43,8 +43,9 @@ pub use principal::Principal;
 pub use problem::Problem;
 pub use reference::{EXAMPLE, POLICY_EXAMPLE, reference};
 pub use settings::{
-    AddressKind, Agent, Balancer, Channel, Cluster, DEFAULTS, Defaults, Ec2, Inventory, LogFormat, NixStore,
-    Programs, Service, Settings, Signatures, Store, TargetGroup, Timers, Tls, Transport,
+    AddressKind, Agent, Balancer, Channel, CheckBalancer, Cluster, DEFAULTS, Defaults, Ec2, Inventory,
+    LogFormat, NixStore, Program, Programs, Service, Settings, Signatures, Store, TargetGroup, Timers, Tls,
+    Transport,
 };
 
 /// Makes settings of `sources`, which are (file name, text) pairs in the order of merging: a later one wins key

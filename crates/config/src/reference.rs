@@ -33,7 +33,7 @@ const INTRODUCTION: &str = "\
 
 The agent reads all `*.toml` files in `/etc/deployinator` in name order, or a single file. Later files override
 earlier ones key by key: tables are merged, and lists are replaced. Unknown keys are errors. Durations are strings
-with a unit: `\"500ms\"`, `\"5s\"`, `\"1m 30s\"`.
+with a unit: `\"500ms\"`, `\"5s\"`, `\"1m 30s\"`. In a path, a leading `~` is the home directory of the user who runs the agent.
 
 `deployinatord check` reports all problems, each with its file and key. To apply an edit, see
 [Change the configuration](guide/services.md#change-the-configuration).
@@ -206,6 +206,13 @@ fn services() -> Vec<Key> {
             code(DEFAULTS.instances),
             "Number of processes on this host, on consecutive ports from `port`. Each gets its own `PORT`, and its \
              index from 0 in `DEPLOYINATOR_INSTANCE`.",
+        ),
+        key(
+            "service.NAME.instances_at_once",
+            "1 to 64",
+            "all",
+            "How many instances [are restarted at a time](guide/services.md#several-instances-on-a-host). Cannot be \
+             combined with `beside`.",
         ),
         key(
             "service.NAME.after",

@@ -58,6 +58,11 @@ impl<T> Field<T> {
         }
     }
 
+    /// The place of the value, if it was given and good.
+    pub(crate) fn place(&self) -> Option<&Place> {
+        self.given().map(|(_, place)| place)
+    }
+
     /// The value and its place, if it was given and good.
     pub(crate) fn given(&self) -> Option<(&T, &Place)> {
         match self {

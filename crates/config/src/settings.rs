@@ -7,6 +7,9 @@ use std::{
     time::Duration,
 };
 
+mod balancer;
+
+pub use self::balancer::{Balancer, CheckBalancer, TargetGroup};
 use crate::{Access, HeaderFile, People};
 use model::{ClusterId, HostId, ServiceName};
 use ports::{
@@ -109,6 +112,15 @@ pub enum Inventory {
     },
     /// The instances of EC2 that have these tags.
     Ec2(Ec2),
+    /// The hosts that a program prints.
+    Program {
+        /// The program.
+        program: Program,
+        /// The time between two runs while nothing changes.
+        poll: Duration,
+        /// The agents' port, for addresses without one.
+        port: u16,
+    },
 }
 
 /// Which instances of EC2 are hosts of the fleet, and where their agents are reached.
@@ -188,6 +200,8 @@ pub struct Service {
     pub beside: Option<u16>,
     /// How many of it run on this host, on consecutive ports from that one on. At least 1.
     pub instances: u16,
+    /// How many instances change at a time. `None`: all together.
+    pub instances_at_once: Option<u16>,
     /// Services of this host that are to be healthy before it is started after a boot. Never itself, nor in a circle.
     pub after: BTreeSet<ServiceName>,
     /// How long it waits for them; then it is started all the same.
@@ -263,34 +277,13 @@ pub struct Programs {
     pub limits: Limits,
 }
 
-/// What sends requests to a service.
+/// A user's program that the agent runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Balancer {
-    /// The load balancer that comes with Deployinator.
-    Local {
-        /// Where its API is: `http://HOST:PORT`, without a slash at the end.
-        url: String,
-        /// The group of targets that the service is one of.
-        group: String,
-    },
-    /// Target groups of AWS: of an Application or a Network Load Balancer.
-    Aws {
-        /// The host is a target of each of them. At least one, all of one region, each once.
-        groups: Vec<TargetGroup>,
-    },
-}
-
-/// A target group of AWS, and where the first instance of a service listens for it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TargetGroup {
-    /// Its whole name: `arn:aws:elasticloadbalancing:REGION:ACCOUNT:targetgroup/NAME/ID`.
-    pub arn: String,
-    /// The region in it.
-    pub region: String,
-    /// The name in it.
-    pub name: String,
-    /// The port of the service's first instance as a target; the others' follow.
-    pub port: u16,
+pub struct Program {
+    /// The program and its first arguments. Not empty.
+    pub command: Vec<String>,
+    /// The time limit of one run.
+    pub timeout: Duration,
 }
 
 /// What holds where the files are silent.
@@ -336,6 +329,10 @@ pub struct Defaults {
     pub poll: Duration,
     /// `service.NAME.channel.poll`.
     pub channel_poll: Duration,
+    /// `inventory.timeout` and `service.NAME.balancer.timeout`.
+    pub program_timeout: Duration,
+    /// `service.NAME.balancer.drain`.
+    pub drain: Duration,
 }
 
 /// The only place where a default stands.
@@ -366,4 +363,6 @@ pub const DEFAULTS: Defaults = Defaults {
     address: AddressKind::PrivateIpv4,
     poll: Duration::from_secs(30),
     channel_poll: Duration::from_secs(10),
+    program_timeout: Duration::from_secs(10),
+    drain: Duration::from_secs(30),
 };

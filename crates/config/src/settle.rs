@@ -5,6 +5,7 @@
 use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
+    time::Duration,
 };
 
 use crate::{
@@ -12,7 +13,7 @@ use crate::{
     instance::Instance,
     problem::{Place, Sink},
     section::Field,
-    settings::{Agent, Cluster, DEFAULTS, Inventory, Settings, Timers, Tls, Transport},
+    settings::{Agent, Cluster, DEFAULTS, Inventory, Program, Settings, Timers, Tls, Transport},
     values::shown,
 };
 
@@ -24,7 +25,7 @@ mod store;
 /// What the files leave to the instance is taken from what it says of itself.
 pub(crate) fn settle(fragment: Fragment, instance: Option<&Instance>, sink: &Sink) -> Option<Settings> {
     let insecure = fragment.transport.insecure.or(DEFAULTS.insecure);
-    if let (Some((Tls { aws: true, .. }, place)), Some((InventoryKind::Static, _))) =
+    if let (Some((Tls { aws: true, .. }, place)), Some((InventoryKind::Static | InventoryKind::Program, _))) =
         (fragment.transport.tls.given(), fragment.inventory.kind.given())
     {
         sink.at(place, "\"aws\" requires inventory.kind = \"ec2\"; use a certificate folder instead");
@@ -58,6 +59,7 @@ pub(crate) fn settle(fragment: Fragment, instance: Option<&Instance>, sink: &Sin
                 hosts.iter().find(|listed| listed.host == agent.host).and_then(|own| own.zone.clone())
             }
             Inventory::Ec2(_) => instance.and_then(|instance| instance.zone.clone()),
+            Inventory::Program { .. } => None,
         };
     }
     Some(Settings {
@@ -83,6 +85,10 @@ fn check_loopback(ip: IpAddr, place: &Place, sink: &Sink) {
              or transport.insecure = true on a trusted network",
         );
     }
+}
+
+fn program(command: Field<Vec<String>>, timeout: Field<Duration>, sink: &Sink) -> Option<Program> {
+    Some(Program { command: command.required(sink)?, timeout: timeout.or(DEFAULTS.program_timeout)? })
 }
 
 /// Says so when another key has the value already.

@@ -46,6 +46,7 @@ fn the_example_means_what_it_says() {
         signatures: None,
         address: address("127.0.0.1:8080"),
         instances: 1,
+        instances_at_once: None,
         after: BTreeSet::new(),
         after_limit: Duration::from_secs(60),
         probe: Some(ProbeSpec::Http {
@@ -282,6 +283,7 @@ fn a_table_and_a_value_are_told_apart() {
 
 mod access;
 mod aws;
+mod balancers;
 mod beside;
 mod channel;
 mod kinds;

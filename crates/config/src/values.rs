@@ -1,6 +1,6 @@
 //! How single values are read. Each says what would be right when one is wrong.
 
-use std::{net::SocketAddr, ops::RangeInclusive, str::FromStr, time::Duration};
+use std::{net::SocketAddr, ops::RangeInclusive, path::Path, str::FromStr, time::Duration};
 
 use model::ids::InvalidId;
 use toml::Value;
@@ -112,5 +112,75 @@ pub(crate) fn one_of<T: Copy, const N: usize>(
             .and_then(|text| words.iter().find(|(word, _)| word.eq_ignore_ascii_case(text.trim())));
         let list = || words.map(|(word, _)| format!("{word:?}")).join(" or ");
         found.map(|(_, meaning)| *meaning).ok_or_else(|| format!("must be {}", list()))
+    }
+}
+
+/// Replaces a leading `~` with the home directory of the user who runs the agent.
+pub(crate) fn expand_home(path: &str) -> Result<String, String> {
+    expand(path, std::env::home_dir().as_deref())
+}
+
+fn expand(path: &str, home: Option<&Path>) -> Result<String, String> {
+    let Some(rest) = path.strip_prefix('~') else { return Ok(path.to_owned()) };
+    if !rest.is_empty() && !rest.starts_with('/') {
+        return Err("`~` stands only for the agent's own home directory; write `~/…` or the full path".into());
+    }
+    match home.filter(|home| home.is_absolute()).and_then(Path::to_str) {
+        Some("/") if rest.is_empty() => Ok("/".into()),
+        Some(home) => Ok(format!("{}{rest}", home.trim_end_matches('/'))),
+        None => {
+            Err("begins with `~`, but this user has no home directory; set HOME, or write the full path"
+                .into())
+        }
+    }
+}
+
+/// A program and its arguments.
+pub(crate) fn command(value: &Value) -> Result<Vec<String>, String> {
+    let right = "must be a list of strings, the program first, such as [\"/usr/bin/check\", \"--deep\"]";
+    let Value::Array(words) = value else { return Err(format!("{right}, not {}", kind(value))) };
+    let words: Option<Vec<String>> = words.iter().map(|word| word.as_str().map(str::to_owned)).collect();
+    let mut words = words.ok_or(right)?;
+    if words.iter().any(|word| word.contains('\0')) {
+        return Err("must not contain a NUL byte".into());
+    }
+    let program = words.first_mut().filter(|program| !program.trim().is_empty()).ok_or(right)?;
+    *program = expand_home(program)?;
+    Ok(words)
+}
+
+/// A command that the agent runs outside any release, so a relative path has no meaning. `~/` is expanded in its
+/// arguments too, as a shell would.
+pub(crate) fn host_command(value: &Value) -> Result<Vec<String>, String> {
+    let words = command(value)?;
+    if words[0].contains('/') && !words[0].starts_with('/') {
+        return Err("the program must be an absolute path, or a name to look up in PATH".into());
+    }
+    words.into_iter().map(|word| if word.starts_with("~/") { expand_home(&word) } else { Ok(word) }).collect()
+}
+
+/// The time limit of a [`host_command`].
+pub(crate) fn program_timeout(value: &Value) -> Result<Duration, String> {
+    duration(Duration::from_millis(100)..=Duration::from_secs(60))(value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_leading_tilde_is_the_home_directory() {
+        let home = Some(Path::new("/home/app/"));
+        for (path, expanded) in
+            [("~", "/home/app"), ("~/state", "/home/app/state"), ("/srv/~/a~", "/srv/~/a~")]
+        {
+            assert_eq!(expand(path, home).as_deref(), Ok(expanded));
+        }
+        assert_eq!(expand("~", Some(Path::new("/"))).as_deref(), Ok("/"));
+        assert!(expand("~app/state", home).unwrap_err().contains("write `~/…` or the full path"));
+        for home in [None, Some(Path::new("")), Some(Path::new("relative"))] {
+            assert!(expand("~/state", home).unwrap_err().contains("set HOME"));
+            assert_eq!(expand("/state", home).as_deref(), Ok("/state"));
+        }
     }
 }

@@ -22,6 +22,9 @@ impl Adapters {
                 Arc::new(localbalancer::Client::new(url, group).expect("the configuration was checked"))
             }
             BalancerSettings::Aws { groups } => self.aws().balancer(groups, port, dir, link),
+            BalancerSettings::Check(_) => unimplemented!("the check responder"),
+
+            BalancerSettings::Program(_) => unimplemented!("the balancer program"),
         }
     }
 }
@@ -38,6 +41,9 @@ pub(crate) fn target_groups_in(declaration: &str) -> Vec<(String, u16)> {
 /// The balancer as it is declared to the fleet: the same text on all hosts behind it. The text is replicated, so it must not change.
 pub(crate) fn declared(balancer: &BalancerSettings) -> String {
     match balancer {
+        // Addresses, timing and commands may differ between hosts.
+        BalancerSettings::Check(_) => "health checks".to_owned(),
+        BalancerSettings::Program(_) => "a program".to_owned(),
         BalancerSettings::Local { url, group } => format!("{group} at {url}"),
         BalancerSettings::Aws { groups } => {
             let named: Vec<String> =

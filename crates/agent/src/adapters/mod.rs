@@ -74,6 +74,7 @@ impl Adapters {
         match &configuration.settings().inventory {
             InventorySettings::Static { .. } => Arc::new(StaticInventory(configuration.clone())),
             InventorySettings::Ec2(ec2) => self.aws().inventory(ec2),
+            InventorySettings::Program { .. } => unimplemented!("the inventory program"),
         }
     }
 

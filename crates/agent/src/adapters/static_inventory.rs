@@ -13,7 +13,7 @@ impl Inventory for StaticInventory {
     async fn list(&self) -> Result<Vec<Listed>, Fault> {
         Ok(match &self.0.settings().inventory {
             config::Inventory::Static { hosts } => hosts.clone(),
-            config::Inventory::Ec2(_) => Vec::new(),
+            config::Inventory::Ec2(_) | config::Inventory::Program { .. } => Vec::new(),
         })
     }
 }

@@ -8,7 +8,7 @@ use toml::Value;
 use crate::{
     section::{Field, Section},
     settings::AddressKind,
-    values::{address, duration, label, name, number, one_of, text},
+    values::{address, duration, host_command, label, name, number, one_of, program_timeout, text},
 };
 
 pub(crate) struct InventoryFragment {
@@ -19,12 +19,15 @@ pub(crate) struct InventoryFragment {
     pub(crate) port: Field<u16>,
     pub(crate) region: Field<String>,
     pub(crate) poll: Field<Duration>,
+    pub(crate) command: Field<Vec<String>>,
+    pub(crate) timeout: Field<Duration>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum InventoryKind {
     Static,
     Ec2,
+    Program,
 }
 
 pub(crate) struct HostFragment {
@@ -33,14 +36,15 @@ pub(crate) struct HostFragment {
     pub(crate) zone: Field<String>,
 }
 
-/// How often EC2 is asked at most, and at least. A host that joins waits for it.
+/// The shortest and longest time between two listings. A host that joins waits for the next one.
 const POLL: std::ops::RangeInclusive<Duration> = Duration::from_secs(5)..=Duration::from_secs(600);
 
 /// Most values that one filter of EC2 takes.
 const VALUES_LIMIT: usize = 200;
 
 pub(super) fn read(mut section: Section<'_>) -> InventoryFragment {
-    let kinds = [("static", InventoryKind::Static), ("ec2", InventoryKind::Ec2)];
+    let kinds =
+        [("static", InventoryKind::Static), ("ec2", InventoryKind::Ec2), ("program", InventoryKind::Program)];
     let fragment = InventoryFragment {
         kind: section.read("kind", one_of(kinds)),
         hosts: section.list("hosts").map(|sections| sections.into_iter().map(listed).collect::<Vec<_>>()),
@@ -56,6 +60,8 @@ pub(super) fn read(mut section: Section<'_>) -> InventoryFragment {
         port: section.read("port", number(1..=u16::MAX)),
         region: section.read("region", label),
         poll: section.read("poll", duration(POLL)),
+        command: section.read("command", host_command),
+        timeout: section.read("timeout", program_timeout),
     };
     only_for(&fragment, &section);
     section.finish(|_| None);
@@ -65,24 +71,24 @@ pub(super) fn read(mut section: Section<'_>) -> InventoryFragment {
 /// Records the keys that mean nothing for an inventory of this kind.
 fn only_for(fragment: &InventoryFragment, section: &Section<'_>) {
     let Some((kind, _)) = fragment.kind.given() else { return };
-    let hosts = fragment.hosts.given().map(|(_, place)| place);
-    let of_ec2 = [
-        fragment.tags.given().map(|(_, place)| place),
-        fragment.address.given().map(|(_, place)| place),
-        fragment.port.given().map(|(_, place)| place),
-        fragment.region.given().map(|(_, place)| place),
-        fragment.poll.given().map(|(_, place)| place),
+    let of: [(&[InventoryKind], _, &[_]); 4] = [
+        (&[InventoryKind::Static], "\"static\"", &[fragment.hosts.place()]),
+        (
+            &[InventoryKind::Ec2],
+            "\"ec2\"",
+            &[fragment.tags.place(), fragment.address.place(), fragment.region.place()],
+        ),
+        (
+            &[InventoryKind::Ec2, InventoryKind::Program],
+            "\"ec2\" or \"program\"",
+            &[fragment.port.place(), fragment.poll.place()],
+        ),
+        (&[InventoryKind::Program], "\"program\"", &[fragment.command.place(), fragment.timeout.place()]),
     ];
-    let wrong = match kind {
-        InventoryKind::Static => of_ec2.into_iter().flatten().collect(),
-        InventoryKind::Ec2 => Vec::from_iter(hosts),
-    };
-    let right = match kind {
-        InventoryKind::Static => "ec2",
-        InventoryKind::Ec2 => "static",
-    };
-    for place in wrong {
-        section.sink().at(place, format!("applies only to kind = {right:?}"));
+    for (_, words, places) in of.into_iter().filter(|(kinds, ..)| !kinds.contains(kind)) {
+        for place in places.iter().flatten() {
+            section.sink().at(place, format!("applies only to kind = {words}"));
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use super::{is_policy, policy_key_hint};
 
 use crate::{
     section::{Field, Section},
-    values::{duration, kind, name, number, one_of, text},
+    values::{command, duration, kind, name, number, one_of, text},
 };
 
 mod balancer;
@@ -18,7 +18,7 @@ mod channel;
 mod programs;
 mod signatures;
 
-pub(crate) use balancer::{BalancerFragment, BalancerKind, GroupFragment};
+pub(crate) use balancer::{BalancerFragment, BalancerKind, CheckFragment, GroupFragment};
 pub(crate) use channel::ChannelFragment;
 pub(crate) use programs::{LimitsFragment, ProgramsFragment};
 
@@ -26,6 +26,7 @@ pub(crate) struct ServiceFragment {
     pub(crate) port: Field<u16>,
     pub(crate) beside: Field<u16>,
     pub(crate) instances: Field<u16>,
+    pub(crate) instances_at_once: Field<u16>,
     pub(crate) address: Field<IpAddr>,
     pub(crate) readiness: Field<Readiness>,
     pub(crate) after: Field<Vec<ServiceName>>,
@@ -70,6 +71,7 @@ pub(super) fn read(mut section: Section<'_>) -> ServiceFragment {
         port: section.read("port", number(1..=u16::MAX)),
         beside: section.read("beside", number(1..=u16::MAX)),
         instances: section.read("instances", number(INSTANCES)),
+        instances_at_once: section.read("instances_at_once", number(INSTANCES)),
         address: section.read("address", ip),
         readiness: section.read("ready", one_of([("up", Readiness::Up), ("notify", Readiness::Notify)])),
         after: section.read("after", names),
@@ -206,21 +208,6 @@ fn health_service(value: &Value) -> Result<String, String> {
         return Ok(name);
     }
     Err("must be ASCII without spaces".into())
-}
-
-/// A program and its arguments.
-fn command(value: &Value) -> Result<Vec<String>, String> {
-    let right = "must be a list of strings, the program first, such as [\"/usr/bin/check\", \"--deep\"]";
-    let Value::Array(words) = value else { return Err(format!("{right}, not {}", kind(value))) };
-    let words: Option<Vec<String>> = words.iter().map(|word| word.as_str().map(str::to_owned)).collect();
-    let words = words.ok_or(right)?;
-    if words.iter().any(|word| word.contains('\0')) {
-        return Err("must not contain a NUL byte".into());
-    }
-    match words.first() {
-        Some(program) if !program.trim().is_empty() => Ok(words),
-        Some(_) | None => Err(right.into()),
-    }
 }
 
 fn path(value: &Value) -> Result<String, String> {

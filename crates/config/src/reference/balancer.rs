@@ -1,24 +1,81 @@
 //! Reference of the `balancer` keys.
 
-use super::{Key, REQUIRED, key};
+use super::{Key, REQUIRED, key, time};
+use crate::settings::DEFAULTS;
 
 pub(super) fn keys() -> Vec<Key> {
+    let kind = key(
+        "service.NAME.balancer.kind",
+        "`\"check\"`, `\"program\"`, `\"aws\"` or `\"local\"`",
+        "required in `balancer`",
+        "How the agent [drains and admits](guide/load-balancers.md) the service. `check`: by answering the balancer's health \
+         checks. `program`: by running `balancer.command`. `aws`: through Elastic Load Balancing. `local` is for the demo only.",
+    );
+    std::iter::once(kind).chain(check()).chain(others()).collect()
+}
+
+fn check() -> Vec<Key> {
+    let required = "required for `\"check\"`";
     vec![
         key(
-            "service.NAME.balancer.kind",
-            "`\"local\"` or `\"aws\"`",
-            "required in `balancer`",
-            "Type of load balancer. `aws`: Elastic Load Balancing target groups. `local`: the test balancer inside \
-             `deployinator-demo`. For [HAProxy or nginx](guide/held-socket.md#behind-haproxy-or-nginx), omit \
-             `balancer`.",
+            "service.NAME.balancer.port",
+            "1 to 65535",
+            required,
+            "Port on which the host answers the balancer's health checks.",
         ),
         key(
-            "service.NAME.balancer.url",
-            "`http://HOST:PORT`",
-            "required for `\"local\"`",
-            "For `\"local\"`: address of the balancer's API.",
+            "service.NAME.balancer.address",
+            "IP",
+            "the service's `address`",
+            "For `\"check\"`: address on which it answers them. May be `0.0.0.0` or `::`.",
         ),
-        key("service.NAME.balancer.group", "name", "`NAME`", "For `\"local\"`: name of the target group."),
+        key(
+            "service.NAME.balancer.interval",
+            "100ms to 5m",
+            required,
+            "Time between two checks, as set in the balancer.",
+        ),
+        key(
+            "service.NAME.balancer.fall",
+            "1 to 20",
+            required,
+            "Failed checks after which the balancer stops sending requests, as set in the balancer.",
+        ),
+        key(
+            "service.NAME.balancer.rise",
+            "1 to 20",
+            required,
+            "Passed checks after which it sends requests, as set in the balancer.",
+        ),
+        key(
+            "service.NAME.balancer.drain",
+            "0s to 1h",
+            time(DEFAULTS.drain),
+            "For `\"check\"`: longest wait for requests in flight. The wait ends early when the service has no connection left.",
+        ),
+        key(
+            "service.NAME.balancer.from",
+            "list of addresses or networks",
+            "this host",
+            "For `\"check\"`: where the balancer's checks come from. Other clients are answered, but not counted.",
+        ),
+    ]
+}
+
+fn others() -> Vec<Key> {
+    vec![
+        key(
+            "service.NAME.balancer.command",
+            "list of strings",
+            "required for `\"program\"`",
+            "The program that drains and admits targets, and its first arguments. It runs as the agent's user, without a shell.",
+        ),
+        key(
+            "service.NAME.balancer.timeout",
+            "100ms to 1m",
+            time(DEFAULTS.program_timeout),
+            "For `\"program\"`: time limit of one run.",
+        ),
         key(
             "service.NAME.balancer.target_groups",
             "list of tables",
@@ -38,5 +95,12 @@ pub(super) fn keys() -> Vec<Key> {
             "`port`",
             "Port to register, if it is not the service's `port`. Further instances use the following ports.",
         ),
+        key(
+            "service.NAME.balancer.url",
+            "`http://HOST:PORT`",
+            "required for `\"local\"`",
+            "Address of the demo balancer's API.",
+        ),
+        key("service.NAME.balancer.group", "name", "`NAME`", "For `\"local\"`: name of the target group."),
     ]
 }

@@ -83,9 +83,9 @@ fn inventory() -> Vec<Key> {
     vec![
         key(
             "inventory.kind",
-            "`\"static\"` or `\"ec2\"`",
+            "`\"static\"`, `\"ec2\"` or `\"program\"`",
             REQUIRED,
-            "Source of the host list: `inventory.hosts`, or EC2 instances selected by tags.",
+            "Source of the host list: `inventory.hosts`, EC2 instances selected by tags, or the output of `inventory.command`.",
         ),
         key(
             "inventory.hosts",
@@ -112,7 +112,7 @@ fn inventory() -> Vec<Key> {
             "inventory.port",
             "1 to 65535",
             "the port of `agent.listen`",
-            "For `\"ec2\"`: the agents' port. Must be the same on every host.",
+            "For `\"ec2\"`, and for a program's addresses without a port: the agents' port. Must be the same on every host.",
         ),
         key(
             "inventory.region",
@@ -125,7 +125,19 @@ fn inventory() -> Vec<Key> {
             "inventory.poll",
             "5s to 10m",
             time(DEFAULTS.poll),
-            "For `\"ec2\"`: how often to query EC2. The agent polls faster for a while after a change.",
+            "How often to query EC2 or run the program. The agent polls EC2 faster for a while after a change.",
+        ),
+        key(
+            "inventory.command",
+            "list of strings",
+            "required for `\"program\"`",
+            "The program that lists the hosts, and its arguments. It runs as the agent's user, without a shell.",
+        ),
+        key(
+            "inventory.timeout",
+            "100ms to 1m",
+            time(DEFAULTS.program_timeout),
+            "For `\"program\"`: time limit of one run.",
         ),
     ]
 }

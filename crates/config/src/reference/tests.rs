@@ -47,6 +47,7 @@ kind = "nix"
     [service.NAME]
     port = 80
     instances = 2
+instances_at_once = 1
     after = []
     after_limit = "1s"
     address = "127.0.0.1"
@@ -78,13 +79,16 @@ const PROBES: [&str; 3] = [
 ];
 
 /// Every kind of balancer, with every key of it.
-const BALANCERS: [&str; 2] = [
+const BALANCERS: [&str; 4] = [
+    r#"balancer = { kind = "check", port = 79, address = "::", interval = "1s", fall = 2, rise = 2, drain = "1s", from = ["::1"] }"#,
+    r#"balancer = { kind = "program", command = ["/bin/true"], timeout = "1s" }"#,
     r#"balancer = { kind = "local", url = "http://localhost:1", group = "g" }"#,
     r#"balancer = { kind = "aws", target_groups = [{ arn = "arn:aws:elasticloadbalancing:eu-west-1:123456789012:targetgroup/web/0123456789abcdef", port = 8080 }] }"#,
 ];
 
 /// Every kind of inventory, with every key of it.
-const INVENTORIES: [&str; 2] = [
+const INVENTORIES: [&str; 3] = [
+    r#"inventory = { kind = "program", command = ["/bin/true"], timeout = "1s" }"#,
     r#"inventory = { kind = "static", hosts = [{ host = "h1", address = "127.0.0.1:7400", zone = "a" }] }"#,
     r#"inventory = { kind = "ec2", tags = { TAG = "prod" }, address = "ipv6", port = 7400, region = "eu-west-1", poll = "1m" }"#,
 ];

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::SocketAddr};
 use model::HostId;
 use ports::{Listed, ListedState};
 
-use super::{check_loopback, only_once};
+use super::{check_loopback, only_once, program};
 use crate::{
     fragment::inventory::{HostFragment, InventoryFragment, InventoryKind},
     problem::{Place, Sink},
@@ -23,6 +23,11 @@ pub(super) fn inventory(
 ) -> Option<Inventory> {
     match fragment.kind {
         Field::Given(InventoryKind::Ec2, _) => ec2(fragment, agent, sink).map(Inventory::Ec2),
+        Field::Given(InventoryKind::Program, _) => Some(Inventory::Program {
+            program: program(fragment.command, fragment.timeout, sink)?,
+            poll: fragment.poll.or(DEFAULTS.poll)?,
+            port: fragment.port.optional()?.or(agent.map(|agent| agent.listen.port()))?,
+        }),
         _ => list(fragment, agent, must_be_loopback, sink).map(|hosts| Inventory::Static { hosts }),
     }
 }

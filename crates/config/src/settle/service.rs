@@ -40,17 +40,18 @@ pub(super) fn services(
     made.into_iter().collect()
 }
 
-/// A port belongs to one instance of one service, and none takes the agent's.
+/// A port belongs to one instance or the check responder of one service, and none takes the agent's.
 fn check_ports(fragments: &[(ServiceName, ServiceFragment)], agent: Option<&Agent>, sink: &Sink) {
     let mut taken: BTreeMap<u16, &Place> = BTreeMap::new();
-    let sides =
-        fragments.iter().flat_map(|(_, fragment)| [(fragment, &fragment.port), (fragment, &fragment.beside)]);
-    for (fragment, first) in sides {
+    let ranges = fragments.iter().flat_map(|(_, fragment)| {
+        let sides =
+            [&fragment.port, &fragment.beside].map(|first| (fragment, first, fragment.instances.given()));
+        let responder = fragment.balancer.given().map(|(balancer, _)| (fragment, &balancer.check.port, None));
+        sides.into_iter().chain(responder)
+    });
+    for (fragment, first, instances) in ranges {
         let Some((port, place)) = first.given() else { continue };
-        let (count, further) = match fragment.instances.given() {
-            Some((count, place)) => (*count, place),
-            None => (1, place),
-        };
+        let (count, further) = instances.map_or((1, place), |(count, place)| (*count, place));
         let Some(last) = port.checked_add(count - 1) else {
             let last = u32::from(*port) + u32::from(count) - 1;
             sink.at(
@@ -111,7 +112,7 @@ fn service(
     sink: &Sink,
 ) -> Option<Service> {
     let port = port(&fragment, sink);
-    let ip = fragment.address.optional();
+    let ip = fragment.address.optional().and_then(|ip| ip.or(agent.map(default_ip)));
     let readiness = fragment.readiness.or(DEFAULTS.readiness);
     let probe = optional(fragment.probe, |probe| self::probe(probe, sink));
     if let (Some((true, place)), Some(Some(ProbeSpec::Tcp { .. }))) =
@@ -122,7 +123,7 @@ fn service(
     let instances = fragment.instances.or(DEFAULTS.instances);
     let ports = port.zip(instances);
     let balancer = optional(fragment.balancer, |fragment| {
-        balancer::balancer(name, fragment, ports, is_plaintext_refused, sink)
+        balancer::balancer(name, fragment, (ip, ports), is_plaintext_refused, sink)
     });
     let channel =
         optional(fragment.channel, |fragment| channel::channel(fragment, is_plaintext_refused, sink));
@@ -135,14 +136,11 @@ fn service(
     let log_limit_bytes = fragment.log_limit_bytes.or(DEFAULTS.log_limit_bytes);
     let programs = programs(fragment.programs, sink);
     let beside = fragment.beside.given().map(|(_, place)| place.clone());
-    let ip = match ip? {
-        Some(ip) => ip,
-        None => default_ip(agent?),
-    };
     let service = Service {
-        address: SocketAddr::new(ip, port?),
+        address: SocketAddr::new(ip?, port?),
         beside: fragment.beside.optional()?,
         instances: instances?,
+        instances_at_once: fragment.instances_at_once.optional()?,
         after: after?.into_iter().collect(),
         after_limit: after_limit?,
         readiness: readiness?,
@@ -186,6 +184,9 @@ fn port(fragment: &ServiceFragment, sink: &Sink) -> Option<u16> {
 fn against_beside(service: &Service) -> Option<&'static str> {
     match &service.balancer {
         None => Some("needs a balancer to switch between the two ports; without one use socket = \"held\""),
+        Some(_) if service.instances_at_once.is_some() => {
+            Some("cannot be combined with instances_at_once; remove one of them")
+        }
         Some(_) if service.programs.holds_socket => {
             Some("cannot be combined with socket = \"held\"; remove one of them")
         }

@@ -125,7 +125,7 @@ fn keys_of_the_other_kind_are_refused() {
     check(
         "inventory.tags = { a = \"b\" }\ninventory.poll = \"5s\"\nservice.web.balancer.target_groups = []\n",
         "20.toml: inventory.tags: applies only to kind = \"ec2\"
-         20.toml: inventory.poll: applies only to kind = \"ec2\"
+         20.toml: inventory.poll: applies only to kind = \"ec2\" or \"program\"
          20.toml: service.web.balancer.target_groups: must name 1 to 16 target groups
          20.toml: service.web.balancer.target_groups: applies only to kind = \"aws\"",
     );

@@ -17,6 +17,7 @@ fn it_needs_a_balancer_and_ports_of_its_own() {
     for (lines, balancer, problem) in [
         ("beside = 9100", "", "needs a balancer"),
         ("beside = 9100\nsocket = 'held'", BALANCER, "cannot be combined with socket"),
+        ("beside = 9100\ninstances_at_once = 1", BALANCER, "cannot be combined with instances_at_once"),
         ("beside = 9100", &group, "own port"),
         ("beside = 9001\ninstances = 2", BALANCER, "9001 is already used by service.api.port"),
         ("beside = 65535\ninstances = 2", BALANCER, "the maximum is 65535"),

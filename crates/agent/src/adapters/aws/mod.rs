@@ -38,7 +38,7 @@ impl Aws {
     pub(super) async fn open(settings: &Settings, _: &'static str) -> Result<Self, AdapterError> {
         let (region, uses_ec2) = match &settings.inventory {
             config::Inventory::Ec2(ec2) => (ec2.region.as_deref(), true),
-            config::Inventory::Static { .. } => (None, false),
+            config::Inventory::Static { .. } | config::Inventory::Program { .. } => (None, false),
         };
         let session = Session::open(region).await;
         // Only an EC2 inventory implies that this host is an instance with a metadata service.

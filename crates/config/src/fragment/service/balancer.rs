@@ -1,10 +1,13 @@
-//! What the files say of what sends requests to a service.
+//! Parses a service's `balancer` table.
 
+use std::{net::IpAddr, time::Duration};
+
+use ipnet::IpNet;
 use toml::Value;
 
 use crate::{
     section::{Field, Section},
-    values::{label, number, one_of, text},
+    values::{duration, host_command, label, number, one_of, program_timeout, text, texts},
 };
 
 pub(crate) struct BalancerFragment {
@@ -12,12 +15,27 @@ pub(crate) struct BalancerFragment {
     pub(crate) url: Field<String>,
     pub(crate) group: Field<String>,
     pub(crate) target_groups: Field<Vec<GroupFragment>>,
+    pub(crate) check: CheckFragment,
+    pub(crate) command: Field<Vec<String>>,
+    pub(crate) timeout: Field<Duration>,
+}
+
+pub(crate) struct CheckFragment {
+    pub(crate) port: Field<u16>,
+    pub(crate) address: Field<IpAddr>,
+    pub(crate) interval: Field<Duration>,
+    pub(crate) fall: Field<u32>,
+    pub(crate) rise: Field<u32>,
+    pub(crate) drain: Field<Duration>,
+    pub(crate) from: Field<Vec<IpNet>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BalancerKind {
-    Local,
+    Check,
+    Program,
     Aws,
+    Local,
 }
 
 pub(crate) struct GroupFragment {
@@ -33,17 +51,27 @@ pub(crate) struct Arn {
     pub(crate) name: String,
 }
 
+const KINDS: [(&str, BalancerKind); 4] = [
+    ("check", BalancerKind::Check),
+    ("program", BalancerKind::Program),
+    ("aws", BalancerKind::Aws),
+    ("local", BalancerKind::Local),
+];
+
 /// Most target groups that one service may have.
 const GROUPS_LIMIT: usize = 16;
 
 pub(super) fn read(mut section: Section<'_>) -> BalancerFragment {
     let fragment = BalancerFragment {
-        kind: section.read("kind", one_of([("local", BalancerKind::Local), ("aws", BalancerKind::Aws)])),
+        kind: section.read("kind", one_of(KINDS)),
         url: section.read("url", url),
         group: section.read("group", label),
         target_groups: section
             .list("target_groups")
             .map(|sections| sections.into_iter().map(group).collect::<Vec<_>>()),
+        check: check(&mut section),
+        command: section.read("command", host_command),
+        timeout: section.read("timeout", program_timeout),
     };
     if let Some((groups, place)) = fragment.target_groups.given()
         && !(1..=GROUPS_LIMIT).contains(&groups.len())
@@ -55,16 +83,53 @@ pub(super) fn read(mut section: Section<'_>) -> BalancerFragment {
     fragment
 }
 
-/// Records the keys that mean nothing for a balancer of this kind.
+fn check(section: &mut Section<'_>) -> CheckFragment {
+    CheckFragment {
+        port: section.read("port", number(1..=u16::MAX)),
+        address: section.read("address", |value| {
+            text(value)?.parse().map_err(|_| "must be an IP address, such as \"0.0.0.0\"".to_owned())
+        }),
+        interval: section.read("interval", duration(Duration::from_millis(100)..=Duration::from_secs(300))),
+        fall: section.read("fall", number(1..=20)),
+        rise: section.read("rise", number(1..=20)),
+        drain: section.read("drain", duration(Duration::ZERO..=Duration::from_secs(3600))),
+        from: section.read("from", networks),
+    }
+}
+
+fn networks(value: &Value) -> Result<Vec<IpNet>, String> {
+    let network = |text: &String| {
+        let parsed = text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+        parsed.map_err(|_| format!("{text:?} must be an IP address or a network, such as \"10.0.0.0/24\""))
+    };
+    let networks: Vec<IpNet> = texts(value)?.iter().map(network).collect::<Result<_, _>>()?;
+    if networks.is_empty() {
+        return Err("must not be empty; omit it if the balancer runs on this host".into());
+    }
+    Ok(networks)
+}
+
+/// Reports the keys that do not apply to a balancer of this kind.
 fn only_for(fragment: &BalancerFragment, section: &Section<'_>) {
     let Some((kind, _)) = fragment.kind.given() else { return };
-    let of = [
-        (BalancerKind::Local, "local", fragment.url.given().map(|(_, place)| place)),
-        (BalancerKind::Local, "local", fragment.group.given().map(|(_, place)| place)),
-        (BalancerKind::Aws, "aws", fragment.target_groups.given().map(|(_, place)| place)),
+    let CheckFragment { port, address, interval, fall, rise, drain, from } = &fragment.check;
+    let check = [
+        port.place(),
+        address.place(),
+        interval.place(),
+        fall.place(),
+        rise.place(),
+        drain.place(),
+        from.place(),
     ];
-    for (only, word, place) in of {
-        if let Some(place) = place.filter(|_| only != *kind) {
+    for (word, only) in KINDS.into_iter().filter(|(_, only)| only != kind) {
+        let places: &[_] = match only {
+            BalancerKind::Check => &check,
+            BalancerKind::Program => &[fragment.command.place(), fragment.timeout.place()],
+            BalancerKind::Aws => &[fragment.target_groups.place()],
+            BalancerKind::Local => &[fragment.url.place(), fragment.group.place()],
+        };
+        for place in places.iter().flatten() {
             section.sink().at(place, format!("applies only to kind = {word:?}"));
         }
     }

@@ -8,7 +8,7 @@ use toml::Value;
 use crate::{
     fragment::absolute_path,
     section::{Field, Section},
-    values::{number, one_of, switch, text, texts},
+    values::{expand_home, number, one_of, switch, text, texts},
 };
 
 pub(crate) struct ProgramsFragment {
@@ -83,6 +83,7 @@ fn environment_file(text: &str) -> Result<EnvironmentFile, String> {
         Some(path) => (path, true),
         None => (text, false),
     };
+    let path = expand_home(path).map_err(|problem| format!("{text:?}: {problem}"))?;
     if path.starts_with('/') && !path.contains('\0') {
         return Ok(EnvironmentFile { path: path.into(), optional });
     }

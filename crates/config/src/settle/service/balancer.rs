@@ -1,29 +1,57 @@
-//! Makes the settings of what sends requests to a service.
+//! Makes the settings of a service's load balancer.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+};
 
 use model::ServiceName;
 
-use super::{super::only_once, check_plaintext};
+use super::{
+    super::{only_once, program},
+    check_plaintext,
+};
 use crate::{
-    fragment::service::{BalancerFragment, BalancerKind, GroupFragment},
+    fragment::service::{BalancerFragment, BalancerKind, CheckFragment, GroupFragment},
     problem::{Place, Sink},
     section::Field,
-    settings::{Balancer, TargetGroup},
+    settings::{Balancer, CheckBalancer, DEFAULTS, TargetGroup},
 };
 
-/// `ports` are the service's own, the first and how many.
+/// `ip` and `ports` are the service's own: the first port, and how many.
 pub(super) fn balancer(
     name: &ServiceName,
     fragment: BalancerFragment,
-    ports: Option<(u16, u16)>,
+    (ip, ports): (Option<IpAddr>, Option<(u16, u16)>),
     is_plaintext_refused: bool,
     sink: &Sink,
 ) -> Option<Balancer> {
     match fragment.kind {
         Field::Given(BalancerKind::Aws, _) => aws(fragment, ports, sink),
+        Field::Given(BalancerKind::Check, _) => check(fragment.check, ip, sink).map(Balancer::Check),
+        Field::Given(BalancerKind::Program, _) => {
+            program(fragment.command, fragment.timeout, sink).map(Balancer::Program)
+        }
+        Field::Absent(_) | Field::Bad if fragment.url.given().is_none() => {
+            fragment.kind.required(sink).and(None)
+        }
         _ => local(name, fragment, is_plaintext_refused, sink),
     }
+}
+
+/// The timing has no defaults: a value below the balancer's own would stop a process that still receives requests.
+fn check(fragment: CheckFragment, service_ip: Option<IpAddr>, sink: &Sink) -> Option<CheckBalancer> {
+    let port = fragment.port.required(sink);
+    let interval = fragment.interval.required(sink);
+    let (fall, rise) = (fragment.fall.required(sink), fragment.rise.required(sink));
+    Some(CheckBalancer {
+        listen: SocketAddr::new(fragment.address.optional()?.or(service_ip)?, port?),
+        interval: interval?,
+        fall: fall?,
+        rise: rise?,
+        drain: fragment.drain.or(DEFAULTS.drain)?,
+        from: fragment.from.or(Vec::new())?,
+    })
 }
 
 fn aws(fragment: BalancerFragment, ports: Option<(u16, u16)>, sink: &Sink) -> Option<Balancer> {
