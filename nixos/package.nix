@@ -20,6 +20,8 @@ rustPlatform.buildRustPackage {
       ../Cargo.toml
       ../crates
       ../docs
+      ../packaging/inventory
+      ../packaging/nginx
       ../packaging/systemd
       ../proto
       ../tests
@@ -42,6 +44,8 @@ rustPlatform.buildRustPackage {
 
   postInstall = ''
     install -D --mode=644 --target-directory="$out/lib/systemd/system" packaging/systemd/*.service
+    install -D --target-directory="$out/share/deployinator/nginx" packaging/nginx/*
+    install -D --target-directory="$out/share/deployinator/inventory" packaging/inventory/*
   '';
 
   meta = {

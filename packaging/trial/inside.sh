@@ -2,32 +2,8 @@
 # Installs the package, configures it, upgrades it under load, and removes it; run.sh says where.
 set -eu
 export DEBIAN_FRONTEND=noninteractive
-
-fail() {
-    echo "FAILED: $*"
-    exit 1
-}
-
-# same WHAT EXPECTED FOUND
-same() {
-    [ "$2" = "$3" ] || fail "$1: expected '$2', found '$3'"
-    echo "ok: $1"
-}
-
-# Runs a command, and shows what it said if it fails.
-quietly() {
-    "$@" > /tmp/said 2>&1 || { cat /tmp/said; fail "$*"; }
-}
-
-# Repeats a command until it succeeds.
-soon() {
-    for _ in $(seq 60); do
-        ! "$@" > /tmp/said 2>&1 || return 0
-        sleep 0.5
-    done
-    cat /tmp/said
-    fail "not within 30 s: $*"
-}
+# shellcheck source=common.sh
+. /trial/common.sh
 
 pid_of_unit() { systemctl show --value --property=MainPID "$1"; }
 pid_of_service() { grep -lsz 'http[.]server' /proc/[0-9]*/cmdline | cut -d/ -f3; }
@@ -40,6 +16,9 @@ load() {
 
 quietly apt-get install --yes /trial/first.deb
 same "not configured, the agent is not started" inactive "$(systemctl is-active deployinatord || true)"
+quietly test -x /usr/share/deployinator/nginx/nginx-target
+
+/trial/user.sh
 
 cat > /etc/deployinator/fleet.toml << 'EOF_TOML'
 [agent]
@@ -67,7 +46,10 @@ echo "ok: configured, the agent starts"
 
 mkdir -p /srv/releases/1/bin /srv/releases/1/public
 echo ok > /srv/releases/1/public/healthz
-printf '#!/bin/sh\nexec python3 -m http.server "$PORT" --directory public\n' > /srv/releases/1/bin/serve
+cat > /srv/releases/1/bin/serve << 'EOF_SH'
+#!/bin/sh
+exec python3 -m http.server "$PORT" --directory public
+EOF_SH
 chmod +x /srv/releases/1/bin/serve
 quietly deployinator push /srv/releases/1 --service web --wait
 

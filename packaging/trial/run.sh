@@ -8,7 +8,7 @@ name=deployinator-trial-$$
 if [ ! -d "$root" ]; then
     echo "making a Debian 12 in $root; once, for about a minute"
     rm -rf "$root.part"
-    mmdebstrap --quiet --variant=minbase --include=curl,python3,systemd-sysv bookworm "$root.part"
+    mmdebstrap --quiet --variant=minbase --include=curl,dbus,libpam-systemd,procps,python3,systemd-sysv bookworm "$root.part"
     mv "$root.part" "$root"
 fi
 

@@ -188,6 +188,9 @@ fn the_package_has_the_systemd_units_and_names_sources_that_are_there() -> Resul
     let mut units = 0;
     for unit in fs::read_dir(Path::new(ROOT).join("packaging/systemd"))? {
         let unit = unit?;
+        if unit.path().is_dir() {
+            continue;
+        }
         let installed = out.join("lib/systemd/system").join(unit.file_name());
         assert_eq!(fs::read_to_string(installed)?, fs::read_to_string(unit.path())?);
         units += 1;

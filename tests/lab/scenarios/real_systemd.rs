@@ -4,6 +4,7 @@ use std::{fs, path::Path, time::Instant};
 
 use anyhow::{Context, Result, ensure};
 use demo::programs::Programs;
+use tests::copy_system_units;
 
 use super::{completed, in_service, play_in, some_host_that, told};
 use crate::{
@@ -13,8 +14,6 @@ use crate::{
     traffic::{Seen, Traffic},
 };
 
-/// Where the units are that users copy to their hosts.
-const UNITS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/systemd");
 /// Limits that nobody has by chance. The second needs cgroups of version 2.
 const OPEN_FILES: u32 = 12_345;
 const MEMORY_BYTES: u64 = 555 << 20;
@@ -61,10 +60,7 @@ pub(super) fn typed(lab: &Lab, host: usize, program: &str, words: &[&str]) -> Re
 async fn install(lab: &mut Lab) -> Result<usize> {
     let host = lab.launch(Make { systemd: Some(Programs::find()?), ..Make::default() }).await?;
     lab.hosts[host].switch_on()?;
-    for unit in fs::read_dir(UNITS).context("list the units")? {
-        let unit = unit.context("a unit")?;
-        fs::copy(unit.path(), lab.hosts[host].units().join(unit.file_name())).context("copy a unit")?;
-    }
+    copy_system_units(&lab.hosts[host].units())?;
     typed(lab, host, "systemctl", &["daemon-reload"])?;
     typed(lab, host, "systemctl", &["enable", "--now", "deployinatord"])?;
     in_service(lab, host).await?;

@@ -29,8 +29,6 @@ use crate::{
     traffic::Traffic,
 };
 
-/// Where the units are that a package has.
-const UNITS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/systemd");
 /// The bucket of all that CI publishes.
 const BUCKET: &str = "releases";
 /// The object that names the release to run.
@@ -81,10 +79,7 @@ fn unpacked(lab: &Lab, version: &str) -> Result<PathBuf> {
         let file = fs::File::options().append(true).open(&to);
         file.and_then(|mut file| file.write_all(version.as_bytes())).context("mark a program")?;
     }
-    for unit in fs::read_dir(UNITS).context("list the units")? {
-        let unit = unit.context("a unit")?;
-        fs::copy(unit.path(), units.join(unit.file_name())).context("copy a unit")?;
-    }
+    tests::copy_system_units(&units)?;
     Ok(folder)
 }
 

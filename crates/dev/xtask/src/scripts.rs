@@ -7,8 +7,7 @@ use anyhow::Result;
 use crate::{house::Tree, shell::Shell, verify::StepResult};
 
 /// Scripts that do not pass. Do not add any.
-const EXEMPT: [&str; 3] =
-    ["crates/dev/bench/src/peers/ctl", "crates/dev/xtask/rustc", "packaging/trial/inside.sh"];
+const EXEMPT: [&str; 2] = ["crates/dev/bench/src/peers/ctl", "crates/dev/xtask/rustc"];
 
 pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let tree = Tree::read(shell.root())?;

@@ -21,6 +21,14 @@ const SHELLS: [(&str, &str, &str, &str); 3] = [
     ("fish", "share/fish/vendor_completions.d", "", ".fish"),
     ("zsh", "share/zsh/site-functions", "_", ""),
 ];
+/// Folders of the repository whose files are shipped, and their places.
+const FOLDERS: [(&str, &str); 4] = [
+    ("packaging/systemd", "lib/systemd/system"),
+    // systemd looks in `share` below both `/usr/local` and `~/.local`, but in `lib` only below the first.
+    ("packaging/systemd/user", "share/systemd/user"),
+    ("packaging/nginx", "share/deployinator/nginx"),
+    ("packaging/inventory", "share/deployinator/inventory"),
+];
 
 /// Gathers them.
 pub(super) fn gather(root: &Path, built: &Built) -> Result<()> {
@@ -31,9 +39,8 @@ pub(super) fn gather(root: &Path, built: &Built) -> Result<()> {
     for program in PROGRAMS {
         copy(&built.programs().join(program), &packaged.join("bin").join(program))?;
     }
-    let units = root.join("packaging/systemd");
-    for unit in files(&units)? {
-        copy(&units.join(&unit), &packaged.join("lib/systemd/system").join(&unit))?;
+    for (from, to) in FOLDERS {
+        copy_files(&root.join(from), &packaged.join(to))?;
     }
     copy(&root.join("LICENSE"), &packaged.join("share/doc/deployinator/LICENSE"))?;
     let pages = packaged.join("share/man/man1");
@@ -64,6 +71,12 @@ pub(super) fn files(folder: &Path) -> Result<Vec<PathBuf>> {
     }
     found.sort();
     Ok(found)
+}
+
+/// Copies the files of a folder, without those of its subfolders.
+fn copy_files(from: &Path, to: &Path) -> Result<()> {
+    let mut names = files(from)?.into_iter().filter(|name| name.components().count() == 1);
+    names.try_for_each(|name| copy(&from.join(&name), &to.join(&name)))
 }
 
 fn copy(from: &Path, to: &Path) -> Result<()> {

@@ -12,6 +12,8 @@ use crate::{lab, setup};
 
 /// Longest time that it takes, with the Debian to be made, in seconds.
 const LIMIT: &str = "900";
+/// The scripts that run in the container.
+const SCRIPTS: [&str; 3] = ["common.sh", "inside.sh", "user.sh"];
 
 /// Sees to what it needs.
 pub(super) fn prepare() -> Result<()> {
@@ -30,11 +32,14 @@ pub(super) fn run(packages: &Packages<'_>) -> Result<ExitCode> {
     fs::create_dir_all(&shared).with_context(|| format!("make {}", shared.display()))?;
     packages.deb(&shared.join("first.deb"), Some("1"))?;
     packages.deb(&shared.join("second.deb"), Some("2"))?;
-    fs::copy(root.join("inside.sh"), shared.join("inside.sh")).context("copy packaging/trial/inside.sh")?;
+    for script in SCRIPTS {
+        fs::copy(root.join(script), shared.join(script))
+            .with_context(|| format!("copy packaging/trial/{script}"))?;
+    }
     // In the foreground, so that Ctrl-C reaches it.
     let mut command = Command::new("timeout");
     command.args(["--foreground", "--kill-after=10", LIMIT, "sh"]).arg(root.join("run.sh"));
-    command.arg(folder.join("debian-12")).arg(&shared).stdin(Stdio::null());
+    command.arg(folder.join("bookworm")).arg(&shared).stdin(Stdio::null());
     let ran = packages.shell.run(command)?;
     println!("trial: {}", if ran.succeeded { "ok" } else { "FAILED" });
     Ok(if ran.succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
