@@ -30,6 +30,9 @@ pub struct Odd {
     /// Takes no notice of SIGTERM.
     #[arg(long, env = "DEMO_IGNORE_TERM", value_parser = FalseyValueParser::new())]
     pub ignore_term: bool,
+    /// Has no handler for SIGTERM, so that it dies at once, with its requests.
+    #[arg(long, env = "DEMO_DIE_ON_TERM", value_parser = FalseyValueParser::new())]
+    pub die_on_term: bool,
     /// Starts so many processes that stay, every second one in a session of its own, and all orphans.
     #[arg(long, env = "DEMO_GRANDCHILDREN", default_value_t = 0, value_name = "COUNT")]
     pub grandchildren: u32,

@@ -142,11 +142,12 @@ async fn run(odd: &Odd, service: Service, told: impl Future<Output = ()>) -> Opt
 async fn serve(arguments: &Arguments) -> anyhow::Result<()> {
     mark(arguments, Moment::Began)?;
     // Before anything else, so that no signal finds the service without a handler.
-    let (mut term, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let term = (!arguments.odd.die_on_term).then(|| signal(SignalKind::terminate())).transpose()?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     let heeds_term = !arguments.odd.ignore_term;
     let told = async move {
         tokio::select! {
-            _ = term.recv(), if heeds_term => (),
+            Some(()) = async { term?.recv().await }, if heeds_term => (),
             _ = interrupt.recv() => (),
         }
     };
