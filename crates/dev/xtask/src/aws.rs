@@ -8,7 +8,7 @@ use crate::{
     build::WITH_AWS,
     features,
     shell::Shell,
-    testing::{self, Suite},
+    testing::{self, Runner, Suite},
     verify::{Run, StepResult},
 };
 
@@ -21,7 +21,7 @@ pub(crate) fn compile_ahead(shell: &Shell) {
 pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
     let mut agents = shell.strict_cargo(["build", "--locked", "--workspace", "--bins"]);
     agents.args(["--test", "aws", "--features", WITH_AWS]);
-    testing::check_suite(shell, run, Suite::Aws, vec![clients(shell), agents])
+    testing::check_suite(shell, &Runner::new(run.keep_going), Suite::Aws, vec![clients(shell), agents])
 }
 
 /// Builds the tests of the crate `aws`, and no binary: running tests may be using those.

@@ -8,6 +8,7 @@
 mod aws;
 mod bench;
 mod build;
+mod conda;
 mod conformance;
 mod demo;
 mod dependencies;
@@ -21,6 +22,7 @@ mod metadata;
 mod mutants;
 mod nix;
 mod package;
+mod proxies;
 mod python;
 mod released;
 mod scripts;

@@ -7,7 +7,7 @@ use anyhow::{Result, bail};
 use crate::{
     setup,
     shell::Shell,
-    testing::{self, Suite},
+    testing::{self, Runner, Suite},
     verify::{Run, StepResult, Tier},
 };
 
@@ -30,5 +30,5 @@ pub(crate) fn nix(shell: &Shell) -> Result<ExitCode> {
 pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
     let mut build = shell.strict_cargo(["build", "--locked", "--workspace", "--bins"]);
     build.args(TESTS);
-    testing::check_suite(shell, run, Suite::Nix, vec![build])
+    testing::check_suite(shell, &Runner::new(run.keep_going), Suite::Nix, vec![build])
 }

@@ -7,7 +7,7 @@ use std::{
     process::{Command, ExitCode},
 };
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 
 /// What Python has to say yes to, so that moto can be installed.
@@ -16,6 +16,8 @@ pub(crate) const PYTHON_WORKS: &str = "import ensurepip, sys, venv; sys.exit(sys
 /// Sets up the lab's hosts. On this machine it is to do nothing: where this file is, it does not begin at a boot.
 const CLOUD_INIT: &str = "cloud-init";
 const NO_CLOUD_INIT: &str = "/etc/cloud/cloud-init.disabled";
+/// Packages that enable and start a system service of the same name. Tests run their own copies.
+const SERVERS: [&str; 2] = ["haproxy", "nginx"];
 
 /// Which part is set up.
 #[derive(Debug, Args)]
@@ -39,7 +41,7 @@ struct Part {
     works: &'static [&'static str],
 }
 
-const PARTS: [Part; 7] = [
+const PARTS: [Part; 8] = [
     Part {
         name: "scripts",
         about: "ShellCheck, Flake8 and mypy, for the scripts",
@@ -78,6 +80,13 @@ const PARTS: [Part; 7] = [
         about: "Nix, for the tests of releases that are store paths (`cargo xtask nix`)",
         packages: &["nix-bin", "shellcheck"],
         programs: &["nix", "nix-store", "nix-build", "nix-daemon", "shellcheck"],
+        works: &[],
+    },
+    Part {
+        name: "proxies",
+        about: "HAProxy and nginx, for the tests of load balancers (`cargo verify --only proxies`)",
+        packages: &["haproxy", "nginx", "util-linux"],
+        programs: &["/usr/sbin/haproxy", "/usr/sbin/nginx", "flock", "setpriv"],
         works: &[],
     },
     Part {
@@ -192,7 +201,7 @@ pub(crate) fn missing<'p>(programs: &[&'p str]) -> Vec<&'p str> {
     programs.iter().filter(is_here).copied().collect()
 }
 
-/// Tries with the list of packages that is here before it fetches another one, which changes more of the machine.
+/// Installs packages, and leaves none of their services running. A server that was already installed is not touched.
 fn install(packages: &[&str]) -> Result<()> {
     if packages.contains(&CLOUD_INIT) && !missing(&[CLOUD_INIT]).is_empty() {
         let file = Path::new(NO_CLOUD_INIT);
@@ -200,6 +209,24 @@ fn install(packages: &[&str]) -> Result<()> {
         let written = fs::create_dir_all(file.parent().unwrap_or(file)).and_then(|()| fs::write(file, ""));
         written.with_context(|| format!("write {NO_CLOUD_INIT}"))?;
     }
+    let is_new = |name: &&str| packages.contains(name) && !Path::new("/etc/init.d").join(name).exists();
+    let servers: Vec<&str> = SERVERS.into_iter().filter(is_new).collect();
+    apt_install(packages)?;
+    servers.into_iter().try_for_each(disable_service)
+}
+
+fn disable_service(name: &str) -> Result<()> {
+    println!("  stops and disables the system service {name}");
+    for (program, action) in [("invoke-rc.d", "stop"), ("update-rc.d", "disable")] {
+        let status = Command::new(program).args([name, action]).status();
+        let status = status.with_context(|| format!("run {program}"))?;
+        ensure!(status.success(), "`{program} {name} {action}` ended with {status}: disable {name} by hand");
+    }
+    Ok(())
+}
+
+/// Tries with the list of packages that is here before it fetches another one, which changes more of the machine.
+fn apt_install(packages: &[&str]) -> Result<()> {
     // Recommended packages would set up services of the machine, which no test needs.
     let mut install = vec!["install", "--yes", "--quiet", "--no-install-recommends"];
     install.extend(packages);

@@ -49,7 +49,7 @@ pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
 /// Runs all tests of a suite that needs more than Rust. The builds may include the programs of other suites.
 pub(crate) fn check_suite(
     shell: &Shell,
-    run: &Run,
+    runner: &Runner,
     suite: Suite,
     builds: Vec<Command>,
 ) -> Result<StepResult> {
@@ -61,5 +61,5 @@ pub(crate) fn check_suite(
     if !problems.is_empty() {
         return Ok(StepResult::from_problems(problems));
     }
-    Runner::new(run.keep_going).run(shell, programs::list(&programs), Vec::new())
+    runner.run(shell, programs::list(&programs), Vec::new())
 }

@@ -9,13 +9,10 @@ use std::{
     process::{Command, Stdio},
 };
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use serde::Deserialize;
 
-use crate::{
-    setup,
-    shell::{Shell, describe},
-};
+use crate::{conda::Conda, shell::Shell};
 
 /// The oldest Terraform and provider that the modules work with, as their `versions.tf` say.
 const OLDEST: Version = Version([1, 9, 0]);
@@ -24,8 +21,6 @@ const OLDEST_PROVIDER: Version = Version([5, 100, 0]);
 const PROVIDER: &str = "registry.terraform.io/hashicorp/aws";
 /// Names a folder of providers.
 const MIRROR: &str = "TF_PLUGIN_MIRROR";
-/// What installs from conda-forge; all of them are called alike.
-const CONDA: [&str; 3] = ["micromamba", "mamba", "conda"];
 const PACKAGES: [&str; 2] = ["terraform=1", "terraform-provider-aws=6"];
 
 /// A Terraform that can be run, with its provider.
@@ -189,33 +184,13 @@ fn platform() -> String {
 
 /// Installs both, whichever is missing.
 fn install(shell: &Shell, folder: &Path) -> Result<()> {
-    let missing = setup::missing(&CONDA);
-    let Some(conda) = CONDA.into_iter().find(|program| !missing.contains(program)) else {
+    let Some(conda) = Conda::find() else {
         bail!(
             "terraform {OLDEST} or later, and its provider for AWS, are needed. Install Terraform, and name in {MIRROR} a folder that `terraform providers \
              mirror` filled; or install micromamba, and both are taken from conda-forge"
         );
     };
-    eprintln!(
-        "installing {} from conda-forge with {conda} in {}; once, 1.4 GB",
-        PACKAGES.join(" and "),
-        folder.display()
-    );
-    let mut command = Command::new(conda);
-    command.args([
-        "create",
-        "--yes",
-        "--quiet",
-        "--override-channels",
-        "--channel",
-        "conda-forge",
-        "--prefix",
-    ]);
-    command.arg(folder).args(PACKAGES).stdin(Stdio::null());
-    let what = describe(&command);
-    let ran = shell.run(command)?;
-    ensure!(ran.succeeded, "{what}\n{}", ran.unseen);
-    Ok(())
+    conda.install(shell, folder, &PACKAGES, "1.4 GB")
 }
 
 #[cfg(test)]

@@ -20,10 +20,11 @@ pub(crate) enum Suite {
     Nix,
     Aws,
     Lab,
+    Proxies,
 }
 
 /// The other suites, with their programs and the beginnings of their sources' paths.
-const SUITES: [(Suite, &[&str], &[&str]); 3] = [
+const SUITES: [(Suite, &[&str], &[&str]); 4] = [
     (Suite::Nix, &["nix/real", "tests/nix"], &["crates/nix/tests/real/", "tests/tests/nix"]),
     (
         Suite::Aws,
@@ -31,6 +32,7 @@ const SUITES: [(Suite, &[&str], &[&str]); 3] = [
         &["crates/aws/src/sdk", "crates/aws/tests/sdk/", "tests/tests/aws"],
     ),
     (Suite::Lab, &["tests/lab"], &["tests/lab/"]),
+    (Suite::Proxies, &["tests/proxies"], &["tests/tests/proxies/"]),
 ];
 
 impl Suite {

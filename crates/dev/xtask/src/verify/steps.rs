@@ -4,8 +4,8 @@ use anyhow::Result;
 
 use super::{LAB_SHARES, Run, Tier, report::StepResult};
 use crate::{
-    aws, conformance, dependencies, features, house, lab, layers, mutants, nix, package, released, scripts,
-    setup, shell::Shell, sim, survivors, terraform, testing,
+    aws, conformance, dependencies, features, house, lab, layers, mutants, nix, package, proxies, released,
+    scripts, setup, shell::Shell, sim, survivors, terraform, testing,
 };
 
 /// One check.
@@ -30,7 +30,7 @@ pub(super) enum When {
 }
 
 /// All checks, in the order in which they are run.
-pub(super) const STEPS: [Step; 17] = [
+pub(super) const STEPS: [Step; 18] = [
     Step { name: "fmt", about: "the formatting is rustfmt's", when: When::Quick, run: fmt },
     Step {
         name: "layers",
@@ -86,6 +86,12 @@ pub(super) const STEPS: [Step; 17] = [
         about: "stores, keys and caches of Nix itself; installs Nix",
         when: When::Shares(&[2]),
         run: nix::check,
+    },
+    Step {
+        name: "proxies",
+        about: "no request fails behind HAProxy, Caddy and nginx; installs them",
+        when: When::Shares(&[2]),
+        run: proxies::check,
     },
     Step {
         name: "conformance",
@@ -157,6 +163,7 @@ impl Step {
     pub(super) fn prepare(&self, shell: &Shell, tier: &Tier) -> Result<()> {
         match self.name {
             "nix" | "scripts" => setup::ensure(self.name),
+            "proxies" => proxies::prepare(shell).map(drop),
             "conformance" => conformance::prepare(shell),
             "aws" => {
                 aws::compile_ahead(shell);

@@ -1,0 +1,104 @@
+//! Agents, check responders and proxies are killed, upgraded or reloaded: between rollouts, and during them.
+
+use std::fs;
+
+use anyhow::{Context, Result};
+use api::v1::HostPhase;
+use demo::{fleet::Agent, reaper, releases::Bad};
+use rustix::process::{Pid, Signal};
+use tests::{Stage, signal, web, within};
+
+use crate::{
+    site::{Setup, Site, ends_with, install_programs},
+    traffic::Traffic,
+};
+
+/// Calls `disturb` with a host's number: once between rollouts, then in steps of a good and of a bad rollout. No request may fail.
+async fn disturbed(
+    mut site: Site,
+    setup: Setup,
+    mut disturb: impl AsyncFnMut(&mut Site, &Traffic, usize) -> Result<()>,
+) -> Result<()> {
+    let traffic = site.traffic();
+    traffic.flows().await?;
+    disturb(&mut site, &traffic, 0).await?;
+
+    let phases = match setup.beside {
+        // The old release drains during the soak.
+        true => [HostPhase::Joining, HostPhase::Soaking],
+        false => [HostPhase::Draining, HostPhase::Joining],
+    };
+    for (name, bad, phases, code) in
+        [("good", None, &phases[..], 0), ("bad", Some(Bad::Health), &[HostPhase::Probing], 1)]
+    {
+        let mut rollout = site.push(name, bad).await?;
+        for phase in phases {
+            let number = site.stage.number(&rollout.until_phase(*phase).await?)?;
+            disturb(&mut site, &traffic, number).await?;
+        }
+        ends_with(rollout, code).await?;
+    }
+    traffic.flows().await?;
+    let [short, long] = traffic.stop().await;
+    anyhow::ensure!(short.failed + long.failed == 0, "requests failed: {short:#?} {long:#?}");
+    Ok(())
+}
+
+async fn start_agent(stage: &mut Stage, number: usize) -> Result<()> {
+    stage.fleet.start(number)?;
+    stage
+        .wait_at(number, "the agent answers", |status| !status.stale && web(status).is_some())
+        .await
+        .map(drop)
+}
+
+for_setups!(agent_is_killed: haproxy_fleet, caddy_beside, nginx_beside);
+async fn agent_is_killed(setup: Setup) -> Result<()> {
+    disturbed(Site::start(setup).await?, setup, async |site, traffic, number| {
+        site.stage.fleet.kill(number)?;
+        traffic.flows().await?;
+        start_agent(&mut site.stage, number).await
+    })
+    .await
+}
+
+for_setups!(agent_is_upgraded: haproxy_beside, caddy_fleet, nginx_beside);
+async fn agent_is_upgraded(setup: Setup) -> Result<()> {
+    let mut stage = Stage::headless(setup.hosts, "")?;
+    let bin = stage.dir().join("bin");
+    install_programs(&bin)?;
+    for agent in &mut stage.fleet.agents {
+        agent.program = Some(bin.join("deployinatord"));
+    }
+    disturbed(Site::start_on(stage, setup).await?, setup, async |site, _, number| {
+        install_programs(&bin)?;
+        site.stage.fleet.stop(number).await?;
+        start_agent(&mut site.stage, number).await
+    })
+    .await
+}
+
+for_setups!(responder_is_killed: haproxy_beside, caddy_fleet);
+async fn responder_is_killed(setup: Setup) -> Result<()> {
+    disturbed(Site::start(setup).await?, setup, async |site, _, number| {
+        let agent = &site.stage.fleet.agents[number];
+        let killed = responder_of(agent).context("no check responder runs")?;
+        signal(killed, Signal::KILL)?;
+        let is_replaced = async || responder_of(agent).filter(|pid| *pid != killed).map(drop);
+        within("the agent has started another check responder", is_replaced).await
+    })
+    .await
+}
+
+for_setups!(proxy_reloads: haproxy_fleet, haproxy_beside, caddy_beside, nginx_beside);
+async fn proxy_reloads(setup: Setup) -> Result<()> {
+    disturbed(Site::start(setup).await?, setup, async |site, _, _| site.proxy.reload().await).await
+}
+
+fn responder_of(agent: &Agent) -> Option<Pid> {
+    let is_responder = |pid: &Pid| {
+        let arguments = fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).unwrap_or_default();
+        arguments.split(|byte| *byte == 0).nth(1) == Some(b"responder")
+    };
+    reaper::descendants().into_iter().filter(is_responder).find(|pid| reaper::is_of(*pid, &agent.state))
+}

@@ -1,0 +1,193 @@
+//! Runs the files of docs/examples/one-host-without-root.md, as an unprivileged user.
+
+use std::{
+    fs::{self, File},
+    net::{IpAddr, SocketAddr},
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    time::Duration,
+};
+
+use anyhow::{Context, Result, ensure};
+use demo::{fleet::Programs, releases::Bad};
+use tests::{Files, PATIENCE, Stage, Web, answer_at, within};
+use tokio::{process::Child, sync::oneshot, time::timeout};
+
+use crate::{
+    proxy::{Kind, Proxy},
+    site::{NGINX_TARGET, PROXY_PORT, abrupt, install, install_programs},
+    traffic::Traffic,
+};
+
+const PAGE: &str = include_str!("../../../docs/examples/one-host-without-root.md");
+const PAGE_CHANNEL: &str = "https://releases.example.com/web/stable";
+const PORTS: [u16; 3] = [8080, 8081, 8082];
+const SERVERS: &str = "nginx/web.servers";
+/// The user and group that a test which runs as root changes to.
+const UNPRIVILEGED: &str = "65534";
+
+/// The page's host, and the web server to which CI publishes.
+struct Host {
+    _agent: Child,
+    nginx: Proxy,
+    user: User,
+    archives: Files,
+    channel: Web,
+    /// Supplies the folder and the address, and ends all processes. Its own agent is not started.
+    stage: Stage,
+}
+
+struct User {
+    home: PathBuf,
+    ip: IpAddr,
+}
+
+impl User {
+    /// Writes the page's block that begins with the comment `# ~/PATH`, with the test's addresses.
+    fn copy_from_page(&self, path: &str, channel: &str) -> Result<()> {
+        let start = PAGE.find(&format!("# ~/{path}\n")).with_context(|| format!("the page has no {path}"))?;
+        let text = PAGE[start..].split("```").next().unwrap_or_default();
+        let text = text.replace("127.0.0.1", &self.ip.to_string()).replace(PAGE_CHANNEL, channel);
+        // The page's nginx listens on all addresses.
+        let text =
+            text.replace(&format!("listen {PROXY_PORT};"), &format!("listen {}:{PROXY_PORT};", self.ip));
+        let file = self.home.join(path);
+        fs::create_dir_all(file.parent().context("a folder")?)?;
+        Ok(fs::write(file, text)?)
+    }
+
+    /// A shell command of the user, whose home is the working directory.
+    fn shell(&self, line: &str) -> Command {
+        let mut command = Command::new("setpriv");
+        if rustix::process::geteuid().is_root() {
+            command.args(["--reuid", UNPRIVILEGED, "--regid", UNPRIVILEGED, "--clear-groups"]);
+        }
+        command.args(["sh", "-c", &format!("exec {line}")]).current_dir(&self.home).stdin(Stdio::null());
+        let path = format!("{}/.local/bin:/usr/local/bin:/usr/bin:/bin:/usr/sbin", self.home.display());
+        command.env_clear().env("HOME", &self.home).env("PATH", path);
+        command.env("DEPLOYINATOR_AGENTS", format!("{}:7100", self.ip));
+        command
+    }
+
+    async fn run(&self, line: &str) -> Result<(i32, String)> {
+        let mut command = tokio::process::Command::from(self.shell(&format!("{line} 2>&1")));
+        let output = timeout(PATIENCE * 3, command.kill_on_drop(true).output()).await;
+        let output = output.with_context(|| format!("waited until `{line}` ended"))??;
+        Ok((
+            output.status.code().context("an exit code")?,
+            String::from_utf8_lossy(&output.stdout).into_owned(),
+        ))
+    }
+}
+
+impl Host {
+    async fn start() -> Result<Self> {
+        let stage = Stage::headless(1, "")?;
+        let user = User { home: stage.dir().join("home"), ip: stage.fleet.agents[0].address.ip() };
+        let (home, channel) = (&user.home, Web::start().await?);
+        install_programs(&home.join(".local/bin"))?;
+        install(&[&Programs::find()?.service], &home.join(".local/bin"))?;
+        install(&[Path::new(NGINX_TARGET)], &home.join(".local/share/deployinator/nginx"))?;
+        for path in [".config/deployinator/fleet.toml", "nginx/nginx.conf", SERVERS] {
+            user.copy_from_page(path, &channel.url())?;
+        }
+        if rustix::process::geteuid().is_root() {
+            let owner = format!("{UNPRIVILEGED}:{UNPRIVILEGED}");
+            ensure!(Command::new("chown").args(["-R", &owner]).arg(stage.dir()).status()?.success());
+        }
+
+        let nginx = user.shell("nginx -p ~/nginx -c nginx.conf -g 'daemon off;'");
+        let nginx = Proxy::spawn(Kind::Nginx, nginx, home, SocketAddr::new(user.ip, PROXY_PORT)).await?;
+        // The stage shows this log, and looks for panics in it.
+        let log = File::create(&stage.fleet.agents[0].log)?;
+        let mut agent =
+            tokio::process::Command::from(user.shell("deployinatord run --config ~/.config/deployinator"));
+        let agent = agent.stdout(log.try_clone()?).stderr(log).kill_on_drop(true).spawn()?;
+        let host = Self { _agent: agent, nginx, user, archives: Files::start().await?, channel, stage };
+
+        fs::write(host.user.home.join("policy.toml"), "soak = \"500ms\"\n[deadlines]\nhealthy = \"8s\"\n")?;
+        let is_set = async || {
+            host.user.run("deployinator policy set policy.toml web").await.ok().filter(|it| it.0 == 0)
+        };
+        within("the agent has accepted a policy", is_set).await?;
+        Ok(host)
+    }
+
+    /// Publishes a release as CI does, and returns the exit code of `watch` on the host. The release cannot start while `~/NAME.broken` exists.
+    async fn publish(&self, name: &str, bad: Option<Bad>) -> Result<i32> {
+        let (home, ip) = (self.user.home.display(), self.user.ip);
+        let mut recipe = abrupt(name, bad);
+        recipe.first += &format!(" DEMO_BIND={ip}\n[ ! -e {home}/{name}.broken ] || exit 1");
+        let release = self.stage.release(&recipe)?;
+        // The user may have no access to the build's folder.
+        let serve = Path::new(&release).join("bin/serve");
+        let built = Programs::find()?.service.display().to_string();
+        fs::write(
+            &serve,
+            fs::read_to_string(&serve)?.replace(&built, &format!("{home}/.local/bin/demo-service")),
+        )?;
+
+        let archive =
+            tests::done(&self.stage, &[], &format!("pack {release} -o {}", self.stage.dir().display()))
+                .await?;
+        let history = async || self.user.run("deployinator history web --output json").await.map(|it| it.1);
+        let url = self.archives.put(archive.trim_end().as_ref())?;
+        self.channel.say(&format!("{url}\n"));
+        within("the rollout has begun", async || history().await.ok().filter(|it| it.contains(&url))).await?;
+        let (code, output) = self.user.run("deployinator watch web").await?;
+        eprintln!("--- {name} ---\n{output}");
+        Ok(code)
+    }
+}
+
+/// The releases of the instances that nginx sends requests to, and that answer.
+async fn serving(servers: &Path, ip: IpAddr) -> Result<Vec<String>> {
+    loop {
+        let listed = fs::read_to_string(servers)?;
+        let mut releases = Vec::new();
+        for port in PORTS {
+            if listed.lines().any(|line| line.contains(&format!(":{port} ")) && !line.contains(" down")) {
+                releases.extend(answer_at(ip, port).await.ok());
+            }
+        }
+        // The instances are asked in turn, so the result is only valid if the list did not change meanwhile.
+        if fs::read_to_string(servers)? == listed {
+            return Ok(releases);
+        }
+    }
+}
+
+async fn fewest_serving(servers: PathBuf, ip: IpAddr, mut stop: oneshot::Receiver<()>) -> Result<usize> {
+    let mut fewest = PORTS.len();
+    while timeout(Duration::from_millis(20), &mut stop).await.is_err() {
+        fewest = fewest.min(serving(&servers, ip).await?.len());
+    }
+    Ok(fewest)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_host_without_root_keeps_two_of_three_instances_serving() -> Result<()> {
+    let host = Host::start().await?;
+    let (servers, ip) = (host.user.home.join(SERVERS), host.user.ip);
+    assert_eq!(host.publish("first", None).await?, 0);
+    let first = serving(&servers, ip).await?;
+    let traffic = Traffic::start(host.nginx.address);
+    let (stop, stopped) = oneshot::channel();
+    let fewest = tokio::spawn(fewest_serving(servers.clone(), ip, stopped));
+
+    assert_eq!(host.publish("good", None).await?, 0);
+    let good = serving(&servers, ip).await?;
+    assert!(good == vec![good[0].clone(); 3] && good[0] != first[0], "{first:?}, then {good:?}");
+
+    assert_eq!(host.publish("bad", Some(Bad::Health)).await?, 1);
+    assert_eq!(serving(&servers, ip).await?, good);
+
+    fs::write(host.user.home.join("good.broken"), "")?;
+    assert_eq!(host.publish("worse", Some(Bad::Exit)).await?, 2);
+    traffic.flows().await?;
+    assert_eq!(serving(&servers, ip).await?, good[..2]);
+
+    drop(stop);
+    assert_eq!(fewest.await??, 2);
+    traffic.none_failed(2).await
+}

@@ -1,0 +1,26 @@
+//! Rollouts under load behind real HAProxy, Caddy and nginx. `cargo verify --only proxies` installs them and runs these tests.
+//!
+//! The service dies at once on SIGTERM, and the clients never retry, so only a complete drain saves a request.
+
+/// Declares the test `SCENARIO::SETUP` for each named constructor of [`site::Setup`].
+macro_rules! for_setups {
+    ($scenario:ident: $($setup:ident),+) => {
+        mod $scenario {
+            $(
+                #[tokio::test(flavor = "multi_thread")]
+                async fn $setup() -> anyhow::Result<()> {
+                    super::$scenario(crate::site::Setup::$setup()).await
+                }
+            )+
+        }
+    };
+}
+
+mod disturbances;
+mod example;
+mod misconfigured;
+mod proxy;
+mod rollouts;
+mod site;
+mod traffic;
+mod upstreams;

@@ -1,0 +1,48 @@
+//! A balancer that does not ask the check responder could not be drained, so no host may be stopped.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use tests::{Stage, done, ends_with, says, service_pids};
+
+use crate::{
+    proxy::Kind,
+    site::{CHECK_PORT, Setup, Site, abrupt},
+    upstreams,
+};
+
+for_setups!(checks_another_port: haproxy_fleet);
+async fn checks_another_port(setup: Setup) -> Result<()> {
+    halts_until_corrected(setup, upstreams::checking_the_service).await
+}
+
+for_setups!(does_not_check: caddy_fleet);
+async fn does_not_check(setup: Setup) -> Result<()> {
+    halts_until_corrected(setup, upstreams::unchecked).await
+}
+
+async fn halts_until_corrected(setup: Setup, wrong: fn(Kind, &Stage) -> String) -> Result<()> {
+    let site = Site::start(setup).await?;
+    let stage = &site.stage;
+    let pids = || stage.fleet.agents.iter().map(service_pids).collect::<Vec<_>>();
+    let before = pids();
+    site.proxy.reconfigure(&wrong(setup.proxy, stage)).await?;
+    let traffic = site.traffic();
+    let cause = format!("port {CHECK_PORT}");
+    traffic.flows().await?;
+
+    let policy = stage.dir().join("policy.toml");
+    fs::write(&policy, "soak = \"200ms\"\n[deadlines]\nstage = \"5s\"\n")?;
+    let push =
+        format!("push {} web --policy {} --wait", stage.release(&abrupt("good", None))?, policy.display());
+    let output = ends_with(stage, &[], 0, &push, (3, &cause)).await?;
+    eprintln!("{output}");
+    ensure!(output.contains("deployinatord check"), "no way out in: {output}");
+    says(stage, "status", &cause).await?;
+    ensure!(pids() == before, "a host was stopped");
+
+    site.proxy.reconfigure(&upstreams::from_snippets(setup.proxy, stage).await?).await?;
+    done(stage, &[0], "resume web").await?;
+    done(stage, &[0], "watch web").await?;
+    traffic.none_failed(2).await
+}

@@ -1,0 +1,195 @@
+//! A fleet behind a proxy, which serves its first release.
+
+use std::{
+    fs,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use anyhow::{Context, Result, ensure};
+use api::v1;
+use demo::{
+    fleet::{BESIDE_PORT, Programs, SERVICE_PORT},
+    releases::{Bad, Recipe},
+};
+use tests::{Follower, Stage, answer_at, policy, within};
+
+use crate::{
+    proxy::{Kind, Proxy},
+    traffic::Traffic,
+    upstreams,
+};
+
+pub const CHECK_PORT: u16 = 8079;
+pub const PROXY_PORT: u16 = 8000;
+pub const INTERVAL_MS: u64 = 400;
+pub const NGINX_TARGET: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/nginx/nginx-target");
+
+#[derive(Debug, Clone, Copy)]
+pub struct Setup {
+    pub proxy: Kind,
+    pub hosts: usize,
+    pub beside: bool,
+}
+
+impl Setup {
+    pub fn haproxy_fleet() -> Self {
+        Self { proxy: Kind::Haproxy, hosts: 3, beside: false }
+    }
+
+    pub fn caddy_fleet() -> Self {
+        Self { proxy: Kind::Caddy, ..Self::haproxy_fleet() }
+    }
+
+    pub fn haproxy_beside() -> Self {
+        Self { proxy: Kind::Haproxy, hosts: 1, beside: true }
+    }
+
+    pub fn caddy_beside() -> Self {
+        Self { proxy: Kind::Caddy, ..Self::haproxy_beside() }
+    }
+
+    pub fn nginx_beside() -> Self {
+        Self { proxy: Kind::Nginx, ..Self::haproxy_beside() }
+    }
+
+    pub fn nginx_fleet() -> Self {
+        Self { proxy: Kind::Nginx, ..Self::haproxy_fleet() }
+    }
+}
+
+pub struct Site {
+    // Dropped before the stage, which removes its log.
+    pub proxy: Proxy,
+    pub stage: Stage,
+}
+
+impl Site {
+    /// With `balancer.kind = "check"`, or `"program"` for nginx.
+    pub async fn start(setup: Setup) -> Result<Self> {
+        Self::start_on(Stage::headless(setup.hosts, "")?, setup).await
+    }
+
+    /// The same, on a stage that is not started yet.
+    pub async fn start_on(stage: Stage, setup: Setup) -> Result<Self> {
+        if setup.beside {
+            add_to_service(&stage, &format!("beside = {BESIDE_PORT}"))?;
+        }
+        let upstreams = match setup.proxy {
+            Kind::Nginx => use_nginx_target(&stage)?,
+            kind => {
+                use_check(&stage)?;
+                upstreams::from_snippets(kind, &stage).await?
+            }
+        };
+        Self::launch(stage, setup.proxy, &upstreams).await
+    }
+
+    /// Without a `balancer`: the proxy has to notice a restart by itself.
+    pub async fn without_balancer(setup: Setup) -> Result<Self> {
+        let stage = Stage::headless(setup.hosts, "")?;
+        let upstreams = upstreams::checking_the_service(setup.proxy, &stage);
+        Self::launch(stage, setup.proxy, &upstreams).await
+    }
+
+    async fn launch(stage: Stage, kind: Kind, upstreams: &str) -> Result<Self> {
+        let proxy = Proxy::start(kind, &proxy_dir(&stage), spare_address(&stage, 1)?, upstreams).await?;
+        let mut site = Self { proxy, stage };
+        site.stage.fleet.start_all()?;
+        site.stage.fleet.formed().await?;
+        site.roll_out("first").await?;
+        let address = site.proxy.address;
+        let is_served =
+            async || answer_at(address.ip(), address.port()).await.ok().filter(|it| it.contains("dir-"));
+        within("the proxy reaches the service", is_served).await?;
+        Ok(site)
+    }
+
+    pub fn traffic(&self) -> Traffic {
+        Traffic::start(self.proxy.address)
+    }
+
+    pub async fn push(&self, name: &str, bad: Option<Bad>) -> Result<Follower> {
+        // A release that stays unhealthy takes this long to fail.
+        let healthy_deadline_ms = Some(if bad.is_some() { 6_000 } else { 30_000 });
+        let policy = v1::Policy { healthy_deadline_ms, ..policy() };
+        let push = self.stage.push(&self.stage.release(&abrupt(name, bad))?, policy).await?;
+        Ok(self.stage.watch(&push))
+    }
+
+    pub async fn roll_out(&self, name: &str) -> Result<()> {
+        ends_with(self.push(name, None).await?, 0).await
+    }
+
+    /// Pushes a release that accepts requests but never passes its probe.
+    pub async fn roll_back_from(&self, name: &str) -> Result<()> {
+        ends_with(self.push(name, Some(Bad::Health)).await?, 1).await
+    }
+}
+
+pub async fn ends_with(mut rollout: Follower, code: u32) -> Result<()> {
+    let ended = rollout.ended().await?;
+    ensure!(ended.exit_code == code, "expected exit code {code}: {ended:#?}\n{}", rollout.seen());
+    Ok(())
+}
+
+/// A release that dies at once on SIGTERM.
+pub fn abrupt(name: &str, bad: Option<Bad>) -> Recipe {
+    Recipe { bad, migrates: false, first: "export DEMO_DIE_ON_TERM=1".to_owned(), ..Recipe::good(name) }
+}
+
+/// An address in the stage's own loopback network. Hosts are numbered from 11.
+pub fn spare_address(stage: &Stage, number: u8) -> Result<SocketAddr> {
+    let IpAddr::V4(host) = stage.fleet.agents[0].address.ip() else { anyhow::bail!("a stage uses IPv4") };
+    let [first, second, third, _] = host.octets();
+    Ok((Ipv4Addr::new(first, second, third, number), PROXY_PORT).into())
+}
+
+/// Copies our programs into `folder` as new files, as a package manager does.
+pub fn install_programs(folder: &Path) -> Result<()> {
+    let Programs { agent, cli, .. } = Programs::find()?;
+    install(&[&agent, &agent.with_file_name("deployinatord-keeper"), &cli], folder)
+}
+
+pub fn install(programs: &[&Path], folder: &Path) -> Result<()> {
+    let status =
+        Command::new("install").arg("-Dt").arg(folder).args(programs).status().context("run install")?;
+    ensure!(status.success(), "install ended with {status}");
+    Ok(())
+}
+
+fn proxy_dir(stage: &Stage) -> PathBuf {
+    stage.dir().join("proxy")
+}
+
+fn use_check(stage: &Stage) -> Result<()> {
+    let settings =
+        format!("port = {CHECK_PORT}, interval = \"{INTERVAL_MS}ms\", fall = 2, rise = 2, drain = \"3s\"");
+    add_to_service(stage, &format!("balancer = {{ kind = \"check\", {settings}, from = [\"127.0.0.0/8\"] }}"))
+}
+
+/// Sets up the shipped script for the stage's only host, and returns the content of nginx's `upstream` block.
+fn use_nginx_target(stage: &Stage) -> Result<String> {
+    let dir = proxy_dir(stage);
+    let (servers, pid, configuration) =
+        (dir.join("web.servers"), dir.join("nginx.pid"), Proxy::configuration_in(&dir));
+    fs::create_dir_all(&dir)?;
+    let ip = stage.fleet.agents[0].address.ip();
+    fs::write(&servers, format!("server {ip}:{SERVICE_PORT} max_fails=0 down;\n"))?;
+    let command = serde_json::json!([NGINX_TARGET, servers, pid, "nginx", "-c", configuration]);
+    add_to_service(
+        stage,
+        &format!("balancer = {{ kind = \"program\", command = {command}, timeout = \"20s\" }}"),
+    )?;
+    Ok(format!("include {};", servers.display()))
+}
+
+fn add_to_service(stage: &Stage, line: &str) -> Result<()> {
+    const HEADER: &str = "[service.web]\n";
+    for agent in &stage.fleet.agents {
+        let text = fs::read_to_string(&agent.config)?;
+        fs::write(&agent.config, text.replace(HEADER, &format!("{HEADER}{line}\n")))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,62 @@
+//! Short POSTs, slow uploads and slow responses through a proxy.
+
+use std::{net::SocketAddr, time::Duration};
+
+use anyhow::{Result, ensure};
+use demo::load::{Load, LoadOptions, Totals};
+use tests::{THINK, within};
+
+const LONG_WORKERS: usize = 6;
+/// A worker needs at least 2 s for these, which is longer than any proxy here takes to mark a server down.
+const LONG_REQUESTS_PER_WAIT: usize = 5;
+
+pub struct Traffic {
+    short: Load,
+    long: Load,
+}
+
+impl Traffic {
+    /// Each request has its own connection. A proxy closes idle connections when it reloads, and a client that reuses one at that moment must retry.
+    pub fn start(target: SocketAddr) -> Self {
+        let options = LoadOptions {
+            short_workers: 0,
+            think: THINK,
+            keep: Some(Duration::ZERO),
+            ..LoadOptions::new(target)
+        };
+        let short = LoadOptions { long_workers: 0, upload_workers: 3, long_ms: 0..=0, ..options.clone() };
+        let long =
+            LoadOptions { long_workers: LONG_WORKERS, upload_workers: 2, long_ms: 500..=1000, ..options };
+        Self { short: Load::start_for_test(short), long: Load::start_for_test(long) }
+    }
+
+    /// Waits until many more long requests have ended.
+    pub async fn flows(&self) -> Result<()> {
+        let ended = || self.long.snapshot().long_requests;
+        let goal = ended() + u64::try_from(LONG_WORKERS * LONG_REQUESTS_PER_WAIT)?;
+        within("more long requests have ended", async || (goal <= ended()).then_some(())).await
+    }
+
+    pub fn failed(&self) -> u64 {
+        self.short.snapshot().failed + self.long.snapshot().failed
+    }
+
+    /// Stops, and returns the totals of the short and of the long requests.
+    pub async fn stop(self) -> [Totals; 2] {
+        let (short, long) = tokio::join!(self.short.stop(), self.long.stop());
+        eprintln!("short requests: {short:?}\nlong requests: {long:?}");
+        [short, long]
+    }
+
+    /// Stops, and fails unless all requests succeeded, and exactly this number of releases answered them.
+    pub async fn none_failed(self, releases: usize) -> Result<()> {
+        for totals in self.stop().await {
+            ensure!(totals.failed == 0, "requests failed: {totals:#?}");
+            ensure!(
+                totals.releases.len() == releases,
+                "expected answers of {releases} releases: {totals:#?}"
+            );
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,66 @@
+//! The part of a proxy's configuration that lists the hosts and says how to check them.
+
+use anyhow::{Context, Result, ensure};
+use demo::fleet::SERVICE_PORT;
+use tests::{OneDaemon, Stage};
+
+use crate::{proxy::Kind, site::INTERVAL_MS};
+
+/// Merges the snippets that `deployinatord check` prints on each host, as a user would.
+pub async fn from_snippets(kind: Kind, stage: &Stage) -> Result<String> {
+    let mut snippets = Vec::new();
+    for agent in &stage.fleet.agents {
+        let checked = OneDaemon::new(stage.agent_program(), &agent.config).checks().await?;
+        ensure!(checked.code == 0, "{}", checked.said);
+        snippets
+            .push(snippet(kind, &checked.said).with_context(|| format!("no snippet in:\n{}", checked.said))?);
+    }
+    let mut merged = snippets.remove(0);
+    for line in snippets.iter().flatten() {
+        if line.starts_with("server ") {
+            merged.push(line.clone());
+        } else if let Some(addresses) = line.strip_prefix("reverse_proxy ") {
+            merged[0] = merged[0].replace('{', addresses);
+        }
+    }
+    Ok(merged.join("\n"))
+}
+
+/// The lines below the comment that names the proxy.
+fn snippet(kind: Kind, output: &str) -> Option<Vec<String>> {
+    let heading = format!("# {kind:?}").to_lowercase();
+    let lines = output.lines().map(str::trim).skip_while(|line| !line.to_lowercase().starts_with(&heading));
+    let lines = lines.skip(1).take_while(|line| !line.is_empty() && !line.starts_with('#'));
+    Some(lines.map(str::to_owned).collect::<Vec<_>>()).filter(|lines| !lines.is_empty())
+}
+
+/// The usual set-up without a `balancer`: checks on the service's own port, and retries of failed connections.
+pub fn checking_the_service(kind: Kind, stage: &Stage) -> String {
+    match kind {
+        Kind::Haproxy => {
+            let checks = format!(
+                "option httpchk GET /healthz\ndefault-server check inter {INTERVAL_MS}ms fall 2 rise 2"
+            );
+            format!("option redispatch 1\n{checks}\n{}", unchecked(kind, stage))
+        }
+        Kind::Caddy => {
+            let checks = format!("health_uri /healthz\nhealth_interval {INTERVAL_MS}ms");
+            format!("{} {{\n{checks}\nlb_try_duration 5s\n}}", unchecked(kind, stage))
+        }
+        Kind::Nginx => unchecked(kind, stage),
+    }
+}
+
+/// Only the hosts' addresses.
+pub fn unchecked(kind: Kind, stage: &Stage) -> String {
+    let servers = stage.fleet.agents.iter().map(|agent| {
+        let address = format!("{}:{SERVICE_PORT}", agent.address.ip());
+        match kind {
+            Kind::Haproxy => format!("server {} {address}\n", agent.host),
+            Kind::Caddy => format!(" {address}"),
+            Kind::Nginx => format!("server {address} max_fails=0;\n"),
+        }
+    });
+    let directive = if kind == Kind::Caddy { "reverse_proxy" } else { "" };
+    format!("{directive}{}", servers.collect::<String>())
+}
