@@ -8,11 +8,11 @@ use std::{
 
 use config::Settings;
 use model::{
-    ServiceName,
+    HostId, ServiceName,
     fleet::Assignment,
     host::{Ledger, Setup, Side},
 };
-use ports::{Balancer, SecretSource, Target, supervisor::Readiness};
+use ports::{Balancer, ProbeSpec, Prober, SecretSource, Target, supervisor::Readiness};
 use supervisor::{
     KeeperClient,
     cgroup::{Delegation, NoCgroups},
@@ -21,9 +21,9 @@ use tokio::sync::watch;
 
 use crate::{
     checks::service as checks,
-    driver::{self, PreVerification, Site, StagingProgress, World, Worlds},
+    driver::{self, Select, Site, StagingProgress, World, Worlds},
     environment,
-    instances::{self, Balancers, Count, OnSide, Probers, Supervisors},
+    instances::{self, Balancers, Count, OnSide, Probers, Selection, Supervisors},
     masking::ServiceMasks,
     metadata_firewall::MetadataRule,
     own_program,
@@ -105,6 +105,7 @@ pub fn build(
         probe: worlds.first.is_probed(),
         asks_ready: worlds.first.readiness == Readiness::Notify,
         instances: u32::from(configured.instances),
+        instances_at_once: configured.instances_at_once.map(u32::from),
         beside: configured.beside.and(port),
         seed: rand::random(),
     };
@@ -159,15 +160,7 @@ fn worlds(
     wiring: &Wiring,
 ) -> Worlds {
     let (host, configured) = (&host_context.settings.agent.host, &first.configured);
-    let secrets = (!configured.secrets.is_empty()).then(|| {
-        let source = host_context.secrets.clone().expect("a service has secrets");
-        Arc::new(Secrets::new(
-            configured.secrets.clone(),
-            source,
-            &host_context.settings.agent.state_dir,
-            service,
-        ))
-    });
+    let secrets = secrets_of(host_context, service, configured);
     let environment_files =
         secrets::environment_files(&host_context.settings.agent.state_dir, service, configured);
     let masks = host_context.masks.of(service);
@@ -181,28 +174,23 @@ fn worlds(
             |instance| keeper(service, configured, instances::dir_of(dir, instance), host_context.open_files);
         Supervisors::new(keeper, count.clone(), configured.address.port())
     };
-    let supervisor = OnSide::new(keepers(first), second.map(keepers));
-    let world = |SideSettings { side, configured, dir, count }: &SideSettings| {
-        let balancer = configured.balancer.as_ref().zip(wiring.balancer).map(|(settings, make)| {
-            let all: Arc<dyn Balancer> =
-                Arc::new(Balancers::new(make(settings, configured.address.port(), dir), count.clone()));
-            (all, Target { host: host.clone(), address: configured.address })
-        });
+    let first_keepers = keepers(first);
+    let supervisor = OnSide::new(first_keepers.select(Selection::default()), second.map(keepers));
+    let world = |settings @ SideSettings { side, configured, dir, .. }: &SideSettings| {
         let mut environment = environment::of(host, service, configured);
         if second.is_some() {
             environment.insert("DEPLOYINATOR_SIDE".into(), if *side == Side::A { "a" } else { "b" }.into());
         }
-        let probers =
-            Probers::new(|instance| prober(configured, instance, &environment, &programs), count.clone());
+        let instances = InstanceAdapters::new(settings, host, (&environment, &programs), wiring);
         let directories = checks::directories(host_context.settings);
         let mut site = Site::new(directories.releases, directories.state, checks::addresses(configured));
         (site.side, site.keepers) = (*side, configured.programs.holds_socket.then(|| dir.clone()));
-        Arc::new(World {
+        let world = Arc::new(World {
             address: configured.address,
-            balancer,
+            balancer: instances.balancer(Selection::default()),
             store: store.clone(),
-            supervisor: Box::new(supervisor.on(*side)),
-            prober: configured.probe.clone().map(|spec| (Box::new(probers) as _, spec)),
+            supervisor: Arc::new(supervisor.on(*side)),
+            prober: instances.prober(Selection::default()),
             environment,
             readiness: configured.readiness,
             secrets: secrets.clone(),
@@ -210,13 +198,74 @@ fn worlds(
             metadata: metadata.clone(),
             programs: programs.clone(),
             staging: StagingProgress::default(),
-            preverification: PreVerification::default(),
-            site,
+            preverification: Arc::default(),
+            site: Arc::new(site),
+            selected: Selection::default(),
             cgroups: host_context.cgroups.clone(),
-        })
+        });
+        (world, instances)
     };
     let collides = second.is_some_and(|second| first.ports().any(|port| second.ports().contains(&port)));
-    Worlds::new(world(first), second.map(world), configured.beside.is_none(), collides)
+    let (first, instances) = world(first);
+    let select = instances.into_select(first.clone(), first_keepers);
+    Worlds::new(first, second.map(|second| world(second).0), select, configured.beside.is_none(), collides)
+}
+
+/// The targets and probers of one side's instances.
+struct InstanceAdapters {
+    balancers: Option<Balancers>,
+    target: Target,
+    probers: Probers<probe::ServiceProber>,
+    probe: Option<ProbeSpec>,
+}
+
+impl InstanceAdapters {
+    fn new(
+        SideSettings { configured, dir, count, .. }: &SideSettings,
+        host: &HostId,
+        (environment, programs): (&BTreeMap<String, String>, &config::Programs),
+        wiring: &Wiring,
+    ) -> Self {
+        let balancer = configured.balancer.as_ref().zip(wiring.balancer);
+        let balancer = balancer.map(|(settings, make)| make(settings, configured.address.port(), dir));
+        Self {
+            balancers: balancer.map(|balancer| Balancers::new(balancer, count.clone())),
+            target: Target { host: host.clone(), address: configured.address },
+            probers: Probers::new(|instance| prober(configured, instance, environment, programs), count.clone()),
+            probe: configured.probe.clone(),
+        }
+    }
+
+    fn balancer(&self, selected: Selection) -> Option<(Arc<dyn Balancer>, Target)> {
+        Some((Arc::new(self.balancers.as_ref()?.select(selected)), self.target.clone()))
+    }
+
+    fn prober(&self, selected: Selection) -> Option<(Arc<dyn Prober>, ProbeSpec)> {
+        Some((Arc::new(self.probers.select(selected)), self.probe.clone()?))
+    }
+
+    /// Makes copies of `world` that are limited to some instances.
+    fn into_select(self, world: Arc<World>, keepers: Supervisors<KeeperClient>) -> Select {
+        Box::new(move |selected| World {
+            balancer: self.balancer(selected.clone()),
+            supervisor: Arc::new(keepers.select(selected.clone())),
+            prober: self.prober(selected.clone()),
+            selected,
+            ..World::clone(&world)
+        })
+    }
+}
+
+fn secrets_of(host_context: &HostContext, service: &ServiceName, configured: &config::Service) -> Option<Arc<Secrets>> {
+    (!configured.secrets.is_empty()).then(|| {
+        let source = host_context.secrets.clone().expect("a service has secrets");
+        Arc::new(Secrets::new(
+            configured.secrets.clone(),
+            source,
+            &host_context.settings.agent.state_dir,
+            service,
+        ))
+    })
 }
 
 /// The prober of one instance.

@@ -34,7 +34,7 @@ impl Scope {
             _ if ledger.is_idle() => Some(Self::Placement),
             None => Some(Self::Launch),
             Some(change) if !starts => change.is_stuck().then_some(Self::Checks),
-            Some(change) if change.order.replaces() && ledger.other().is_none() => Some(Self::Placement),
+            Some(change) if change.order.replaces() && change.batches.is_none() && ledger.other().is_none() => Some(Self::Placement),
             Some(_) => Some(Self::Checks),
         }
     }
@@ -69,6 +69,10 @@ impl Table {
             (new.probe, new.readiness) = (old.probe, old.readiness);
         }
         if scope < Scope::Placement {
+            if self.moves_to(wanted) {
+                // The new placement applies only when all instances are stopped, so the next change stops them together.
+                new.instances_at_once = None;
+            }
             (new.address, new.beside, new.instances) = (old.address, old.beside, old.instances);
             (new.balancer, new.programs.holds_socket) = (old.balancer, old.programs.holds_socket);
         }
@@ -78,6 +82,11 @@ impl Table {
             settings: new,
             keys: kept.chain(taken).map(|(key, value)| (key.clone(), value.clone())).collect(),
         }
+    }
+
+    /// Whether `wanted` has another address, instance count or balancer.
+    fn moves_to(&self, wanted: &Self) -> bool {
+        changed(&self.keys, &wanted.keys).any(|key| Scope::of(key) == Scope::Placement)
     }
 
     /// The keys of `on_disk` that are not yet in effect, given this table and a process that was started with `started`.

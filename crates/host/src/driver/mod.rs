@@ -29,7 +29,7 @@ use tracing::{debug, info, warn};
 pub(crate) use self::launch::probe_context;
 pub use self::{
     preverify::PreVerification,
-    sides::Worlds,
+    sides::{Select, Worlds},
     staging_progress::StagingProgress,
     world::{Site, World},
 };
@@ -89,7 +89,7 @@ fn moment_of(effect: &Effect) -> Option<Moment> {
     match effect {
         Effect::VerifyAndStart { .. } => Some(Moment::Start),
         Effect::LookAhead { .. } | Effect::Migrate { .. } => Some(Moment::Preparation),
-        Effect::Beside(effect) => moment_of(effect),
+        Effect::Beside(effect) | Effect::Only(_, effect) => moment_of(effect),
         _ => None,
     }
 }

@@ -1,4 +1,4 @@
-//! Routes each effect to the [`World`] of its side, and checks that a second release can run beside the first.
+//! Routes each effect to the [`World`] of its side or instances, and checks that a second release can run beside the first.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -12,7 +12,7 @@ use model::{
 use tokio::time::timeout;
 
 use super::{prestart_checks::CHECK_TIMEOUT, world::World};
-use crate::{checks, clock};
+use crate::{checks, clock, instances::Selection};
 
 /// Maximum age of a cached balancer obstacle, which an operator may fix at any moment.
 const OBSTACLE_MAX_AGE: Duration = Duration::from_secs(10);
@@ -20,12 +20,16 @@ const OBSTACLE_MAX_AGE: Duration = Duration::from_secs(10);
 const PORT_COLLISION: &str =
     "the two sides overlap with the ports of the service's former instances: set beside further from port";
 
+/// Makes the adapters of some instances of side A.
+pub type Select = Box<dyn Fn(Selection) -> World + Send + Sync>;
+
 /// The adapters of each side of one service.
 pub struct Worlds {
     /// Side A, which also stages and migrates.
     pub first: Arc<World>,
     /// Side B.
     pub second: Option<Arc<World>>,
+    select: Select,
     /// Side B is in use but not configured, so the next start is on side A.
     returns_to_a: bool,
     /// One side still deregisters ports of removed instances that now belong to the other side.
@@ -36,8 +40,8 @@ pub struct Worlds {
 
 impl Worlds {
     /// Combines the sides of a service. `second` is `None` if it has only one.
-    pub fn new(first: Arc<World>, second: Option<Arc<World>>, returns_to_a: bool, collides: bool) -> Self {
-        Self { first, second, returns_to_a, collides, balancer_obstacle: Mutex::default() }
+    pub fn new(first: Arc<World>, second: Option<Arc<World>>, select: Select, returns_to_a: bool, collides: bool) -> Self {
+        Self { first, second, select, returns_to_a, collides, balancer_obstacle: Mutex::default() }
     }
 
     fn of(&self, side: Side) -> &World {
@@ -48,7 +52,10 @@ impl Worlds {
     }
 
     pub(super) async fn perform(&self, effect: Effect) -> Option<Event> {
-        let (side, effect) = effect.by_side();
+        let (side, effect) = match effect.by_instances() {
+            (Some(instances), effect) => return (self.select)(Selection::only(instances)).perform(effect).await,
+            (None, effect) => effect.by_side(),
+        };
         let beside = if let Effect::LookAhead { beside, .. } = &effect { *beside } else { None };
         let mut event = self.of(side).perform(effect).await?;
         if let (Event::LookedAhead { outlook, .. }, Some(age)) = (&mut event, beside) {

@@ -15,12 +15,14 @@ use supervisor::cgroup::{Delegation, NoCgroups};
 use super::{preverify::PreVerification, staging_progress::StagingProgress};
 use crate::{
     checks::{Directories, Listener},
+    instances::Selection,
     masking::{Mask, Masks},
     metadata_firewall::MetadataRule,
     secrets::Secrets,
 };
 
 /// The adapters and settings of one side of a service on this host.
+#[derive(Clone)]
 pub struct World {
     /// Where the service listens.
     pub address: SocketAddr,
@@ -29,9 +31,9 @@ pub struct World {
     /// The release store.
     pub store: Arc<dyn ReleaseStore>,
     /// The supervisor.
-    pub supervisor: Box<dyn Supervisor>,
+    pub supervisor: Arc<dyn Supervisor>,
     /// The prober and its probe. `None` if a running process counts as healthy.
-    pub prober: Option<(Box<dyn Prober>, ProbeSpec)>,
+    pub prober: Option<(Arc<dyn Prober>, ProbeSpec)>,
     /// The environment variables that do not depend on the release.
     pub environment: BTreeMap<String, String>,
     /// When the service counts as ready.
@@ -47,9 +49,11 @@ pub struct World {
     /// The progress of the release that is being staged.
     pub staging: StagingProgress,
     /// The verification that runs while the host drains.
-    pub preverification: PreVerification,
+    pub preverification: Arc<PreVerification>,
     /// The service's directories and addresses on this host.
-    pub site: Site,
+    pub site: Arc<Site>,
+    /// The instances that its balancer, supervisor and prober apply to.
+    pub selected: Selection,
     /// Where cgroups are created, or why they are unavailable.
     pub cgroups: Result<Delegation, NoCgroups>,
 }

@@ -1,26 +1,38 @@
 //! Presents all balancer targets of one host as a single target.
 
-use std::{ops::Range, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use ports::{Balancer, Fault, Target, TargetHealth, balancer::combine_health, fault::Chain};
 use tracing::{info, warn};
 
-use super::{Count, address_of};
+use super::{Count, Selection, address_of};
 
-/// Admits and drains all instances together, and deregisters removed ones. Callers pass the target of the first instance.
+/// Admits and drains the selected instances together, and deregisters removed ones. Callers pass the target of the first instance.
 pub struct Balancers {
     balancer: Arc<dyn Balancer>,
     count: Arc<Count>,
+    selected: Selection,
 }
 
 impl Balancers {
     /// Wraps `balancer` for `count` instances.
     pub fn new(balancer: Arc<dyn Balancer>, count: Arc<Count>) -> Self {
-        Self { balancer, count }
+        Self { balancer, count, selected: Selection::default() }
     }
 
-    fn targets(first: &Target, of: Range<usize>) -> Vec<Target> {
+    /// The same balancer, limited to the targets of `selected`.
+    #[must_use]
+    pub fn select(&self, selected: Selection) -> Self {
+        Self { balancer: self.balancer.clone(), count: self.count.clone(), selected }
+    }
+
+    /// The selected instances among the first `count`.
+    fn numbers(&self, count: usize) -> impl Iterator<Item = usize> {
+        (0..count).filter(|number| self.selected.contains(*number))
+    }
+
+    fn targets(first: &Target, of: impl Iterator<Item = usize>) -> Vec<Target> {
         let target = |number| Target { host: first.host.clone(), address: address_of(first.address, number) };
         of.map(target).collect()
     }
@@ -55,14 +67,14 @@ impl Balancers {
 impl Balancer for Balancers {
     async fn join(&self, target: &Target) -> Result<(), Fault> {
         self.deregister_removed(target).await;
-        let targets = Self::targets(target, 0..self.count.present());
+        let targets = Self::targets(target, self.numbers(self.count.present()));
         let joined = join_all(targets.iter().map(|target| self.balancer.join(target))).await;
         joined.into_iter().collect()
     }
 
     /// Deregisters every target that may be registered, including those left by a start with another count.
     async fn leave(&self, target: &Target) -> Result<Option<Duration>, Fault> {
-        self.leave_all(&Self::targets(target, 0..self.count.reach())).await
+        self.leave_all(&Self::targets(target, self.numbers(self.count.reach()))).await
     }
 
     async fn health(&self, target: &Target) -> Result<TargetHealth, Fault> {
@@ -72,13 +84,13 @@ impl Balancer for Balancers {
     /// The returned age is that of the oldest response.
     async fn health_within(&self, target: &Target, age: Duration) -> Result<(TargetHealth, Duration), Fault> {
         self.deregister_removed(target).await;
-        let targets = Self::targets(target, 0..self.count.present());
+        let targets = Self::targets(target, self.numbers(self.count.present()));
         let read = join_all(targets.iter().map(|target| self.balancer.health_within(target, age))).await;
         let read = read.into_iter().collect::<Result<Vec<_>, Fault>>()?;
         let oldest = read.iter().map(|(_, age)| *age).max().unwrap_or_default();
         let named =
             |(number, (health, _)): (usize, (TargetHealth, Duration))| (format!("instance {number}"), health);
-        Ok((combine_health(&read.into_iter().enumerate().map(named).collect::<Vec<_>>()), oldest))
+        Ok((combine_health(&self.numbers(self.count.present()).zip(read).map(named).collect::<Vec<_>>()), oldest))
     }
 
     async fn two_targets_obstacle(&self) -> Result<Option<String>, Fault> {

@@ -1,7 +1,7 @@
 //! Runs several instances of a service on one host, each with its own keeper, port and balancer target.
 //!
-//! The host machine is unaware of instances: it sees one process, one probe and one target. [`Supervisors`],
-//! [`Probers`] and [`Balancers`] each implement a port by combining the instances. Instance 0 has the service's own
+//! [`Supervisors`], [`Probers`] and [`Balancers`] each implement a port by combining the instances: all of them, or
+//! the [`Selection`] that an effect of the host machine names. Instance 0 has the service's own
 //! port and directory, and runs its migrations. Instance *n* has that port plus *n*, and the directory `instances/n`.
 //!
 //! # Instance count
@@ -15,8 +15,7 @@
 //!
 //! - The probe passes if all pass.
 //! - The target is absent if all are, in service if all are, and never healthier than the worst.
-//! - The process is *running* if all run, and *ready* if all are ready.
-//! - It has *exited* as soon as one has: a host is in service with all of its instances or not at all.
+//! - [`model::host::combine`] merges the processes.
 //!
 //! If some instances run and others are stopped, an agent died between two calls. The fences tell which operation was
 //! interrupted, because a start carries the newest fence, and a stop either brings a newer one or rolls back that
@@ -34,19 +33,21 @@
 //! any keeper has seen. Instances that run the release under the newest fence are left alone, and the missing ones are
 //! started under *their* fence.
 //!
-//! This module does not retry, and does not order instances: it starts, stops, probes and drains them concurrently.
+//! This module does not retry, and does not order instances: it starts, stops, probes and drains the selected ones
+//! concurrently. The host machine chooses the batches of `instances_at_once`.
 
 mod balancer;
-mod combine;
 mod count;
 mod latest;
 mod prober;
+mod selection;
 mod sides;
 mod supervisor;
 
 pub use self::balancer::Balancers;
 pub use self::count::Count;
 pub use self::prober::Probers;
+pub use self::selection::Selection;
 pub use self::sides::{OnSide, beside_dir};
 pub use self::supervisor::Supervisors;
 

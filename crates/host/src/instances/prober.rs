@@ -5,19 +5,26 @@ use std::{net::SocketAddr, sync::Arc};
 use futures_util::future::join_all;
 use ports::{ProbeSpec, Prober, prober::ProbeFailure};
 
-use super::{Count, address_of};
+use super::{Count, Selection, address_of};
 
 /// Probes every instance with its own prober. Callers pass the address of the first instance.
 #[derive(Debug)]
 pub struct Probers<P> {
-    probers: Vec<P>,
+    probers: Arc<[P]>,
     count: Arc<Count>,
+    selected: Selection,
 }
 
 impl<P: Prober> Probers<P> {
     /// Creates a prober for each possible instance.
     pub fn new(make: impl FnMut(usize) -> P, count: Arc<Count>) -> Self {
-        Self { probers: (0..count.reach()).map(make).collect(), count }
+        Self { probers: (0..count.reach()).map(make).collect(), count, selected: Selection::default() }
+    }
+
+    /// The same probers, limited to `selected`.
+    #[must_use]
+    pub fn select(&self, selected: Selection) -> Self {
+        Self { probers: self.probers.clone(), count: self.count.clone(), selected }
     }
 }
 
@@ -26,13 +33,14 @@ impl<P: Prober> Prober for Probers<P> {
     /// Passes if all pass. Otherwise reports the first failure.
     async fn probe(&self, spec: &ProbeSpec, address: SocketAddr) -> Result<(), ProbeFailure> {
         let present = self.count.present();
-        let probes = self.probers.iter().take(present).enumerate();
-        let probes = probes.map(|(number, prober)| prober.probe(spec, address_of(address, number)));
+        let probes = self.selected.of(self.probers.iter().take(present));
+        let probes = probes.map(|(number, prober)| async move { (number, prober.probe(spec, address_of(address, number)).await) });
+        let probes: Vec<_> = probes.collect();
         let named = |number: usize, message: String| match present {
             1 => message,
             _ => format!("instance {number}: {message}"),
         };
-        let probed = join_all(probes).await.into_iter().enumerate();
+        let probed = join_all(probes).await.into_iter();
         let failed: Vec<_> = probed.filter_map(|(number, probed)| Some((number, probed.err()?))).collect();
         // A failed probe is more informative than one that could not be run.
         let missed = |(_, failure): &&(usize, ProbeFailure)| matches!(failure, ProbeFailure::Failed(_));

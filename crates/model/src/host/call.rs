@@ -186,6 +186,46 @@ impl Call {
     }
 }
 
+/// The calls that may be under way.
+#[derive(Debug, Default)]
+pub(super) struct Calls {
+    pub(super) observe: Call,
+    pub(super) standing: Call,
+    pub(super) probe: Call,
+    /// Leave, stop, start or join: never two of them at once.
+    pub(super) act: Call,
+    /// Leave or stop, on the other side.
+    pub(super) other_act: Call,
+    pub(super) other_standing: Call,
+    pub(super) keep: Call,
+    pub(super) query_staged: Call,
+    pub(super) stage: Call,
+    pub(super) collect: Call,
+    pub(super) look: Call,
+    pub(super) migrate: Call,
+    pub(super) stop_migration: Call,
+}
+
+impl Calls {
+    pub(super) fn all(&self) -> [&Call; 13] {
+        [
+            &self.observe,
+            &self.act,
+            &self.standing,
+            &self.probe,
+            &self.other_act,
+            &self.other_standing,
+            &self.keep,
+            &self.migrate,
+            &self.stop_migration,
+            &self.query_staged,
+            &self.stage,
+            &self.collect,
+            &self.look,
+        ]
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,27 +9,15 @@ use super::{
     event::{Denied, Ticket},
     frozen::Frozen,
     ledger::{Change, Freezes},
+    life::Life,
     outside::{Exit, FaultKind, Observation},
     phase::{Ending, Next, Outcome, Phase, Step, Terms},
-    seen::{Denial, Life},
+    seen::Denial,
 };
 use crate::{
     Timestamp,
     fleet::{assignment::ChangeGrant, command::Report, host::PhaseKind},
 };
-
-/// How often the length of a wait is written down.
-const CHECKPOINT: Duration = Duration::from_secs(5);
-/// Between two probes of a host that soaks.
-const PROBE_SOAKING: Duration = Duration::from_secs(1);
-/// Between two readings of the standing of a host that soaks, at the most.
-const STANDING_SOAKING: Duration = Duration::from_secs(2);
-/// The same at the least.
-const STANDING_SOAKING_LEAST: Duration = Duration::from_millis(50);
-/// A soak is so many times as long as the pause between them, but for these limits: one reading may be from before the host had left.
-const SOAK_LOOKS: u32 = 4;
-/// The same while it gets well after it was frozen.
-const STANDING_RECOVERING: Duration = Duration::from_millis(500);
 
 impl Host {
     /// The fleet has confirmed the grant just now: from here on it may not be asked any more.
@@ -53,6 +41,8 @@ impl Host {
             Some(_) => Phase::Going { step: Step::Starting },
             None => Phase::first(registered && order.replaces()),
         };
+        let batches = self.plan_batches(&grant).filter(|_| order.replaces());
+        self.monitors.clear();
         let ledger = self.remember();
         ledger.fence = Some(grant.fence);
         ledger.returning = false;
@@ -70,6 +60,7 @@ impl Host {
             order,
             rejoins,
             first_overlap: grant.first_overlap && !order.replaces(),
+            batches,
         });
         match rejoins {
             Some(_) => self.proceed(Outcome::Done, now),
@@ -79,6 +70,7 @@ impl Host {
 
     /// Goes on after a restart of the agent, from the ledger and what runs.
     pub(super) fn resume(&mut self, now: Timestamp) {
+        self.resume_batches();
         self.enter_step(now);
         self.enter_retirement(now);
         let Some(change) = &self.ledger.change else { return self.resume_steady(now) };
@@ -86,7 +78,7 @@ impl Host {
         self.wait.frozen = Frozen::resumed(change.frozen, now);
         let wanted = match &change.phase {
             Phase::Aborting { .. } => change.from.as_ref().map(|release| (release, None)),
-            _ => change.wanted().map(|release| (release, Some(change.under()))),
+            _ => change.wanted().map(|release| (release, change.required_fence())),
         };
         let life = wanted.map(|(release, fence)| self.life(&release.id, fence));
         let seen_to_end = matches!(life, Some(Life::Ended(Exit::Code(_) | Exit::Signal(_))));
@@ -117,12 +109,14 @@ impl Host {
             goal: change.goal.is_some(),
             from: change.from.is_some(),
             fallback: change.fallback,
+            touched: change.has_touched(),
         }
     }
 
     /// Moves the change to where `outcome` leads.
     pub(super) fn proceed(&mut self, outcome: Outcome, now: Timestamp) {
         let Some(change) = self.ledger.change.clone() else { return };
+        let outcome = change.escalate(outcome);
         if (change.phase.step(), &outcome) == (Some(Step::Stopping), &Outcome::Done) {
             self.go_home(&change);
         }
@@ -130,7 +124,10 @@ impl Host {
             return self.move_to(phase, &change, Outcome::Gone, now);
         }
         match change.phase.after(outcome.clone(), self.terms(&change)) {
-            Ok(Next::Phase(phase)) => self.move_to(phase, &change, outcome, now),
+            Ok(Next::Phase(phase)) => {
+                let phase = self.route(&change, phase);
+                self.move_to(phase, &change, outcome, now);
+            }
             Ok(Next::End(ending)) => self.finish(ending, change, now),
             Err(refusal) => self.log(refusal.to_string()),
         }
@@ -166,9 +163,8 @@ impl Host {
         let phase = self.step_back(change, phase, now);
         if let Some(change) = &mut self.remember().change {
             change.rejoins.take_if(|_| phase.step() == Some(Step::Starting));
-            (change.phase, change.elapsed, change.told) = (phase, Duration::ZERO, told);
-            change.drain_limit = None;
-            change.frozen = Freezes::default();
+            change.told = told;
+            change.enter(phase);
         }
         self.enter_step(now);
     }
@@ -312,81 +308,6 @@ impl Host {
         }
         let backoff = if last { STAGE_BACKOFF } else { KEEPER_BACKOFF };
         self.calls.act.failed(reason, now, backoff, self.setup.seed);
-    }
-
-    /// Writes down how long the wait has lasted, so that a restarted agent goes on from there.
-    pub(super) fn checkpoint(&mut self, now: Timestamp) {
-        if self.checkpoint_due().is_some_and(|due| due <= now) {
-            self.wait.checkpoint = now;
-            let soaks = self.setup.headful
-                && self
-                    .ledger
-                    .change
-                    .as_ref()
-                    .is_some_and(|change| change.phase.step() == Some(Step::Soaking));
-            // Of a soak, what somebody has seen: it cannot be taken back later.
-            let until = if soaks { self.wait.was_in_service() } else { now };
-            let elapsed = self.wait.elapsed(until);
-            if let Some(change) = &mut self.remember().change {
-                change.elapsed = elapsed;
-            }
-        }
-    }
-
-    fn checkpoint_due(&self) -> Option<Timestamp> {
-        let change = self.ledger.change.as_ref()?;
-        let timed = !matches!(change.phase, Phase::Parked | Phase::Stuck { .. });
-        (timed && !self.waits_for_registration()).then(|| self.wait.checkpoint + CHECKPOINT)
-    }
-
-    /// How long the present step may last.
-    pub(super) fn limit(&self) -> Option<Duration> {
-        let change = self.ledger.change.as_ref()?;
-        let deadlines = &self.policy().deadlines;
-        if matches!(change.phase, Phase::Stuck { .. }) {
-            let soaking = change.phase.step() == Some(Step::Soaking);
-            return soaking.then_some(self.policy().soak);
-        }
-        match change.phase.step() {
-            Some(Step::Checking | Step::Leaving) => Some(self.drain_limit()),
-            Some(Step::Settling) => Some(self.policy().settle),
-            Some(Step::Starting | Step::Probing) => Some(deadlines.healthy),
-            Some(Step::Joining) => Some(deadlines.join),
-            Some(Step::Soaking) => Some(self.policy().soak),
-            Some(Step::Stopping) => Some(self.stop_limit()),
-            Some(Step::Idle) => None,
-            None => matches!(change.phase, Phase::Aborting { .. }).then_some(deadlines.join),
-        }
-    }
-
-    /// What is to be looked at when, of a change.
-    pub(super) fn change_deadlines(&self) -> [Option<Timestamp>; 3] {
-        let limit = self.limit().map(|limit| self.wait.reaches(limit));
-        [limit, self.unasked_until(), self.checkpoint_due()]
-    }
-
-    /// The pause before the next reading of the standing; none where something is awaited.
-    pub(super) fn standing_pause(&self) -> Option<Duration> {
-        match &self.ledger.change {
-            None => self.watch_standing_pause(),
-            Some(change) if change.phase.step() != Some(Step::Soaking) => None,
-            Some(_) if self.wait.frozen.hurries() || 0 < self.wait.not_in_service => {
-                Some(STANDING_RECOVERING)
-            }
-            Some(_) if self.has_soaked(self.at) => Some(STANDING_SOAKING),
-            Some(_) => {
-                Some((self.policy().soak / SOAK_LOOKS).clamp(STANDING_SOAKING_LEAST, STANDING_SOAKING))
-            }
-        }
-    }
-
-    /// The pause before the next probe.
-    pub(super) fn probe_pause(&self, now: Timestamp) -> Duration {
-        match &self.ledger.change {
-            None => self.watch_probe_pause(now),
-            Some(change) if change.phase.step() == Some(Step::Soaking) => PROBE_SOAKING,
-            Some(_) => self.wait.poll(self.wait.probing, now),
-        }
     }
 }
 

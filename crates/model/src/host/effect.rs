@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use super::{
+    batches::Instances,
     event::{ReportId, Ticket},
     ledger::Ledger,
     sides::Side,
@@ -143,6 +144,8 @@ pub enum Effect {
     Log(String),
     /// Do it with the ports, keepers and targets of side B. Answered like the effect itself.
     Beside(Box<Effect>),
+    /// Do it with the keepers and targets of these instances only. Answered like the effect itself; an observation covers all instances.
+    Only(Instances, Box<Effect>),
 }
 
 impl Effect {
@@ -150,6 +153,19 @@ impl Effect {
         match side {
             Side::A => self,
             Side::B => Self::Beside(Box::new(self)),
+        }
+    }
+
+    pub(super) fn only(self, instances: Instances) -> Self {
+        Self::Only(instances, Box::new(self))
+    }
+
+    /// The instances that it is limited to, and what is to be done with them.
+    #[must_use]
+    pub fn by_instances(self) -> (Option<Instances>, Self) {
+        match self {
+            Self::Only(instances, effect) => (Some(instances), *effect),
+            effect => (None, effect),
         }
     }
 

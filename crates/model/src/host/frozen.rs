@@ -199,6 +199,7 @@ impl Host {
                 call.plan(now);
             }
         }
+        self.monitors.clear();
         self.calls.observe.fails_anew(now);
     }
 
@@ -230,7 +231,7 @@ impl Host {
         }
     }
 
-    fn step(&self) -> Option<Step> {
+    pub(super) fn step(&self) -> Option<Step> {
         self.ledger.change.as_ref().and_then(|change| change.phase.step())
     }
 }

@@ -70,9 +70,7 @@ impl Health {
 impl Host {
     pub(super) fn health(&self, now: Timestamp) -> Health {
         let Some(observed) = self.front() else { return Health::default() };
-        let several = !observed.instances.is_empty();
-        let processes =
-            if several { &observed.instances[..] } else { std::slice::from_ref(&observed.process) };
+        let processes = observed.processes();
         let wanted = self.setup.instances;
         let (ready, status) = match &observed.process {
             Process::Running { ready, status, .. } => (Some(*ready), status.clone()),

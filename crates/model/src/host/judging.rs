@@ -6,21 +6,22 @@ use super::{
     Host,
     call::Call,
     ledger::Change,
+    life::Life,
     outside::{Exit, TargetHealth},
     phase::{Outcome, Phase, Step},
-    seen::{Life, standing_words},
+    seen::standing_words,
     words,
 };
 use crate::{
-    Fence, Release, ReleaseId, Revision, Timestamp,
+    Fence, ReleaseId, Timestamp,
     fleet::{
-        assignment::{ChangeGrant, ServiceAssignment},
+        assignment::ChangeGrant,
         command::Cause,
     },
 };
 
 /// Probes that fail in a row before a host that soaks has failed.
-const SOAK_MISSES: u32 = 2;
+pub(super) const SOAK_MISSES: u32 = 2;
 /// Readings in a row that do not say in service before a host that soaks has left it: five seconds' worth. A host may have stood still for a
 /// moment that was too short to be noticed; until its balancer has found it well again, and says so, it says nothing about the release.
 const SOAK_READINGS: u32 = 10;
@@ -28,26 +29,6 @@ const SOAK_READINGS: u32 = 10;
 const SOAK_READINGS_IN_ALL: u32 = 60;
 /// What is said of probes that could not be made.
 const UNASKED: &str = "the probe could not be made";
-
-impl Change {
-    /// The release that the present phase is to end with.
-    pub(super) fn wanted(&self) -> Option<&Release> {
-        if self.phase.is_going() { self.goal.as_ref() } else { self.from.as_ref().filter(|_| self.fallback) }
-    }
-
-    /// Whether it rests for a maintenance that is over, as an assignment of this revision says: its slot was taken from it, nobody
-    /// wants it out any more, and no other grant says what to do instead.
-    pub(super) fn rests_for_nothing(&self, revision: Revision, assigned: &ServiceAssignment) -> bool {
-        let newer = self.fence.revision <= revision;
-        self.phase == Phase::Parked && newer && assigned.change.is_none() && !assigned.parked
-    }
-
-    /// Whether the host could not go back.
-    #[must_use]
-    pub fn is_stuck(&self) -> bool {
-        matches!(self.phase, Phase::Stuck { .. })
-    }
-}
 
 impl Host {
     /// The process that should run now, and the grant it was started under where that matters.
@@ -58,7 +39,7 @@ impl Host {
         match &change.phase {
             Phase::Aborting { .. } => change.from.as_ref().map(|release| (release.id.clone(), None)),
             phase if matches!(phase.step(), Some(Step::Probing | Step::Joining | Step::Soaking)) => {
-                change.wanted().map(|release| (release.id.clone(), Some(change.under())))
+                change.wanted().map(|release| (release.id.clone(), change.required_fence()))
             }
             _ => None,
         }
@@ -75,6 +56,10 @@ impl Host {
         if self.must_turn_back(change) {
             return Some(Outcome::TurnBack);
         }
+        self.judge_changed(change, now).or_else(|| self.judge_step(change, now))
+    }
+
+    fn judge_step(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
         match &change.phase {
             Phase::Parked => (!change.park).then_some(Outcome::Admitted),
             Phase::Aborting { .. } => self.judge_aborting(change, now),
@@ -102,7 +87,7 @@ impl Host {
     fn must_turn_back(&self, change: &Change) -> bool {
         let asked = change.phase.is_going() && self.grant_of(change).is_some_and(|grant| grant.revert);
         let stops_nothing_yet = change.phase.step().is_some_and(|step| step < Step::Stopping);
-        asked && (change.fallback || change.from.is_none() || stops_nothing_yet)
+        asked && (change.fallback || change.from.is_none() || stops_nothing_yet && !change.has_touched())
     }
 
     fn over(&self, limit: Duration, now: Timestamp) -> bool {
@@ -223,7 +208,7 @@ impl Host {
     fn judge_starting(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
         let Some(wanted) = change.wanted() else { return Some(Outcome::Done) };
         if self.wait.acted.is_some() {
-            return match self.life(&wanted.id, Some(change.under())) {
+            return match self.life(&wanted.id, change.required_fence()) {
                 Life::Runs => Some(Outcome::Done),
                 Life::Ended(_) if change.is_stuck() => Some(Outcome::Done),
                 Life::Ended(exit) => Some(self.exited(change, exit, now)),
@@ -246,7 +231,7 @@ impl Host {
     fn judge_life(&self, change: &Change, now: Timestamp) -> Option<Option<Outcome>> {
         let wanted = change.wanted()?;
         let probing = change.phase.step() == Some(Step::Probing);
-        match self.life(&wanted.id, Some(change.under())) {
+        match self.life(&wanted.id, change.required_fence()) {
             Life::Runs => None,
             Life::Unsure => Some(self.judge_unsure(change, now)),
             // The keeper starts it again.

@@ -7,10 +7,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{event::ReportId, phase::Phase, sides::Sides};
+use super::{batches::Batches, event::ReportId, phase::Phase, sides::Sides};
 use crate::{
-    Fence, Incarnation, Policy, Release, ReleaseId,
-    fleet::{Order, command::Report, host::PhaseKind, service::COMPLETED_KEPT},
+    Fence, Incarnation, Policy, Release, ReleaseId, Revision,
+    fleet::{Order, assignment::ServiceAssignment, command::Report, host::PhaseKind, service::COMPLETED_KEPT},
 };
 
 /// Releases whose migration is remembered, for the case that the cluster forgets it in a recovery.
@@ -139,12 +139,49 @@ pub struct Change {
     /// It is done only when the new release has outlived the old process.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub first_overlap: bool,
+    /// Its progress through the instances; none if they change together.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub batches: Option<Batches>,
 }
 
 impl Change {
+    /// The release that the present phase is to end with.
+    pub(super) fn wanted(&self) -> Option<&Release> {
+        if self.phase.is_going() { self.goal.as_ref() } else { self.from.as_ref().filter(|_| self.fallback) }
+    }
+
+    /// Whether it rests for a maintenance that is over, as an assignment of this revision says: its slot was taken from it, nobody
+    /// wants it out any more, and no other grant says what to do instead.
+    pub(super) fn rests_for_nothing(&self, revision: Revision, assigned: &ServiceAssignment) -> bool {
+        let newer = self.fence.revision <= revision;
+        self.phase == Phase::Parked && newer && assigned.change.is_none() && !assigned.parked
+    }
+
+    /// Whether the host could not go back.
+    #[must_use]
+    pub fn is_stuck(&self) -> bool {
+        matches!(self.phase, Phase::Stuck { .. })
+    }
+
     /// The grant under which the process runs that it is about.
     pub(super) fn under(&self) -> Fence {
         self.rejoins.unwrap_or(self.fence)
+    }
+
+    /// The fence that its processes must run under. None in a rollback in batches, where untouched instances keep an older one.
+    pub(super) fn required_fence(&self) -> Option<Fence> {
+        (self.batches.is_none() || self.phase.is_going()).then(|| self.under())
+    }
+
+    /// Whether a process may join that is still draining.
+    pub(super) fn may_rejoin(&self) -> bool {
+        self.rejoins.is_some() || self.batches.is_some() && !self.phase.is_going()
+    }
+
+    /// Begins the wait of another phase.
+    pub(super) fn enter(&mut self, phase: Phase) {
+        (self.phase, self.elapsed) = (phase, Duration::ZERO);
+        (self.drain_limit, self.frozen) = (None, Freezes::default());
     }
 
     /// The fleet's word for a phase of it. To clear the empty side is part of starting there.
@@ -209,12 +246,16 @@ pub enum Stored {
     V1(Box<Ledger>),
     /// The same while side B is in use. An agent that knows one side only would start a second copy, so it must refuse the file.
     V2(Box<Ledger>),
+    /// The same during a change in batches. An agent that knows no batches would stop instances that have not drained.
+    V3(Box<Ledger>),
 }
 
 impl From<Ledger> for Stored {
     fn from(ledger: Ledger) -> Self {
         let overlaps = ledger.change.as_ref().is_some_and(|change| !change.order.replaces());
-        if overlaps || ledger.sides.is_some() {
+        if ledger.change.as_ref().is_some_and(|change| change.batches.is_some()) {
+            Self::V3(Box::new(ledger))
+        } else if overlaps || ledger.sides.is_some() {
             Self::V2(Box::new(ledger))
         } else {
             Self::V1(Box::new(ledger))
@@ -225,7 +266,7 @@ impl From<Ledger> for Stored {
 impl From<Stored> for Ledger {
     fn from(stored: Stored) -> Self {
         match stored {
-            Stored::V1(ledger) | Stored::V2(ledger) => *ledger,
+            Stored::V1(ledger) | Stored::V2(ledger) | Stored::V3(ledger) => *ledger,
         }
     }
 }

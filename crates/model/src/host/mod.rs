@@ -6,15 +6,19 @@
 //! Absent on purpose: I/O, clocks, randomness, async. The agent calls [`Host::handle`] and carries out the [`Effect`]s.
 
 mod ahead;
+pub mod batches;
 mod call;
 mod changing;
+pub mod combine;
 pub mod effect;
 pub mod event;
 mod frozen;
 pub mod health;
 mod judging;
 pub mod ledger;
+mod life;
 mod migrating;
+mod monitors;
 mod outside;
 pub mod phase;
 mod registering;
@@ -28,15 +32,18 @@ mod staging;
 mod steady;
 #[cfg(test)]
 mod tests;
+mod timing;
 
 use std::time::Duration;
 
 use ahead::Ahead;
-use call::Call;
+use call::{Call, Calls};
+use monitors::{Monitor, Monitors};
 use reports::Reports;
 use seen::{Seen, Wait};
 use staging::Staging;
 
+pub use batches::Instances;
 pub use effect::Effect;
 pub use event::{Answer, Denied, Event, FaultSeen, Miss, Outlook, ReportId, Ticket};
 pub use health::Health;
@@ -66,6 +73,8 @@ pub struct Setup {
     pub asks_ready: bool,
     /// How many instances it is to have from its next start on. At least 1.
     pub instances: u32,
+    /// How many instances a change may take out of service at a time; none: all.
+    pub instances_at_once: Option<u32>,
     /// The first port of side B, if new releases are to start beside old ones.
     pub beside: Option<u16>,
     /// Any number drawn by the caller: it spreads retries, so that hosts do not call in step.
@@ -88,51 +97,12 @@ pub struct Host {
     wait: Wait,
     other_wait: Wait,
     calls: Calls,
+    monitors: Monitors,
     staging: Staging,
     ahead: Ahead,
     reports: Reports,
     watch: steady::Watch,
     migration: migrating::Run,
-}
-
-/// The calls that may be under way.
-#[derive(Debug, Default)]
-struct Calls {
-    observe: Call,
-    standing: Call,
-    probe: Call,
-    /// Leave, stop, start or join: never two of them at once.
-    act: Call,
-    /// Leave or stop, on the other side.
-    other_act: Call,
-    other_standing: Call,
-    keep: Call,
-    query_staged: Call,
-    stage: Call,
-    collect: Call,
-    look: Call,
-    migrate: Call,
-    stop_migration: Call,
-}
-
-impl Calls {
-    fn all(&self) -> [&Call; 13] {
-        [
-            &self.observe,
-            &self.act,
-            &self.standing,
-            &self.probe,
-            &self.other_act,
-            &self.other_standing,
-            &self.keep,
-            &self.migrate,
-            &self.stop_migration,
-            &self.query_staged,
-            &self.stage,
-            &self.collect,
-            &self.look,
-        ]
-    }
 }
 
 impl Host {
@@ -151,6 +121,7 @@ impl Host {
             wait: Wait::default(),
             other_wait: Wait::default(),
             calls: Calls::default(),
+            monitors: Monitors::default(),
             staging: Staging::default(),
             ahead: Ahead::default(),
             reports: Reports::default(),
@@ -193,13 +164,17 @@ impl Host {
     /// When [`Event::DeadlinePassed`] is to be handed in, if nothing happens before.
     #[must_use]
     pub fn deadline(&self) -> Option<Timestamp> {
-        let calls = self.calls.all().into_iter().filter_map(Call::deadline);
+        let monitors = self.monitors.values().flat_map(Monitor::calls);
+        let calls = self.calls.all().into_iter().chain(monitors).filter_map(Call::deadline);
         let steps = self.change_deadlines().into_iter().chain(self.migration_deadlines()).flatten();
         let others = self.staging_deadlines().chain(self.reports.deadlines()).chain(self.heartbeat());
         calls.chain(self.retirement_deadline()).chain(steps).chain(others).filter(|due| self.at < *due).min()
     }
 
     fn take(&mut self, event: Event, now: Timestamp) {
+        if self.answers_monitor(&event, now) {
+            return;
+        }
         match event {
             Event::Booted => self.boot(now),
             Event::DeadlinePassed => {}
@@ -302,6 +277,7 @@ impl Host {
     /// Goes on as far as it can without anything else happening.
     fn go_on(&mut self, now: Timestamp) {
         self.recover(now);
+        self.merge_for_maintenance(now);
         // A change has at most a dozen steps, and none is passed twice in a moment.
         for _ in 0..32 {
             let Some(outcome) = self.judge(now) else { break };
@@ -311,6 +287,7 @@ impl Host {
         self.checkpoint(now);
         self.read_tails();
         self.act(now);
+        self.monitor(now);
         self.retire(now);
         self.watch_over(now);
         self.migrate(now);

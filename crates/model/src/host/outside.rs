@@ -100,6 +100,31 @@ pub enum Process {
     },
 }
 
+impl Process {
+    /// Whether it runs.
+    #[must_use]
+    pub fn is_running(&self) -> bool {
+        matches!(self, Self::Running { .. })
+    }
+
+    /// The fence and release that a running process was started with.
+    #[must_use]
+    pub fn started(&self) -> Option<(Fence, &ReleaseId)> {
+        match self {
+            Self::Running { release, fence, .. } => Some((*fence, release)),
+            Self::Stopped | Self::Exited { .. } => None,
+        }
+    }
+
+    /// The release that runs or has exited.
+    pub(super) fn release(&self) -> Option<&ReleaseId> {
+        match self {
+            Self::Running { release, .. } | Self::Exited { release, .. } => Some(release),
+            Self::Stopped => None,
+        }
+    }
+}
+
 /// What is known of `bin/migrate` of one release on this host, from what was written to disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -154,10 +179,15 @@ impl Observation {
         self.beside.as_deref().filter(|_| side == Side::B).unwrap_or(self)
     }
 
+    /// The process of each instance of this side.
+    #[must_use]
+    pub fn processes(&self) -> &[Process] {
+        if self.instances.is_empty() { std::slice::from_ref(&self.process) } else { &self.instances }
+    }
+
     /// Whether no instance of this side runs.
     #[must_use]
     pub fn nothing_runs(&self) -> bool {
-        let runs = |process: &Process| matches!(process, Process::Running { .. });
-        !runs(&self.process) && !self.instances.iter().any(runs)
+        !self.process.is_running() && !self.instances.iter().any(Process::is_running)
     }
 }

@@ -131,6 +131,8 @@ pub(super) struct Terms {
     pub(super) from: bool,
     /// And it may be started again.
     pub(super) fallback: bool,
+    /// An earlier batch of instances was stopped.
+    pub(super) touched: bool,
 }
 
 /// An outcome that the phase cannot have. Nothing was changed.
@@ -200,7 +202,7 @@ impl Phase {
             (Self::Stuck { step: Step::Checking, failure }, Registered) => stuck(Step::Leaving, failure),
 
             (Self::Going { step }, GaveUp(reason)) if step.stops_nothing_yet() => Self::Aborting { reason },
-            (Self::Going { step }, TurnBack) if step.stops_nothing_yet() => {
+            (Self::Going { step }, TurnBack) if step.stops_nothing_yet() && !terms.touched => {
                 Self::Aborting { reason: "asked to go back before anything was stopped".to_owned() }
             }
             // Where the old release may not run, the host goes on: the fleet decides what comes next.
@@ -248,6 +250,14 @@ impl Phase {
             Self::Going { step } | Self::Reverting { step, .. } | Self::Stuck { step, .. } => Some(*step),
             Self::Aborting { .. } | Self::Parked => None,
         }
+    }
+
+    /// The same phase at another step, if it has steps.
+    pub(super) fn at(mut self, other: Option<Step>) -> Self {
+        if let Self::Going { step } | Self::Reverting { step, .. } | Self::Stuck { step, .. } = &mut self {
+            *step = other.unwrap_or(*step);
+        }
+        self
     }
 
     /// Whether it is on the way to the release wanted.

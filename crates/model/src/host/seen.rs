@@ -7,9 +7,10 @@ use super::{
     call::{BALANCER_BACKOFF, KEEPER_BACKOFF},
     event::{FaultSeen, Miss, Ticket},
     frozen::Frozen,
+    life::Life,
     outside::{Exit, Observation, Process, TargetHealth},
 };
-use crate::{Fence, ReleaseId, Timestamp, fleet::command::Cause};
+use crate::{ReleaseId, Timestamp, fleet::command::Cause};
 
 /// Observations.
 #[derive(Debug, Default)]
@@ -80,17 +81,6 @@ pub(super) struct Denial {
     /// The release is to blame.
     pub(super) release: bool,
     pub(super) reason: String,
-}
-
-/// What became of the process that should run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Life {
-    Runs,
-    Ended(Exit),
-    /// Something else runs, or nothing.
-    Gone,
-    /// The supervisor is being asked.
-    Unsure,
 }
 
 /// A look that is answered within this time costs next to nothing, so it is made twice as often. Also the shortest pause between such looks.
@@ -172,37 +162,6 @@ impl Wait {
 }
 
 impl Host {
-    /// The process as last seen.
-    pub(super) fn process(&self) -> Option<&Process> {
-        self.front().map(|observed| &observed.process)
-    }
-
-    /// What became of the process of `release`, started under `fence` where that is given.
-    pub(super) fn life(&self, release: &ReleaseId, fence: Option<Fence>) -> Life {
-        let fits = |of: &ReleaseId, under: &Fence| of == release && fence.is_none_or(|fence| fence == *under);
-        match self.process() {
-            Some(Process::Running { release: of, fence: under, .. }) if fits(of, under) => Life::Runs,
-            Some(Process::Exited { release: of, fence: under, exit, .. }) if fits(of, under) => {
-                Life::Ended(*exit)
-            }
-            Some(_) if self.seen.asked => Life::Gone,
-            Some(_) | None => Life::Unsure,
-        }
-    }
-
-    /// How the process ended, for people.
-    pub(super) fn end_words(&self, exit: Exit) -> String {
-        match self.process() {
-            Some(Process::Exited { note: Some(note), .. }) => format!("{}; {note}", exit_words(exit)),
-            _ => exit_words(exit),
-        }
-    }
-
-    /// Whether no process of the service runs, as far as is known: no instance of it either.
-    pub(super) fn nothing_runs(&self) -> bool {
-        self.front().is_some_and(Observation::nothing_runs)
-    }
-
     /// The supervisor's word when it was asked.
     pub(super) fn observed(
         &mut self,
@@ -267,10 +226,8 @@ impl Host {
 
     /// News of a process that is not the one awaited may have been overtaken; the supervisor is asked.
     fn is_surprised(&self) -> bool {
-        match self.expected() {
-            Some((release, fence)) => self.life(&release, fence) == Life::Unsure,
-            None => false,
-        }
+        self.expected().is_some_and(|(release, fence)| self.life(&release, fence) == Life::Unsure)
+            || self.changed_lives().iter().any(|(_, life)| *life == Life::Unsure)
     }
 
     pub(super) fn standing_read(
@@ -296,7 +253,7 @@ impl Host {
                 self.wait.not_in_service = if good { 0 } else { self.wait.not_in_service + 1 };
                 // Some balancers take a target again only when its drain is over.
                 let rejoins = self.ledger.change.as_ref().is_some_and(|change| {
-                    change.rejoins.is_some() && change.phase.step() == Some(super::Step::Joining)
+                    change.may_rejoin() && change.phase.step() == Some(super::Step::Joining)
                 });
                 if matches!(standing, TargetHealth::Unused { .. })
                     || rejoins && standing == TargetHealth::Draining
@@ -339,6 +296,7 @@ impl Host {
             Ok(()) => (self.wait.passes, self.wait.misses, self.wait.miss) = (self.wait.passes + 1, 0, None),
             Err(why) => {
                 (self.wait.passes, self.wait.misses, self.wait.miss) = (0, self.wait.misses + 1, Some(why));
+                self.hasten_monitors(now);
             }
         }
         let pause = self.probe_pause(now);

@@ -128,8 +128,13 @@ impl Host {
         Some(self.seen.observed.as_ref()?.of(self.ledger.front().other()))
     }
 
+    /// Emits an effect for the processes that the present step applies to: the current batch, or the front side.
     pub(super) fn emit_front(&mut self, effect: Effect) {
-        self.emit(effect.on(self.ledger.front()));
+        let effect = match self.batch() {
+            Some(batch) => effect.only(batch.clone()),
+            None => effect.on(self.ledger.front()),
+        };
+        self.emit(effect);
     }
 
     /// What the fleet should believe of the two sides.

@@ -74,6 +74,8 @@ impl Host {
         let change = self.ledger.change.as_ref();
         let asks = self.grant_to_begin();
         let phase = match (change, &asks) {
+            // Each batch repeats the steps, but the phase that the fleet knows only advances.
+            (Some(change), _) if change.batches.is_some() => change.told,
             (Some(change), _) => change.kind_of(&change.phase),
             (None, Some(_)) => PhaseKind::Granted,
             (None, None) => PhaseKind::Steady,
@@ -199,6 +201,7 @@ impl Host {
             (_, Some(Step::Soaking)) => "the soak to end",
             (_, Some(Step::Idle) | None) => "a new slot",
         };
+        let what = change.batch_words().map_or_else(|| what.to_owned(), |batch| format!("{what} on {batch}"));
         let stands = change.phase.step() == Some(Step::Soaking) && 0 < self.wait.not_in_service;
         let left = match self.unasked_until() {
             _ if stands || self.is_unused(now) => None,

@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use super::{
     Host, Side,
+    batches::Instances,
     call::KEEPER_BACKOFF,
     effect::Effect,
     event::{Denied, Ticket},
+    life::Life,
     outside::{Process, TargetHealth},
     restarts::Restarts,
-    seen::{Life, standing_words},
+    seen::standing_words,
 };
 use crate::{
     Fence, Incarnation, Revision, Timestamp,
@@ -107,7 +109,15 @@ impl Host {
         if self.life(&release.id, None) == Life::Runs {
             return (self.setup.headful && self.is_healthy()).then_some(Effect::Join { ticket });
         }
-        Some(Effect::VerifyAndStart { ticket, fence: self.newest_fence(self.ledger.front()), release })
+        let start = Effect::VerifyAndStart { ticket, fence: self.newest_fence(self.ledger.front()), release };
+        let lost = self.lost_instances();
+        Some(if lost.is_empty() { start } else { start.only(lost) })
+    }
+
+    /// Stopped instances beside others that run under an older fence, as a rollback in batches leaves them. A start of all would be refused.
+    fn lost_instances(&self) -> Instances {
+        let others_run = self.ledger.sides.is_none() && self.process().is_some_and(Process::is_running);
+        self.instances_where(|process| others_run && *process == Process::Stopped)
     }
 
     /// The newest fence that was used here: what is started under it is refused nowhere.
@@ -164,7 +174,7 @@ impl Host {
     fn go_on_returning(&mut self, now: Timestamp) {
         let Some(serving) = &self.ledger.serving else { return };
         let life = self.life(&serving.id, None);
-        let stopped = self.seen.asked && self.process() == Some(&Process::Stopped);
+        let stopped = self.seen.asked && (self.process() == Some(&Process::Stopped) || !self.lost_instances().is_empty());
         if !self.ledger.returning {
             if stopped {
                 self.begin_return(now);
@@ -246,7 +256,13 @@ impl Host {
         self.calls.keep.sent(ticket);
         let fence =
             self.front().and_then(|observed| observed.fence).map_or(under, |newest| newest.max(under));
-        self.emit_front(Effect::KeepRunning { ticket, fence, keep: true });
+        let keep = Effect::KeepRunning { ticket, fence, keep: true };
+        // Pending instances still run the release that failed.
+        let keep = match self.batches() {
+            Some(batches) => keep.only(&batches.all() - &batches.pending),
+            None => keep.on(self.ledger.front()),
+        };
+        self.emit(keep);
     }
 
     pub(super) fn kept(&mut self, ticket: Ticket, result: Result<(), Denied>, now: Timestamp) {

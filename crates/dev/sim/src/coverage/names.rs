@@ -273,6 +273,7 @@ words! {
     Effect::Propose { .. } => "propose",
     Effect::Log(_) => "log",
     Effect::Beside(_) => "beside",
+    Effect::Only(..) => "only",
 }
 
 /// What happens to the log.

@@ -2,6 +2,7 @@
 //!
 //! Absent on purpose: any influence on what happens.
 
+mod batches;
 mod intent;
 mod overridden;
 mod p01_capacity;
@@ -46,6 +47,7 @@ pub(crate) struct Applied<'a> {
 
 /// All of them, with what they remember.
 pub(crate) struct Invariants {
+    pub(crate) batches: batches::Batches,
     intent: intent::Intent,
     overridden: overridden::Overridden,
     capacity: p01_capacity::Capacity,
@@ -59,6 +61,7 @@ pub(crate) struct Invariants {
 impl Invariants {
     pub(crate) fn new(scenario: &Scenario) -> Self {
         Self {
+            batches: batches::Batches::default(),
             intent: intent::Intent::default(),
             overridden: overridden::Overridden::default(),
             capacity: p01_capacity::Capacity::new(scenario.services.len()),
@@ -92,6 +95,7 @@ impl Invariants {
             return p04_order::joins(world, spot);
         }
         p13_no_gap::leaves(world, spot)?;
+        self.batches.disturbs(world, spot)?;
         self.capacity.disturbs(world, &self.overridden, spot.host, spot.service)
     }
 
@@ -100,6 +104,7 @@ impl Invariants {
         p08_outlives::stops(world, spot)?;
         p04_order::stops(world, spot)?;
         p13_no_gap::stops(world, spot)?;
+        self.batches.disturbs(world, spot)?;
         self.capacity.disturbs(world, &self.overridden, spot.host, spot.service)
     }
 
@@ -128,9 +133,10 @@ impl Invariants {
     }
 
     /// A change has ended on a host, which has just written it down.
-    pub(crate) fn ends(&self, world: &World, host: HostNo, service: ServiceNo, fence: Fence) -> Verdict {
+    pub(crate) fn ends(&mut self, world: &World, host: HostNo, service: ServiceNo, fence: Fence) -> Verdict {
         let front = world.front(host, service);
-        p04_order::ends(world, front, fence)?;
+        world.instances(front).try_for_each(|spot| p04_order::ends(world, spot, fence))?;
+        self.batches.ends(world, front)?;
         p13_no_gap::ends(world, front, fence)
     }
 

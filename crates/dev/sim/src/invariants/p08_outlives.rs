@@ -25,13 +25,13 @@ pub(crate) fn serves_again(world: &World, host: HostNo) -> Verdict {
         let well = world.traits(service, &serving.id).ill_on(host).is_none();
         let disk = &here.disks[service];
         let there = disk.staged.contains(&serving.id) && !disk.spoilt.contains(&serving.id);
-        let keeper = world.keeper(world.front(host, service));
-        let runs = match &keeper.runs {
+        let mut keepers = world.instances(world.front(host, service)).map(|spot| world.keeper(spot));
+        let runs = keepers.all(|keeper| match &keeper.runs {
             Runs::Running(process) => process.release == serving.id,
             // The keeper starts it again in a moment.
             Runs::Exited { release, .. } => keeper.keep && *release == serving.id,
             Runs::Nothing => false,
-        };
+        });
         if well && there && !runs {
             return Err(("P8", format!("h{host} was booted a while ago, and {} does not run", serving.id)));
         }

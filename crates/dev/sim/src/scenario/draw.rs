@@ -35,6 +35,7 @@ impl Scenario {
         let mut scenario = Self { seed, hosts, services, items: Vec::new(), noise: noise(&mut chance) };
         scenario.items = items(&mut chance, &scenario);
         scenario.services.iter_mut().for_each(|service| overlap(&mut Chance::new(seed, 6), service));
+        scenario.services.iter_mut().for_each(|service| instances(&mut Chance::new(seed, 9), service));
         let incidents = incidents(&mut Chance::new(seed, 8), &scenario);
         scenario.items.extend(incidents);
         scenario.items.sort_by_key(|(at, _)| *at);
@@ -51,6 +52,9 @@ impl Scenario {
             headful: true,
             beside: false,
             singleton: false,
+instances: 1,
+instances_at_once: None,
+frail: None,
             probe: true,
             policies: vec![Policy { soak: Duration::from_secs(1), ..Policy::default() }],
             releases: RELEASES.iter().map(|id| good(id)).collect(),
@@ -70,6 +74,15 @@ fn overlap(chance: &mut Chance, service: &mut Service) {
         (service.beside, service.singleton) = (true, chance.one_in(10));
         service.policies[2].beside = chance.one_in(2);
         service.drain.0 *= *chance.pick(&[1, 9]);
+    }
+}
+
+/// Gives some services without a second port several instances, which mostly change in batches.
+fn instances(chance: &mut Chance, service: &mut Service) {
+    if !service.beside && chance.one_in(5) {
+        service.instances = *chance.pick(&[2, 3, 3]);
+        service.instances_at_once = *chance.pick(&[None, Some(1), Some(1), Some(1), Some(2)]);
+        service.frail = *chance.pick(&[None, None, Some(0), Some(1), Some(service.instances - 1)]);
     }
 }
 
@@ -102,6 +115,9 @@ fn service(chance: &mut Chance, name: &'static str, hosts: usize) -> Service {
         headful,
         beside: false,
         singleton: false,
+instances: 1,
+instances_at_once: None,
+frail: None,
         probe: headful || !chance.one_in(3),
         policies,
         releases,

@@ -39,6 +39,12 @@ pub(crate) struct Service {
     pub(crate) beside: bool,
     /// A second copy on a host exits at once.
     pub(crate) singleton: bool,
+    /// Its instances on each host.
+    pub(crate) instances: u32,
+    /// How many of them change at a time; none: all.
+    pub(crate) instances_at_once: Option<u32>,
+    /// The only instance on which a release's illness shows; none: on all.
+    pub(crate) frail: Option<u32>,
     /// It is probed.
     pub(crate) probe: bool,
     /// How it is rolled at first, and what `policy set` changes to.

@@ -8,7 +8,7 @@ use model::{
     host::{Answer, Event, Host, Ledger},
 };
 
-use super::{From, Happening, Keeper, World};
+use super::{From, Happening, Keeper, SPOTS, World};
 use crate::{At, HostNo, clock::Clock};
 
 /// Between two words of a host to the leader, in milliseconds.
@@ -53,7 +53,7 @@ pub(crate) struct HostSim {
     pub(crate) disks: Vec<Disk>,
     /// Releases that were ever staged here, for each service.
     pub(crate) had: Vec<std::collections::BTreeSet<ReleaseId>>,
-    pub(crate) keepers: Vec<[Keeper; 2]>,
+    pub(crate) keepers: Vec<[Keeper; SPOTS]>,
     /// How many things keep it from asking each service.
     pub(crate) unasked: Vec<u32>,
     /// How many mistakes are in what its configuration says of each service.

@@ -4,7 +4,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use model::host::TargetHealth;
 
-use super::{Happening, Spot, World};
+use super::{Happening, SPOTS, Spot, World};
 use crate::{At, ServiceNo, scenario::Ill};
 
 /// How far back its answers can lie, in milliseconds.
@@ -12,10 +12,10 @@ const MEMORY: u64 = 5_000;
 /// Between two looks at a target, at the least and at the most, in milliseconds.
 const LOOKS: (u64, u64) = (50, 1_500);
 
-/// One balancer, with a target for each side of each host.
+/// One balancer, with a target for each instance and side of each host.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Balancer {
-    pub(crate) targets: Vec<[Target; 2]>,
+    pub(crate) targets: Vec<[Target; SPOTS]>,
     pub(crate) throttled: u32,
     pub(crate) slow: u32,
     pub(crate) answers_lost: u32,
@@ -76,6 +76,18 @@ impl World {
         }
         let past = self.target(spot).past.iter().rev().find(|(at, _)| *at <= then);
         past.map_or_else(|| self.standing(spot), |(_, was)| was.clone())
+    }
+
+    /// Its answer for several targets as one: the worst, unless all agree.
+    pub(super) fn says_of(&self, spots: &[Spot]) -> TargetHealth {
+        let all: Vec<_> = spots.iter().map(|spot| self.says(*spot)).collect();
+        let unhealthy = all.iter().find(|one| matches!(one, TargetHealth::Unhealthy { .. }));
+        let have_left = all.iter().all(|one| matches!(one, TargetHealth::Absent | TargetHealth::Draining));
+        match unhealthy.or(all.first().filter(|first| all.iter().all(|one| one == *first))) {
+            Some(health) => health.clone(),
+            None if have_left => TargetHealth::Draining,
+            None => TargetHealth::Initial,
+        }
     }
 
     /// Whether it sends requests to this host.
@@ -171,7 +183,7 @@ impl World {
 
     pub(super) fn check(&mut self, spot: Spot) {
         let sick = self.keeper(spot).process().is_some_and(|process| {
-            self.traits(spot.service, &process.release).ill_on(spot.host) == Some(Ill::Sick)
+            self.ill(spot, &process.release) == Some(Ill::Sick)
         });
         let healthy = self.serves(spot) && !sick;
         let target = self.target_mut(spot);

@@ -36,8 +36,11 @@ impl World {
         if here.stopped != 0 {
             return self.later(700, Happening::Call { host, service, run, effect: Box::new(effect) });
         }
+        let (only, effect) = effect.by_instances();
         let (side, effect) = effect.by_side();
-        let spot = Spot { host, service, side };
+        let spot = Spot { host, service, side, instance: 0 };
+        let selected = |spot: &Spot| only.as_ref().is_none_or(|only| only.contains(&spot.instance));
+        let spots: &[Spot] = &self.instances(spot).filter(selected).collect::<Vec<_>>();
         let from = Caller { spot, run };
         match effect {
             Effect::Observe { ticket } => {
@@ -45,9 +48,9 @@ impl World {
                 self.answer(from, 1, Event::Observed { ticket, result });
             }
             // Each host asks for itself: an answer that is shared counts no longer than one of its own.
-            Effect::QueryStanding { ticket, .. } => self.query_standing(from, ticket),
-            Effect::Leave { ticket, .. } => self.balance(from, ticket, false),
-            Effect::Join { ticket } => self.balance(from, ticket, true),
+            Effect::QueryStanding { ticket, .. } => self.query_standing(from, spots, ticket),
+            Effect::Leave { ticket, .. } => self.balance(from, spots, ticket, false),
+            Effect::Join { ticket } => self.balance(from, spots, ticket, true),
             Effect::QueryStaged { ticket } => {
                 let result = Ok(self.hosts[host].disks[service].staged.clone());
                 self.answer(from, 1, Event::StagedRead { ticket, result });
@@ -65,13 +68,13 @@ impl World {
                 let outlook = self.outlook(host, &releases);
                 self.answer(from, 1, Event::LookedAhead { ticket, outlook });
             }
-            Effect::Stop { ticket, fence, grace, .. } => self.stop(from, ticket, fence, ms(grace)),
-            Effect::VerifyAndStart { ticket, fence, release } => self.start(from, ticket, fence, &release),
-            Effect::KeepRunning { ticket, fence, keep } => self.keep_running(from, ticket, fence, keep),
+            Effect::Stop { ticket, fence, grace, .. } => self.stop(from, spots, ticket, fence, ms(grace)),
+            Effect::VerifyAndStart { ticket, fence, release } => self.start(from, spots, ticket, fence, &release),
+            Effect::KeepRunning { ticket, fence, keep } => self.keep_running(from, spots, ticket, fence, keep),
             Effect::Probe { ticket } => {
                 let result = if 0 < self.hosts[host].unasked[service] {
                     Err(Miss::Unasked("ask the service: no such program".to_owned()))
-                } else if self.serves(spot) {
+                } else if spots.iter().all(|spot| self.serves(*spot)) {
                     Ok(())
                 } else {
                     Err(Miss::Service("status 503".to_owned()))
@@ -86,7 +89,7 @@ impl World {
             Effect::ReadTail { ticket, .. } => {
                 self.answer(from, 1, Event::TailRead { ticket, result: Ok("the end".into()) });
             }
-            Effect::Persist(_) | Effect::Propose { .. } | Effect::Log(_) | Effect::Beside(_) => (),
+            Effect::Persist(_) | Effect::Propose { .. } | Effect::Log(_) | Effect::Beside(_) | Effect::Only(..) => (),
         }
     }
 
@@ -95,7 +98,7 @@ impl World {
         self.later(after, Happening::ToMachine { host, service, run, event: Box::new(event) });
     }
 
-    fn query_standing(&mut self, from: Caller, ticket: Ticket) {
+    fn query_standing(&mut self, from: Caller, spots: &[Spot], ticket: Ticket) {
         let back = self.way();
         let balancer = &self.balancers[from.spot.service];
         let (after, result) = if 0 < balancer.throttled {
@@ -103,14 +106,14 @@ impl World {
         } else if 0 < balancer.slow && self.chance.one_in(2) {
             (BALANCER_LIMIT, Err(fault(FaultKind::Transient, "no answer within 10 s")))
         } else if 0 < balancer.slow {
-            (SLOW.0, Ok(self.says(from.spot)))
+            (SLOW.0, Ok(self.says_of(spots)))
         } else {
-            (back, Ok(self.says(from.spot)))
+            (back, Ok(self.says_of(spots)))
         };
         self.answer(from, after, Event::StandingRead { ticket, age: Duration::ZERO, result });
     }
 
-    fn balance(&mut self, from: Caller, ticket: Ticket, join: bool) {
+    fn balance(&mut self, from: Caller, spots: &[Spot], ticket: Ticket, join: bool) {
         let drain = self.tells_drain(from.spot.service);
         let event = |result: Result<(), FaultSeen>| {
             if join {
@@ -128,18 +131,20 @@ impl World {
         if 0 < balancer.slow && self.chance.one_in(3) {
             return self.answer(from, BALANCER_LIMIT, event(Err(fault(FaultKind::Transient, "no answer"))));
         }
-        self.watch(|invariants, world| invariants.balances(world, from.spot, join));
+        for &spot in spots {
+        self.watch(|invariants, world| invariants.balances(world, spot, join));
         if join {
-            let late = self.balancers[from.spot.service].registers_late;
+            let late = self.balancers[spot.service].registers_late;
             if late == 0 {
-                self.register(from.spot);
+                self.register(spot);
             } else {
-                let leaves = self.target(from.spot).leaves;
-                self.later(late, Happening::Registers { spot: from.spot, leaves });
+                let leaves = self.target(spot).leaves;
+                self.later(late, Happening::Registers { spot, leaves });
             }
         } else {
-            self.deregister(from.spot);
+            self.deregister(spot);
         }
+}
         if lost {
             let what = fault(FaultKind::Transient, "no answer within 10 s");
             return self.answer(from, BALANCER_LIMIT, event(Err(what)));
@@ -147,83 +152,103 @@ impl World {
         self.answer(from, back, event(Ok(())));
     }
 
-    fn stop(&mut self, from: Caller, ticket: Ticket, fence: Fence, grace: u64) {
-        let keeper = self.keeper_mut(from.spot);
-        if let Some(newest) = keeper.newest.filter(|newest| fence < *newest) {
-            return self.answer(from, 1, Event::Stopped { ticket, result: Err(Denied::Stale { newest }) });
+    fn stop(&mut self, from: Caller, spots: &[Spot], ticket: Ticket, fence: Fence, grace: u64) {
+        if let Err(stale) = self.check_fence(spots, fence) {
+            return self.answer(from, 1, Event::Stopped { ticket, result: Err(stale) });
         }
-        keeper.newest = Some(fence);
-        keeper.keep = false;
-        match &keeper.runs {
-            Runs::Running(process) => {
-                // Asked again meanwhile, all are answered when it is gone.
-                let first = !process.stopping;
-                keeper.waiting.push((ticket, from.run));
-                if first {
-                    self.watch(|invariants, world| invariants.stops(world, from.spot));
-                    self.terminate(from.spot, grace);
+        for &spot in spots {
+            let keeper = self.keeper_mut(spot);
+            keeper.newest = Some(fence);
+            keeper.keep = false;
+            match &keeper.runs {
+                Runs::Running(process) => {
+                    // Asked again meanwhile, all are answered when it is gone.
+                    let first = !process.stopping;
+                    keeper.waiting.push((ticket, from.run));
+                    if first {
+                        self.watch(|invariants, world| invariants.stops(world, spot));
+                        self.terminate(spot, grace);
+                    }
                 }
-                return;
+                Runs::Exited { .. } => {
+                    keeper.runs = Runs::Nothing;
+                    self.keeper_news(spot);
+                }
+                Runs::Nothing => (),
             }
-            Runs::Exited { .. } => {
-                keeper.runs = Runs::Nothing;
-                self.keeper_news(from.spot);
-            }
-            Runs::Nothing => (),
         }
-        let result = Ok(self.observed(from.spot));
-        self.answer(from, 2, Event::Stopped { ticket, result });
+        if spots.iter().all(|spot| self.keeper(*spot).process().is_none()) {
+            let result = Ok(self.observed(from.spot));
+            self.answer(from, 2, Event::Stopped { ticket, result });
+        }
     }
 
-    fn start(&mut self, from: Caller, ticket: Ticket, fence: Fence, release: &Release) {
+    /// The newest fence that these keepers have seen, unless `fence` is older.
+    fn check_fence(&self, spots: &[Spot], fence: Fence) -> Result<Option<Fence>, Denied> {
+        match spots.iter().filter_map(|spot| self.keeper(*spot).newest).max() {
+            Some(newest) if fence < newest => Err(Denied::Stale { newest }),
+            newest => Ok(newest),
+        }
+    }
+
+    fn start(&mut self, from: Caller, spots: &[Spot], ticket: Ticket, fence: Fence, release: &Release) {
         let verified = self.is_staged(from.spot.host, from.spot.service, &release.id);
         let result = match verified {
             Err(fault) => Err(Denied::Fault(fault)),
-            Ok(()) => self.starts(from, fence, release),
+            Ok(()) => self.starts(from, spots, fence, release),
         };
         let after = self.chance.between(1, 30);
         self.answer(from, after, Event::Started { ticket, result });
     }
 
-    fn starts(&mut self, from: Caller, fence: Fence, release: &Release) -> Result<Observation, Denied> {
-        let keeper = self.keeper_mut(from.spot);
-        if let Some(newest) = keeper.newest.filter(|newest| fence < *newest) {
-            return Err(Denied::Stale { newest });
+    fn starts(&mut self, from: Caller, spots: &[Spot], fence: Fence, release: &Release) -> Result<Observation, Denied> {
+        let newest = self.check_fence(spots, fence)?;
+        let running: Vec<_> = spots.iter().filter_map(|spot| self.keeper(*spot).process()).collect();
+        // An incomplete start is completed under its own fence.
+        let incomplete = running.first().filter(|it| running.len() < spots.len() && newest == Some(it.fence));
+        let fence = incomplete.map_or(fence, |process| process.fence);
+        if let Some(other) = running.iter().find(|it| it.release != release.id || it.fence != fence) {
+            return Err(Denied::Occupied { text: format!("{} runs", other.release) });
         }
-        if let Runs::Running(process) = &keeper.runs {
-            if process.release == release.id && process.fence == fence {
-                return Ok(self.observed(from.spot));
+        let mut result = Ok(());
+        for &spot in spots {
+            if self.keeper(spot).process().is_none() {
+                result = result.and(self.start_one(spot, fence, release));
             }
-            return Err(Denied::Occupied { text: format!("{} runs", process.release) });
         }
-        keeper.newest = Some(fence);
-        keeper.keep = false;
-        if self.traits(from.spot.service, &release.id).ill_on(from.spot.host) == Some(Ill::NoExec) {
-            self.keeper_mut(from.spot).runs = Runs::Nothing;
-            self.keeper_news(from.spot);
-            return Err(Denied::Exec { text: format!("start {}: no such file", release.id) });
-        }
-        self.watch(|invariants, world| {
-            invariants.starts(world, from.spot.host, from.spot.service, release, fence)
-        });
-        self.spawn(from.spot, &release.id, fence, 0);
-        Ok(self.observed(from.spot))
+        result.map(|()| self.observed(from.spot))
     }
 
-    fn keep_running(&mut self, from: Caller, ticket: Ticket, fence: Fence, keep: bool) {
-        let keeper = self.keeper_mut(from.spot);
-        if let Some(newest) = keeper.newest.filter(|newest| fence < *newest) {
-            return self.answer(from, 1, Event::Kept { ticket, result: Err(Denied::Stale { newest }) });
+    fn start_one(&mut self, spot: Spot, fence: Fence, release: &Release) -> Result<(), Denied> {
+        let keeper = self.keeper_mut(spot);
+        keeper.newest = Some(fence);
+        keeper.keep = false;
+        if self.ill(spot, &release.id) == Some(Ill::NoExec) {
+            self.keeper_mut(spot).runs = Runs::Nothing;
+            self.keeper_news(spot);
+            return Err(Denied::Exec { text: format!("start {}: no such file", release.id) });
         }
+        self.watch(|invariants, world| invariants.starts(world, spot.host, spot.service, release, fence));
+        self.spawn(spot, &release.id, fence, 0);
+        Ok(())
+    }
+
+    fn keep_running(&mut self, from: Caller, spots: &[Spot], ticket: Ticket, fence: Fence, keep: bool) {
+        if let Err(stale) = self.check_fence(spots, fence) {
+            return self.answer(from, 1, Event::Kept { ticket, result: Err(stale) });
+        }
+        for &spot in spots {
+            let keeper = self.keeper_mut(spot);
         keeper.newest = Some(fence);
         if keeper.runs != Runs::Nothing {
             let before = std::mem::replace(&mut keeper.keep, keep);
             let ended = matches!(keeper.runs, Runs::Exited { .. });
             if keep && ended && !before {
                 let pid = keeper.pid();
-                self.later(1000, Happening::Restart { spot: from.spot, pid });
+                self.later(1000, Happening::Restart { spot, pid });
             }
         }
+}
         self.answer(from, 1, Event::Kept { ticket, result: Ok(()) });
     }
 

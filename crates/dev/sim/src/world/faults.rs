@@ -250,6 +250,7 @@ impl World {
             keeper.waiting.clear();
             keeper.change += 1;
             self.end_migration(spot, Exit::Unknown, false);
+            self.users_see(spot);
         }
         self.balancers_will_look(host);
     }

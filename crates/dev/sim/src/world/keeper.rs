@@ -151,6 +151,12 @@ impl World {
         releases.iter().find(|traits| traits.id == release.as_str()).unwrap_or(&releases[0])
     }
 
+    /// The illness that a release shows at this spot.
+    pub(super) fn ill(&self, spot: Spot, release: &ReleaseId) -> Option<Ill> {
+        let shows = self.scenario.service(spot.service).frail.is_none_or(|only| only == spot.instance);
+        self.traits(spot.service, release).ill_on(spot.host).filter(|_| shows)
+    }
+
     /// Whether requests that come to this host are answered.
     pub(crate) fn serves(&self, spot: Spot) -> bool {
         let here = &self.hosts[spot.host];
@@ -161,7 +167,10 @@ impl World {
 
     /// Users send requests, whatever has changed.
     pub(super) fn users_see(&mut self, spot: Spot) {
-        self.watch(|invariants, world| invariants.users.look(world, spot));
+        self.watch(|invariants, world| {
+invariants.batches.look(world, spot);
+invariants.users.look(world, spot)
+});
     }
 
     /// Not by our doing a host no longer answers, if it did.
@@ -194,7 +203,7 @@ impl World {
         let healthy = traits.healthy_after.ms() + 1;
         let locked =
             self.scenario.service(spot.service).singleton && self.keeper(spot.other()).process().is_some();
-        match locked.then_some(Ill::Exits).or(traits.ill_on(spot.host)) {
+        match locked.then_some(Ill::Exits).or(self.ill(spot, release)) {
             Some(Ill::Exits) => self.later(20, Happening::Exit { spot, pid }),
             Some(Ill::ExitsLater(after)) => {
                 self.later(healthy, Happening::Health { spot, pid, healthy: true });
@@ -281,6 +290,9 @@ impl World {
         let keeper = self.keeper_mut(spot);
         let (waiting, observed) = (std::mem::take(&mut keeper.waiting), self.observed(spot));
         for (ticket, run) in waiting {
+            if self.instances(spot).any(|one| self.keeper(one).waiting.contains(&(ticket, run))) {
+                continue;
+            }
             let event = Box::new(Event::Stopped { ticket, result: Ok(observed.clone()) });
             self.later(2, Happening::ToMachine { host: spot.host, service: spot.service, run, event });
         }

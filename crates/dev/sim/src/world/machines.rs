@@ -20,7 +20,8 @@ impl World {
             headful: spec.headful,
             probe: spec.probe,
             asks_ready: false,
-            instances: 1,
+            instances: spec.instances,
+            instances_at_once: spec.instances_at_once,
             // Some hosts lack the key, and a mistake takes it away for a while.
             beside: (spec.beside && host % 4 != 3 && self.hosts[host].odd[service] == 0).then_some(180),
             seed: self.scenario.seed ^ ((host as u64) << 8) ^ service as u64,

@@ -35,7 +35,7 @@ pub(crate) use self::{
     leading::{Leader, SILENT_AFTER},
     network::Network,
     people::Pushed,
-    spot::Spot,
+    spot::{SPOTS, Spot},
 };
 use crate::{At, Chance, Coverage, HostNo, Scenario, ServiceNo, invariants::Invariants, scenario::Item};
 

@@ -95,8 +95,8 @@ impl World {
             }
             // Somebody else deregistered it, which is noticed and not fought over: maintenance brings it back.
             let lost = self.number(host).is_some_and(|number_of| {
-                let spot = self.front(number_of, number);
-                self.standing(spot) == TargetHealth::Absent && self.serves(spot)
+                self.instances(self.front(number_of, number))
+                    .any(|spot| self.standing(spot) == TargetHealth::Absent && self.serves(spot))
             });
             let quiet = service.active.is_none() && here.change.is_none() && here.parked.is_none();
             if quiet
@@ -192,12 +192,17 @@ impl World {
 
     /// Whether requests come to a host and are answered.
     pub(crate) fn is_in_service(&self, host: HostNo, service: ServiceNo) -> bool {
-        let spec = self.scenario.service(service);
+        let mut sides = Spot::both(host, service).into_iter();
+        sides.any(|side| self.instances(side).all(|spot| self.is_spot_in_service(spot)))
+    }
+
+    /// The same of one instance.
+    pub(crate) fn is_spot_in_service(&self, spot: Spot) -> bool {
+        let spec = self.scenario.service(spot.service);
         if spec.headful {
-            return Spot::both(host, service).into_iter().any(|spot| self.routes(spot) && self.serves(spot));
+            return self.routes(spot) && self.serves(spot);
         }
-        let spot = Spot::first(host, service);
-        let runs = self.keeper(spot).process().is_some();
+        let runs = self.keeper(spot).process().is_some_and(|process| !process.stopping);
         runs && (!spec.probe || self.serves(spot))
     }
 

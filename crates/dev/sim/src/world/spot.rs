@@ -1,11 +1,14 @@
-//! One side of one service on one host: a keeper and a target.
+//! One instance or side of one service on one host: a keeper and a target.
 
 use std::fmt;
 
-use model::host::{Ledger, Observation, Side};
+use model::host::{Ledger, Observation, Side, combine};
 
 use super::{Keeper, Target, World};
 use crate::{HostNo, ServiceNo};
+
+/// Keepers and targets of a service on a host: up to three instances on side A, and one on side B.
+pub(crate) const SPOTS: usize = 4;
 
 /// Where a process can run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -13,44 +16,49 @@ pub(crate) struct Spot {
     pub(crate) host: HostNo,
     pub(crate) service: ServiceNo,
     pub(crate) side: Side,
+    pub(crate) instance: u32,
 }
 
 impl Spot {
     /// Side A, which also runs migrations.
     pub(crate) fn first(host: HostNo, service: ServiceNo) -> Self {
-        Self { host, service, side: Side::A }
+        Self { host, service, side: Side::A, instance: 0 }
     }
 
     pub(crate) fn both(host: HostNo, service: ServiceNo) -> [Self; 2] {
-        [Side::A, Side::B].map(|side| Self { host, service, side })
+        [Side::A, Side::B].map(|side| Self { host, service, side, instance: 0 })
     }
 
     pub(crate) fn other(self) -> Self {
-        Self { side: self.side.other(), ..self }
+        Self { side: self.side.other(), instance: 0, ..self }
+    }
+
+    fn index(self) -> usize {
+        if self.side == Side::A { self.instance as usize } else { SPOTS - 1 }
     }
 }
 
 impl fmt::Display for Spot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "h{} {}{:?}", self.host, self.service, self.side)
+        write!(f, "h{} {}{:?}{}", self.host, self.service, self.side, self.instance)
     }
 }
 
 impl World {
     pub(crate) fn keeper(&self, spot: Spot) -> &Keeper {
-        &self.hosts[spot.host].keepers[spot.service][spot.side as usize]
+        &self.hosts[spot.host].keepers[spot.service][spot.index()]
     }
 
     pub(super) fn keeper_mut(&mut self, spot: Spot) -> &mut Keeper {
-        &mut self.hosts[spot.host].keepers[spot.service][spot.side as usize]
+        &mut self.hosts[spot.host].keepers[spot.service][spot.index()]
     }
 
     pub(crate) fn target(&self, spot: Spot) -> &Target {
-        &self.balancers[spot.service].targets[spot.host][spot.side as usize]
+        &self.balancers[spot.service].targets[spot.host][spot.index()]
     }
 
     pub(super) fn target_mut(&mut self, spot: Spot) -> &mut Target {
-        &mut self.balancers[spot.service].targets[spot.host][spot.side as usize]
+        &mut self.balancers[spot.service].targets[spot.host][spot.index()]
     }
 
     /// The ledger on disk.
@@ -58,25 +66,39 @@ impl World {
         &self.hosts[spot.host].disks[spot.service].ledger
     }
 
-    /// The side that the ledger has in front.
+    /// The first instance of the side that the ledger has in front.
     pub(crate) fn front(&self, host: HostNo, service: ServiceNo) -> Spot {
-        Spot { host, service, side: self.hosts[host].disks[service].ledger.front() }
+        Spot { host, service, side: self.hosts[host].disks[service].ledger.front(), instance: 0 }
     }
 
-    /// The side that a fault hits: either one, while both are in use.
+    /// All instances on the side of `spot`.
+    pub(crate) fn instances(&self, spot: Spot) -> impl Iterator<Item = Spot> + use<> {
+        let count = if spot.side == Side::A { self.scenario.service(spot.service).instances } else { 1 };
+        (0..count).map(move |instance| Spot { instance, ..spot })
+    }
+
+    /// The spot that a fault hits: any instance, or either side while both are in use.
     pub(super) fn hit(&mut self, host: HostNo, service: ServiceNo) -> Spot {
         let front = self.front(host, service);
+        let instances: Vec<_> = self.instances(front).collect();
+        if 1 < instances.len() {
+            return *self.chance.pick(&instances);
+        }
         if self.ledger(front).other().is_some() && self.chance.one_in(2) { front.other() } else { front }
     }
 
     /// All spots of a host.
     pub(super) fn spots(&self, host: HostNo) -> impl Iterator<Item = Spot> + use<> {
-        (0..self.services.len()).flat_map(move |service| Spot::both(host, service))
+        let sides = (0..self.services.len()).flat_map(|service| Spot::both(host, service));
+        sides.flat_map(|side| self.instances(side)).collect::<Vec<_>>().into_iter()
     }
 
     /// What the agent learns when it asks the keepers of both sides.
     pub(super) fn observed(&self, spot: Spot) -> Observation {
-        let [first, second] = &self.hosts[spot.host].keepers[spot.service];
-        first.observed().with(second.observed())
+        let [first, second] = Spot::both(spot.host, spot.service).map(|side| {
+            let all: Vec<_> = self.instances(side).map(|one| self.keeper(one).observed()).collect();
+            combine::observation(&all, all.len())
+        });
+        first.with(second)
     }
 }

@@ -28,7 +28,7 @@ impl World {
     /// Performs an effect that has a ticket. The driver handles the others itself.
     pub(super) async fn perform(&self, effect: Effect) -> Option<Event> {
         Some(match effect {
-            Effect::Persist(_) | Effect::Propose { .. } | Effect::Log(_) | Effect::Beside(_) => return None,
+            Effect::Persist(_) | Effect::Propose { .. } | Effect::Log(_) | Effect::Beside(_) | Effect::Only(..) => return None,
             Effect::Observe { ticket } => {
                 let result = self.keeper(Duration::ZERO, self.supervisor.observe()).await;
                 let result = result.map_err(|error| convert::supervisor_fault(&error));
@@ -148,7 +148,13 @@ impl World {
         if self.readiness == Readiness::Notify {
             let seen = self.keeper(Duration::ZERO, self.supervisor.observe()).await;
             let seen = seen.map_err(|error| Miss::Unasked(Chain(&error).to_string()))?;
-            convert::readiness(&seen.of(self.site.side).process, |status| self.mask().excerpt(status))?;
+            let seen = seen.of(self.site.side);
+            let masked = |status: &str| self.mask().excerpt(status);
+            if self.selected.is_all() {
+                convert::readiness(&seen.process, masked)?;
+            } else {
+                self.selected.of(seen.processes()).try_for_each(|(_, one)| convert::readiness(one, masked))?;
+            }
         }
         let Some((prober, spec)) = &self.prober else { return Ok(()) };
         self.check_responder()?;

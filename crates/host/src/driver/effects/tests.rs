@@ -15,7 +15,7 @@ use ports::{
 use supervisor::cgroup::NoCgroups;
 
 use super::*;
-use crate::driver::{PreVerification, Site, StagingProgress};
+use crate::driver::{Site, StagingProgress};
 
 fn world(
     readiness: Readiness,
@@ -26,8 +26,8 @@ fn world(
         address: ([127, 0, 0, 1], 8080).into(),
         balancer: None,
         store: Arc::new(store.clone()),
-        supervisor: Box::new(supervisor.clone()),
-        prober: prober.map(|(prober, spec)| (Box::new(prober) as _, spec)),
+        supervisor: Arc::new(supervisor.clone()),
+        prober: prober.map(|(prober, spec)| (Arc::new(prober) as _, spec)),
         environment: BTreeMap::new(),
         readiness,
         programs: Programs::default(),
@@ -35,8 +35,9 @@ fn world(
         masks: crate::masking::Masks::default(),
         metadata: None,
         staging: StagingProgress::default(),
-        preverification: PreVerification::default(),
-        site: Site::new("/".into(), "/".into(), Vec::new()),
+        preverification: Arc::default(),
+        site: Arc::new(Site::new("/".into(), "/".into(), Vec::new())),
+        selected: Default::default(),
         cgroups: Err(NoCgroups::Missing),
     };
     (world, store, supervisor)

@@ -138,13 +138,11 @@ impl World {
 
 /// The ports that the running processes were started for. `None` if a process is not running, or its environment is unreadable.
 fn ports_of(seen: &Observation) -> Option<BTreeSet<u16>> {
-    let all =
-        if seen.instances.is_empty() { std::slice::from_ref(&seen.process) } else { &seen.instances[..] };
     let of_process = |process: &Process| match process {
         Process::Running { pid, .. } => variable(*pid, "PORT")?.parse().ok(),
         Process::Stopped | Process::Exited { .. } => None,
     };
-    all.iter().map(of_process).collect()
+    seen.processes().iter().map(of_process).collect()
 }
 
 /// Reads a variable from a process's initial environment.

@@ -15,7 +15,7 @@ use supervisor::cgroup::NoCgroups;
 
 use super::*;
 use crate::driver::Site;
-use crate::driver::{PreVerification, StagingProgress};
+use crate::driver::{StagingProgress};
 
 fn release() -> Release {
     Release { id: "a".parse().unwrap(), source: "a".into(), migrates: false }
@@ -32,8 +32,8 @@ async fn world(address: SocketAddr) -> World {
         address,
         balancer: None,
         store: Arc::new(store),
-        supervisor: Box::new(FakeSupervisor::new()),
-        prober: Some((Box::new(prober), ProbeSpec::Tcp { timeout: Duration::from_secs(1) })),
+        supervisor: Arc::new(FakeSupervisor::new()),
+        prober: Some((Arc::new(prober), ProbeSpec::Tcp { timeout: Duration::from_secs(1) })),
         environment: BTreeMap::new(),
         readiness: Readiness::Up,
         secrets: None,
@@ -41,8 +41,9 @@ async fn world(address: SocketAddr) -> World {
         metadata: None,
         programs: Programs::default(),
         staging: StagingProgress::default(),
-        preverification: PreVerification::default(),
-        site: Site::new("/".into(), "/".into(), vec![address]),
+        preverification: Arc::default(),
+        site: Arc::new(Site::new("/".into(), "/".into(), vec![address])),
+        selected: Default::default(),
         cgroups: Err(NoCgroups::Missing),
     }
 }

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::{join_all, select_all};
-use model::{Fence, ReleaseId};
+use model::{Fence, ReleaseId, host::combine};
 use ports::{
     Fault, FaultKind, Supervisor,
     fault::Chain,
@@ -11,17 +11,18 @@ use ports::{
 };
 
 use super::{
-    Count, INSTANCE_VARIABLE,
-    combine::{self, started},
+    Count, INSTANCE_VARIABLE, Selection,
     latest::{LatestObservations, Moment},
 };
 
 /// Runs all instances of a service. Migrations run through the first.
 #[derive(Debug)]
 pub struct Supervisors<S> {
-    keepers: Vec<S>,
+    keepers: Arc<[S]>,
     count: Arc<Count>,
-    newest: LatestObservations,
+    newest: Arc<LatestObservations>,
+    /// The instances that are started, stopped and kept running. Observations cover all.
+    selected: Selection,
     /// The port of the first instance.
     port: u16,
 }
@@ -29,8 +30,15 @@ pub struct Supervisors<S> {
 impl<S: Supervisor> Supervisors<S> {
     /// Creates a supervisor for each possible instance. The first listens on `port`.
     pub fn new(make: impl FnMut(usize) -> S, count: Arc<Count>, port: u16) -> Self {
-        let newest = LatestObservations::new(count.reach());
-        Self { keepers: (0..count.reach()).map(make).collect(), count, newest, port }
+        let newest = Arc::new(LatestObservations::new(count.reach()));
+        Self { keepers: (0..count.reach()).map(make).collect(), count, newest, selected: Selection::default(), port }
+    }
+
+    /// The same keepers, limited to `selected`.
+    #[must_use]
+    pub fn select(&self, selected: Selection) -> Self {
+        let (keepers, count, newest) = (self.keepers.clone(), self.count.clone(), self.newest.clone());
+        Self { keepers, count, newest, selected, port: self.port }
     }
 
     async fn observe_all(&self) -> Result<Vec<Observation>, SupervisorError> {
@@ -106,7 +114,7 @@ fn plan(all: &[Observation], present: usize, launch: &Launch) -> Result<Fence, S
     if let Some(newest) = newest.filter(|newest| launch.fence < *newest) {
         return Err(SupervisorError::Stale { offered: launch.fence, newest });
     }
-    let runs: Vec<_> = all.iter().filter_map(|one| started(&one.process)).collect();
+    let runs: Vec<_> = all.iter().filter_map(|one| one.process.started()).collect();
     let Some((fence, _)) = runs.first().copied() else { return Ok(launch.fence) };
     let occupied = |(fence, release): (Fence, &ReleaseId)| {
         Err(SupervisorError::Occupied { release: release.clone(), fence })
@@ -142,15 +150,17 @@ impl<S: Supervisor> Supervisor for Supervisors<S> {
 
     async fn start(&self, launch: &Launch) -> Result<Observation, SupervisorError> {
         let seen = self.observe_all().await?;
-        if seen.iter().all(|one| one.process == Process::Stopped) {
+        if self.selected.is_all() && seen.iter().all(|one| one.process == Process::Stopped) {
             self.count.renew().map_err(|error| {
                 let attempted = "record the number of instances";
                 Fault::new(FaultKind::Transient, attempted, Chain(&error).to_string())
             })?;
         }
         let present = self.count.present();
-        let fence = plan(&seen, present, launch)?;
-        let starts = self.keepers.iter().enumerate().take(present).map(|(number, keeper)| async move {
+        let keepers: Vec<_> = self.selected.of(self.keepers.iter().take(present)).collect();
+        let seen: Vec<_> = self.selected.of(seen).map(|(_, one)| one).collect();
+        let fence = plan(&seen, keepers.len(), launch)?;
+        let starts = keepers.into_iter().map(|(number, keeper)| async move {
             let launch = self.launch(launch, fence, number);
             // An instance that already runs returns its state, unless it is being stopped.
             keeper.start(&launch).await.map_err(|error| self.named(number, error))
@@ -162,20 +172,27 @@ impl<S: Supervisor> Supervisor for Supervisors<S> {
     }
 
     async fn keep_running(&self, fence: Fence, keep: bool) -> Result<Observation, SupervisorError> {
-        let (asked, present) = (self.newest.begin_request(), self.keepers.iter().take(self.count.present()));
-        let kept = join_all(present.map(|keeper| keeper.keep_running(fence, keep))).await;
-        self.all(asked, kept)?;
+        let asked = self.newest.begin_request();
+        let kept = self.keepers.iter().take(self.count.present()).enumerate().map(|(number, keeper)| {
+            if self.selected.contains(number) { keeper.keep_running(fence, keep) } else { keeper.observe() }
+        });
+        self.all(asked, join_all(kept).await)?;
         self.observe().await
     }
 
     async fn stop(&self, fence: Fence, grace: Duration) -> Result<Observation, SupervisorError> {
         let asked = self.newest.begin_request();
-        let stopped = join_all(self.keepers.iter().map(|keeper| keeper.stop(fence, grace))).await;
-        Ok(self.combined(&self.all(asked, stopped)?))
+        let stopped = self.keepers.iter().enumerate().map(|(number, keeper)| {
+            if self.selected.contains(number) { keeper.stop(fence, grace) } else { keeper.observe() }
+        });
+        let seen = self.all(asked, join_all(stopped).await)?;
+        // The other instances were observed before the grace period.
+        if self.selected.is_all() { Ok(self.combined(&seen)) } else { self.observe().await }
     }
 
     async fn close_socket(&self) {
-        join_all(self.keepers.iter().map(Supervisor::close_socket)).await;
+        let closed: Vec<_> = self.selected.of(self.keepers.iter()).map(|(_, keeper)| keeper.close_socket()).collect();
+        join_all(closed).await;
     }
 
     /// Starts as many instances as ran before, because a new count could not be recorded.

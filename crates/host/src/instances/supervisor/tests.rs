@@ -161,7 +161,7 @@ async fn one_that_cannot_be_started_leaves_a_start_that_is_not_over() {
     assert!(matches!(refused, SupervisorError::Exec { .. }), "{refused}");
     let seen = agent.observe().await.unwrap();
     assert_eq!(seen.process, Process::Stopped);
-    assert_eq!(seen.instances.iter().filter(|one| combine::is_running(one)).count(), 2, "and that is said");
+    assert_eq!(seen.instances.iter().filter(|one| one.is_running()).count(), 2, "and that is said");
     // The rollback carries the same fence.
     assert_eq!(agent.stop(fence(2), GRACE).await.unwrap().process, Process::Stopped);
     assert_eq!(world.run(), 0);

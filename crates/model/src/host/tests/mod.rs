@@ -3,6 +3,7 @@
 mod ahead;
 mod balancer;
 mod changes;
+mod combine;
 mod crashes;
 mod disorder;
 mod drains;
@@ -42,7 +43,7 @@ use crate::{
 };
 
 const SETUP: Setup =
-    Setup { headful: false, probe: false, asks_ready: false, instances: 1, beside: None, seed: 7 };
+    Setup { headful: false, probe: false, asks_ready: false, instances: 1, instances_at_once: None, beside: None, seed: 7 };
 const HEADFUL: Setup = Setup { headful: true, probe: true, ..SETUP };
 const HEADLESS: Setup = Setup { headful: false, probe: true, ..SETUP };
 const BARE: Setup = Setup { headful: false, probe: false, ..SETUP };

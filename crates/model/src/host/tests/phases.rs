@@ -19,7 +19,7 @@ const STEPS: [Step; 8] = [
     Step::Soaking,
 ];
 
-const TERMS: Terms = Terms { headful: true, park: false, goal: true, from: true, fallback: true };
+const TERMS: Terms = Terms { headful: true, park: false, goal: true, from: true, fallback: true, touched: false };
 
 fn failure() -> Failure {
     Failure { phase: PhaseKind::Probing, cause: Cause::Release, reason: "no".into(), tail: "".into() }

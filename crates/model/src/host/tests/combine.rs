@@ -1,11 +1,7 @@
-use model::{Incarnation, Revision};
-use ports::supervisor::Exit;
+//! Several instances as one process.
 
-use super::*;
-
-fn fence(revision: u64) -> Fence {
-    Fence { incarnation: Incarnation(1), revision: Revision(revision) }
-}
+use super::fence;
+use crate::host::{Exit, Observation, Process, combine::observation};
 
 /// Parses one keeper's state: `-` is stopped, `a2` is release a running under fence 2, and `!a2` has exited. A number
 /// after `/` is the keeper's newest fence, if that differs.

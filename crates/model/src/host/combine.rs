@@ -1,10 +1,14 @@
-//! Merges the observations of several instances into one. The [parent module](super) gives the rules.
+//! Merges the observations of several instances into one.
+//!
+//! The process is *running* if all run, *ready* if all are ready, and has *exited* as soon as one has. If some run and others are
+//! stopped, the fences tell why: under the newest fence a start is incomplete, and the process counts as *stopped*.
 
-use model::Fence;
-use ports::supervisor::{Observation, Process};
+use super::outside::{Observation, Process};
+use crate::Fence;
 
 /// Merges the observations of `all` keepers, of which the first `present` are in use.
-pub(super) fn observation(all: &[Observation], present: usize) -> Observation {
+#[must_use]
+pub fn observation(all: &[Observation], present: usize) -> Observation {
     let fence = all.iter().filter_map(|one| one.fence).max();
     // An instance beyond the count is unexpected, but is not hidden unless it is stopped.
     let counts = |(number, one): &(usize, &Observation)| *number < present || one.process != Process::Stopped;
@@ -36,11 +40,11 @@ fn process(parts: &[Process], newest: Option<Fence>) -> Process {
     if let Some(exited) = exited {
         return exited;
     }
-    let running: Vec<&Process> = parts.iter().filter(|part| is_running(part)).collect();
-    let oldest = running.iter().min_by_key(|part| started(part)).copied();
+    let running: Vec<&Process> = parts.iter().filter(|part| part.is_running()).collect();
+    let oldest = running.iter().min_by_key(|part| part.started()).copied();
     let Some(Process::Running { release, fence, pid, .. }) = oldest else { return Process::Stopped };
     let is_starting = running.len() < parts.len()
-        && running.iter().all(|part| started(part) == Some((*fence, release)))
+        && running.iter().all(|part| part.started() == Some((*fence, release)))
         && newest == Some(*fence);
     if is_starting {
         return Process::Stopped;
@@ -62,24 +66,9 @@ fn process(parts: &[Process], newest: Option<Fence>) -> Process {
     }
 }
 
-/// The fence and release that a running process was started with.
-pub(super) fn started(process: &Process) -> Option<(Fence, &model::ReleaseId)> {
-    match process {
-        Process::Running { release, fence, .. } => Some((*fence, release)),
-        Process::Stopped | Process::Exited { .. } => None,
-    }
-}
-
-pub(super) fn is_running(process: &Process) -> bool {
-    matches!(process, Process::Running { .. })
-}
-
 fn restarts(process: &Process) -> u32 {
     match process {
         Process::Running { restarts, .. } | Process::Exited { restarts, .. } => *restarts,
         Process::Stopped => 0,
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -1,0 +1,219 @@
+//! Changes the instances of a service a few at a time (`instances_at_once`).
+//!
+//! The steps of a change apply to the *current batch*. Where the table of phases would begin the soak, the next batch leaves
+//! instead. The soak comes last and covers all instances. A batch leaves only after the previous one is in service, in either
+//! direction. `monitors` watches the instances outside the batch.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Host,
+    ledger::Change,
+    outside::{Exit, Process},
+    phase::{Outcome, Phase, Step},
+};
+use crate::{
+    Timestamp,
+    fleet::{Cause, ChangeGrant},
+};
+
+/// Numbers of instances, from 0.
+pub type Instances = BTreeSet<u32>;
+
+/// The progress of a change that takes instances in batches.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Batches {
+    /// The number of instances.
+    pub count: u32,
+    /// The largest batch. Fixed when the change begins, whatever the configuration says later.
+    pub size: u32,
+    /// The instances that the present step applies to.
+    pub current: Instances,
+    /// The instances that still have to take their turn in the present direction.
+    pub pending: Instances,
+    /// The instances that may have lost their process of the old release. A rollback restarts these.
+    pub touched: Instances,
+}
+
+impl Batches {
+    pub(super) fn all(&self) -> Instances {
+        (0..self.count).collect()
+    }
+
+    fn is_whole(&self) -> bool {
+        self.current == self.all()
+    }
+
+    /// The instances that have completed their turn on the way to the new release.
+    pub(super) fn changed(&self) -> impl Iterator<Item = u32> {
+        self.touched.difference(&self.pending).copied().filter(|number| !self.current.contains(number))
+    }
+
+    /// Makes the next batch current. Unhealthy instances go first, so that a healthy one does not leave while they are out.
+    fn advance(&mut self, unhealthy: &Instances) {
+        let ordered = self.pending.intersection(unhealthy).chain(self.pending.difference(unhealthy));
+        self.current = ordered.take(self.size as usize).copied().collect();
+        self.pending = &self.pending - &self.current;
+    }
+
+    /// Makes one batch of all instances.
+    fn merge(&mut self) {
+        (self.current, self.pending) = (self.all(), Instances::new());
+    }
+}
+
+impl Change {
+    /// Whether an earlier batch was stopped, so that rejoining the balancer does not undo the change.
+    pub(super) fn has_touched(&self) -> bool {
+        self.batches.as_ref().is_some_and(|batches| !batches.touched.is_empty())
+    }
+
+    /// A drain that is given up after the first batch fails the change, because that batch has to be rolled back.
+    pub(super) fn escalate(&self, outcome: Outcome) -> Outcome {
+        match outcome {
+            Outcome::GaveUp(reason) if self.has_touched() => self.failed(Cause::Surroundings, reason),
+            outcome => outcome,
+        }
+    }
+
+    /// The current batch and its position, for `status`: `instance 1 (2 of 3)`.
+    pub(super) fn batch_words(&self) -> Option<String> {
+        let batches = self.batches.as_ref().filter(|it| !it.is_whole() && !it.current.is_empty())?;
+        let numbers = batches.current.iter().map(u32::to_string).collect::<Vec<_>>().join(", ");
+        let noun = if batches.current.len() == 1 { "instance" } else { "instances" };
+        let (count, pending) = (batches.count as usize, batches.pending.len());
+        Some(match self.phase.is_going() {
+            true => format!("{noun} {numbers} ({} of {count})", count - pending),
+            false if pending == 0 => format!("{noun} {numbers}"),
+            false => format!("{noun} {numbers} ({pending} more to roll back)"),
+        })
+    }
+}
+
+impl Host {
+    pub(super) fn batches(&self) -> Option<&Batches> {
+        self.ledger.change.as_ref()?.batches.as_ref()
+    }
+
+    /// The instances that the present step applies to; none if it applies to all.
+    pub(super) fn batch(&self) -> Option<&Instances> {
+        self.batches().filter(|batches| !batches.is_whole()).map(|batches| &batches.current)
+    }
+
+    /// The batches of a change that begins; none if its instances change together.
+    pub(super) fn plan_batches(&mut self, grant: &ChangeGrant) -> Option<Batches> {
+        let (size, from) = self.setup.instances_at_once.zip(grant.from.as_ref())?;
+        let count = u32::try_from(self.processes().count()).ok()?;
+        let replaces = grant.to.is_some() && !grant.park && self.ledger.sides.is_none();
+        if !replaces || count <= size || self.is_all_down() {
+            return None;
+        }
+        if count != self.setup.instances {
+            let wanted = self.setup.instances;
+            self.log(format!("the instances change together: their number goes from {count} to {wanted}"));
+            return None;
+        }
+        // A rollback that failed leaves instances on another release.
+        let touched = self.instances_where(|process| process.release().is_some_and(|id| *id != from.id));
+        let mut batches =
+            Batches { count, size, current: Instances::new(), pending: (0..count).collect(), touched };
+        batches.advance(&self.down());
+        Some(batches)
+    }
+
+    /// Moves to the batch that `next` applies to. Returns the phase in which that batch continues.
+    pub(super) fn route(&mut self, change: &Change, next: Phase) -> Phase {
+        let Some(mut batches) = change.batches.clone() else { return next };
+        let (before, after) = (change.phase.step(), next.step());
+        let step = match after {
+            _ if change.phase.is_going() && !next.is_going() => self.turn_back(change, &mut batches, after),
+            Some(Step::Soaking) if !batches.pending.is_empty() => {
+                batches.advance(&self.unhealthy());
+                Some(Step::Leaving)
+            }
+            // A soak would end the change as rolled back.
+            Some(Step::Soaking) if change.wanted().is_none() => Some(Step::Idle),
+            Some(Step::Soaking) => {
+                batches.merge();
+                after
+            }
+            _ if before == Some(Step::Soaking) && !self.is_all_down() => {
+                // A rollback has failed its soak, or a process was lost. The healthy instances stay in service.
+                let unhealthy = self.unhealthy();
+                batches.pending = if unhealthy.is_empty() { [0].into() } else { unhealthy.clone() };
+                batches.advance(&unhealthy);
+                after
+            }
+            _ => after,
+        };
+        let was_stopped = before == Some(Step::Stopping) && step.is_none_or(|step| Step::Stopping < step);
+        // A start needs the whole batch stopped.
+        let is_occupied = step == Some(Step::Starting) && !was_stopped && !batches.current.is_subset(&self.down());
+        if next.is_going() && step == Some(Step::Stopping) {
+            batches.touched.extend(&batches.current);
+        }
+        let next = next.at(if is_occupied { Some(Step::Leaving) } else { step });
+        // Once all instances are stopped, the change is an ordinary one.
+        let ends = batches.is_whole() && (was_stopped || next.step() == Some(Step::Starting));
+        self.set_batches((!ends).then_some(batches));
+        next
+    }
+
+    /// Plans the rollback. The batch that is out goes first, so that no further instance leaves meanwhile.
+    fn turn_back(&self, change: &Change, batches: &mut Batches, step: Option<Step>) -> Option<Step> {
+        if self.is_all_down() {
+            batches.merge();
+            return Some(Step::Leaving);
+        }
+        let (unhealthy, down) = (self.unhealthy(), self.down());
+        // Without a release to go back to, only the instances that failed are stopped.
+        batches.pending = if change.fallback { &batches.touched | &down } else { &batches.touched & &unhealthy };
+        if change.phase.step() == Some(Step::Soaking) {
+            batches.advance(&unhealthy);
+            return if batches.current.is_empty() { Some(Step::Idle) } else { step };
+        }
+        batches.pending = &batches.pending - &batches.current;
+        let only_left = batches.current.is_disjoint(&batches.touched) && batches.current.is_disjoint(&down);
+        if only_left { Some(Step::Probing) } else { step }
+    }
+
+    /// After a reboot no instance serves, so all of them continue together.
+    pub(super) fn resume_batches(&mut self) {
+        let (Some(change), Some(batches)) = (&self.ledger.change, self.batches()) else { return };
+        let crashed = |process: &Process| matches!(process, Process::Exited { fence, exit, .. } if *fence == change.fence && *exit != Exit::Unknown);
+        let has_failed = change.phase.is_going() && !self.instances_where(crashed).is_empty();
+        let is_miscounted = self.processes().count() != batches.count as usize;
+        if self.batch().is_some() && (self.is_all_down() && !has_failed || is_miscounted) {
+            self.merge_batches();
+        }
+    }
+
+    /// Maintenance that is requested in the middle of a change stops all instances together.
+    pub(super) fn merge_for_maintenance(&mut self, now: Timestamp) {
+        let stops_all = |change: &Change| {
+            change.phase.has_started_nothing() && (change.park || change.goal.is_none())
+        };
+        if self.batch().is_some() && self.ledger.change.as_ref().is_some_and(stops_all) {
+            self.merge_batches();
+            self.enter_step(now);
+        }
+    }
+
+    fn merge_batches(&mut self) {
+        if let Some(change) = &mut self.remember().change {
+            change.batches.iter_mut().for_each(Batches::merge);
+            change.enter(change.phase.clone().at(Some(Step::Leaving)));
+        }
+    }
+
+    fn set_batches(&mut self, batches: Option<Batches>) {
+        if self.batches().map(|it| &it.current) != batches.as_ref().map(|it| &it.current) {
+            (self.seen.probe, self.seen.standing) = (None, None);
+        }
+        if let Some(change) = &mut self.remember().change {
+            change.batches = batches;
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Whether the processes run that should, by the supervisor's last observation.
+
+use super::{
+    Host,
+    batches::Instances,
+    outside::{Exit, Observation, Process},
+    seen::exit_words,
+};
+use crate::{Fence, ReleaseId};
+
+/// The state of the processes that should run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Life {
+    Runs,
+    Ended(Exit),
+    /// Something else runs, or nothing.
+    Gone,
+    /// The supervisor is being asked.
+    Unsure,
+}
+
+impl Host {
+    /// The instances as one process, as last seen.
+    pub(super) fn process(&self) -> Option<&Process> {
+        self.front().map(|observed| &observed.process)
+    }
+
+    /// The process of each instance, with its number.
+    pub(super) fn processes(&self) -> impl Iterator<Item = (u32, &Process)> {
+        (0..).zip(self.front().map_or(&[][..], Observation::processes))
+    }
+
+    /// The processes of these instances, or of all.
+    fn processes_of(&self, instances: Option<&Instances>) -> impl Iterator<Item = (u32, &Process)> {
+        self.processes().filter(move |(number, _)| instances.is_none_or(|only| only.contains(number)))
+    }
+
+    pub(super) fn instances_where(&self, matches: impl Fn(&Process) -> bool) -> Instances {
+        self.processes().filter(|(_, process)| matches(process)).map(|(number, _)| number).collect()
+    }
+
+    /// The instances that do not run.
+    pub(super) fn down(&self) -> Instances {
+        self.instances_where(|process| !process.is_running())
+    }
+
+    /// Whether no instance runs, in the current batch or outside it.
+    pub(super) fn is_all_down(&self) -> bool {
+        self.front().is_some_and(Observation::nothing_runs)
+    }
+
+    /// Whether no instance runs that the present step applies to, as far as is known.
+    pub(super) fn nothing_runs(&self) -> bool {
+        self.front().is_some() && !self.processes_of(self.batch()).any(|(_, process)| process.is_running())
+    }
+
+    /// The state of `release` on the instances that the present step applies to, started under `fence` if that is given.
+    pub(super) fn life(&self, release: &ReleaseId, fence: Option<Fence>) -> Life {
+        self.life_of(self.batch(), release, fence)
+    }
+
+    /// The same on these instances, or on all. It runs if it runs on each, and has ended if it has on one.
+    pub(super) fn life_of(&self, instances: Option<&Instances>, release: &ReleaseId, fence: Option<Fence>) -> Life {
+        if self.front().is_none() {
+            return Life::Unsure;
+        }
+        let fits = |of: &ReleaseId, under: &Fence| of == release && fence.is_none_or(|fence| fence == *under);
+        let mut life = Life::Runs;
+        for (_, process) in self.processes_of(instances) {
+            match process {
+                Process::Running { release: of, fence: under, .. } if fits(of, under) => {}
+                Process::Exited { release: of, fence: under, exit, .. } if fits(of, under) => {
+                    return Life::Ended(*exit);
+                }
+                _ => life = if self.seen.asked { Life::Gone } else { Life::Unsure },
+            }
+        }
+        life
+    }
+
+    /// How the process ended, for people. A change in batches names the instance.
+    pub(super) fn end_words(&self, exit: Exit) -> String {
+        let ended = self.processes_of(self.batch()).find(|(_, it)| matches!(it, Process::Exited { .. }));
+        match ended {
+            Some((number, _)) if self.batches().is_some() => {
+                format!("instance {number}: {}", self.exit_words_of(number, exit))
+            }
+            Some((number, _)) => self.exit_words_of(number, exit),
+            None => exit_words(exit),
+        }
+    }
+
+    /// How one instance ended, for people.
+    pub(super) fn exit_words_of(&self, instance: u32, exit: Exit) -> String {
+        match self.processes().nth(instance as usize) {
+            Some((_, Process::Exited { note: Some(note), .. })) => format!("{}; {note}", exit_words(exit)),
+            _ => exit_words(exit),
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Watches each instance outside the current batch, and each instance during the soak.
+//!
+//! A changed instance that fails while a later batch has its turn fails the change. The results also order the batches.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use super::{
+    Host,
+    batches::Instances,
+    call::{BALANCER_BACKOFF, Call, KEEPER_BACKOFF},
+    effect::Effect,
+    event::{Event, Miss},
+    judging::SOAK_MISSES,
+    ledger::Change,
+    life::Life,
+    outside::TargetHealth,
+    phase::{Outcome, Step},
+    seen::standing_words,
+};
+use crate::{Timestamp, fleet::Cause};
+
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const HEALTH_INTERVAL: Duration = Duration::from_secs(2);
+/// Consecutive readings without service after which an instance has failed. A balancer needs time to notice a recovery.
+const BAD_READINGS: u32 = 5;
+
+/// The monitors, by instance.
+pub(super) type Monitors = BTreeMap<u32, Monitor>;
+
+/// The checks of one instance.
+#[derive(Debug, Default)]
+pub(super) struct Monitor {
+    probe: Call,
+    health: Call,
+    /// Consecutive failed probes, and the last one's reason.
+    misses: Option<(u32, String)>,
+    /// Consecutive readings without service, and the last one.
+    bad_readings: Option<(u32, TargetHealth)>,
+}
+
+impl Monitor {
+    pub(super) fn calls(&self) -> [&Call; 2] {
+        [&self.probe, &self.health]
+    }
+}
+
+/// Counts one more bad result in a row.
+fn one_more<T>(before: Option<(u32, T)>, last: T) -> (u32, T) {
+    (before.map_or(1, |(count, _)| count + 1), last)
+}
+
+impl Host {
+    /// Starts and ends monitors as the batch moves, and makes their calls.
+    pub(super) fn monitor(&mut self, now: Timestamp) {
+        let soaks = self.step() == Some(Step::Soaking);
+        let watched = self.batches().map(|it| if soaks { it.all() } else { &it.all() - &it.current });
+        let watched = watched.unwrap_or_default();
+        let mut monitors = std::mem::take(&mut self.monitors);
+        monitors.retain(|number, _| watched.contains(number));
+        for number in watched {
+            let monitor = monitors.entry(number).or_default();
+            monitor.probe.plan(now);
+            monitor.health.plan(now);
+            if self.setup.probe && monitor.probe.is_due(now) {
+                let ticket = self.ticket();
+                monitor.probe.sent(ticket);
+                self.emit(Effect::Probe { ticket }.only([number].into()));
+            }
+            if self.setup.headful && monitor.health.is_due(now) {
+                let ticket = self.ticket();
+                monitor.health.sent(ticket);
+                // An answer that is shared with other callers must still be newer than the previous one.
+                let age = if monitor.bad_readings.is_some() { Duration::ZERO } else { self.shared_age(now) };
+                self.emit(Effect::QueryStanding { ticket, age }.only([number].into()));
+            }
+        }
+        self.monitors = monitors;
+    }
+
+    /// How old a shared answer of the balancer may be: not from before the previous batch had joined.
+    fn shared_age(&self, now: Timestamp) -> Duration {
+        now.since(self.wait.began).min(HEALTH_INTERVAL / 2)
+    }
+
+    /// Probes each instance at once, to find the one that has failed the soak's probe.
+    pub(super) fn hasten_monitors(&mut self, now: Timestamp) {
+        if self.step() == Some(Step::Soaking) {
+            self.monitors.values_mut().for_each(|monitor| monitor.probe.advance(now));
+        }
+    }
+
+    /// Takes the event if it answers a monitor's call.
+    pub(super) fn answers_monitor(&mut self, event: &Event, now: Timestamp) -> bool {
+        let seed = self.setup.seed;
+        self.monitors.values_mut().any(|monitor| match event {
+            Event::Probed { ticket, result } if monitor.probe.answered(*ticket) => {
+                match result {
+                    Ok(()) => monitor.misses = None,
+                    Err(Miss::Service(why)) => monitor.misses = Some(one_more(monitor.misses.take(), why.clone())),
+                    Err(Miss::Unasked(why)) => monitor.probe.failed(why.clone(), now, KEEPER_BACKOFF, seed),
+                }
+                monitor.probe.plan(now + PROBE_INTERVAL);
+                true
+            }
+            Event::StandingRead { ticket, result, .. } if monitor.health.answered(*ticket) => {
+                match result {
+                    // An unused target says nothing about its process.
+                    Ok(TargetHealth::InService | TargetHealth::Unused { .. }) => monitor.bad_readings = None,
+                    Ok(bad) => monitor.bad_readings = Some(one_more(monitor.bad_readings.take(), bad.clone())),
+                    Err(fault) => monitor.health.failed(fault.text.clone(), now, BALANCER_BACKOFF, seed),
+                }
+                monitor.health.plan(now + HEALTH_INTERVAL);
+                true
+            }
+            _ => false,
+        })
+    }
+
+    /// The instances that do not run, or whose last check was bad.
+    pub(super) fn unhealthy(&self) -> Instances {
+        let bad = self.monitors.iter().filter(|(_, it)| it.misses.is_some() || it.bad_readings.is_some());
+        bad.map(|(number, _)| *number).chain(self.down()).collect()
+    }
+
+    /// The instances that have had their turn, each with the state of its new process.
+    pub(super) fn changed_lives(&self) -> Vec<(u32, Life)> {
+        let Some(change) = self.ledger.change.as_ref().filter(|it| it.phase.is_going()) else {
+            return Vec::new();
+        };
+        let (Some(batches), Some(goal)) = (&change.batches, &change.goal) else { return Vec::new() };
+        let life = |number| self.life_of(Some(&[number].into()), &goal.id, Some(change.fence));
+        batches.changed().map(|number| (number, life(number))).collect()
+    }
+
+    /// The failure of an instance that has had its turn.
+    pub(super) fn judge_changed(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+        let (frozen, deadlines) = (&self.wait.frozen, &self.policy().deadlines);
+        self.changed_lives().into_iter().find_map(|(number, life)| {
+            let (cause, limit, reason) = match life {
+                Life::Runs => self.failed_checks(self.monitors.get(&number)?, now)?,
+                Life::Ended(exit) => (exit.blames(), deadlines.healthy, self.exit_words_of(number, exit)),
+                Life::Gone => (Cause::Surroundings, deadlines.healthy, "its process is gone".to_owned()),
+                Life::Unsure => return None,
+            };
+            let reason = format!("instance {number} failed after its update: {reason}{}", frozen.words());
+            Some(change.failed(frozen.blame(cause, limit, now), reason))
+        })
+    }
+
+    /// The cause of an instance's failure, the time that it gets to recover from a freeze, and the reason.
+    fn failed_checks(&self, monitor: &Monitor, now: Timestamp) -> Option<(Cause, Duration, String)> {
+        let (frozen, deadlines) = (&self.wait.frozen, &self.policy().deadlines);
+        match (&monitor.misses, &monitor.bad_readings) {
+            (Some((count, why)), _) if SOAK_MISSES <= *count && !frozen.excuses(deadlines.healthy, now) => {
+                Some((Cause::Release, deadlines.healthy, format!("the probe failed: {why}")))
+            }
+            (_, Some((count, health))) if BAD_READINGS <= *count && !frozen.excuses(deadlines.join, now) => {
+                Some((health.blames(), deadlines.join, format!("the balancer says {}", standing_words(health))))
+            }
+            _ => None,
+        }
+    }
+}
