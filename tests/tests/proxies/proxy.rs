@@ -17,17 +17,17 @@ const LOG: &str = "proxy.log";
 const LOG_LINES_SHOWN: usize = 40;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     Haproxy,
     Caddy,
     Nginx,
 }
 
 /// A running proxy. Its folder must be inside a stage, which ends the worker processes.
-pub struct Proxy {
+pub(crate) struct Proxy {
     kind: Kind,
     dir: PathBuf,
-    pub address: SocketAddr,
+    pub(crate) address: SocketAddr,
     child: Child,
 }
 
@@ -52,9 +52,9 @@ impl Kind {
             Self::Haproxy => format!(
                 "global\n maxconn 200\n nbthread 1\n\
                  defaults\n mode http\n source {ip}\n\
-                 timeout connect 5s\n timeout check 5s\n timeout client 30s\n timeout server 30s\n\
+                 timeout connect 5s\n timeout client 30s\n timeout server 30s\n\
                  frontend public\n bind {address}\n default_backend web\n\
-                 backend web\n{upstreams}\n"
+                 {upstreams}\n"
             ),
             Self::Caddy => format!(
                 "{{\n admin unix/{dir}/admin.sock\n auto_https off\n}}\n\
@@ -75,14 +75,19 @@ impl Kind {
 
 impl Proxy {
     /// Writes a configuration into `dir`, and starts the proxy with it.
-    pub async fn start(kind: Kind, dir: &Path, address: SocketAddr, upstreams: &str) -> Result<Self> {
+    pub(crate) async fn start(kind: Kind, dir: &Path, address: SocketAddr, upstreams: &str) -> Result<Self> {
         fs::create_dir_all(dir)?;
         fs::write(Self::configuration_in(dir), kind.configuration(dir, address, upstreams))?;
         Self::spawn(kind, kind.command(dir), dir, address).await
     }
 
     /// Runs `command`, which must stay in the foreground, and waits until it listens.
-    pub async fn spawn(kind: Kind, mut command: Command, dir: &Path, address: SocketAddr) -> Result<Self> {
+    pub(crate) async fn spawn(
+        kind: Kind,
+        mut command: Command,
+        dir: &Path,
+        address: SocketAddr,
+    ) -> Result<Self> {
         let log = File::options().create(true).append(true).open(dir.join(LOG))?;
         command.current_dir(dir).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let advice = || format!("start {kind:?}: `cargo verify --only proxies` installs it");
@@ -97,19 +102,19 @@ impl Proxy {
         Ok(proxy)
     }
 
-    pub fn configuration_in(dir: &Path) -> PathBuf {
+    pub(crate) fn configuration_in(dir: &Path) -> PathBuf {
         dir.join(CONFIGURATION)
     }
 
     /// Replaces the upstreams, and reloads.
-    pub async fn reconfigure(&self, upstreams: &str) -> Result<()> {
+    pub(crate) async fn reconfigure(&self, upstreams: &str) -> Result<()> {
         let configuration = self.kind.configuration(&self.dir, self.address, upstreams);
         fs::write(Self::configuration_in(&self.dir), configuration)?;
         self.reload().await
     }
 
     /// Reloads as the proxy's systemd unit does, and waits until the new configuration is in use.
-    pub async fn reload(&self) -> Result<()> {
+    pub(crate) async fn reload(&self) -> Result<()> {
         match self.kind {
             Kind::Haproxy => self.signal_until_logged(Signal::USR2, "Loading success").await,
             Kind::Nginx => self.signal_until_logged(Signal::HUP, "gracefully shutting down").await,

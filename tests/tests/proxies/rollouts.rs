@@ -32,21 +32,23 @@ async fn control_loses_requests_without_a_balancer(setup: Setup) -> Result<()> {
     Ok(())
 }
 
-/// The agents have the interval of the slower balancer. The faster one's checks alone would end each wait too early.
+/// The agent is configured with the faster balancer's interval. Its checks alone would end the drain while the slower one still sends requests.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_request_fails_behind_two_balancers_with_different_intervals() -> Result<()> {
-    let site = Site::start(Setup::haproxy_fleet()).await?;
+    let site = Site::start(Setup::haproxy_beside()).await?;
     let (stage, usual) = (&site.stage, format!("health_interval {INTERVAL_MS}ms"));
     let snippet = upstreams::from_snippets(Kind::Caddy, stage).await?;
     ensure!(snippet.contains(&usual), "{snippet}");
-    let faster = snippet.replace(&usual, "health_interval 100ms");
+    let slower = snippet.replace(&usual, "health_interval 2500ms");
     let second =
-        Proxy::start(Kind::Caddy, &stage.dir().join("second"), spare_address(stage, 2)?, &faster).await?;
+        Proxy::start(Kind::Caddy, &stage.dir().join("second"), spare_address(stage, 2)?, &slower).await?;
 
-    let (slow, fast) = (site.traffic(), Traffic::start(second.address));
-    fast.flows().await?;
+    let (fast, slow) = (site.traffic(), Traffic::start(second.address));
+    // The responder needs two of its checks to learn its pace.
+    slow.flows().await?;
+    slow.flows().await?;
     site.roll_out("good").await?;
     site.roll_back_from("bad").await?;
-    slow.none_failed(2).await?;
-    fast.none_failed(2).await
+    fast.none_failed(2).await?;
+    slow.none_failed(2).await
 }

@@ -21,58 +21,58 @@ use crate::{
     upstreams,
 };
 
-pub const CHECK_PORT: u16 = 8079;
-pub const PROXY_PORT: u16 = 8000;
-pub const INTERVAL_MS: u64 = 400;
-pub const NGINX_TARGET: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/nginx/nginx-target");
+pub(crate) const CHECK_PORT: u16 = 8079;
+pub(crate) const PROXY_PORT: u16 = 8000;
+pub(crate) const INTERVAL_MS: u64 = 400;
+pub(crate) const NGINX_TARGET: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/nginx/nginx-target");
 
 #[derive(Debug, Clone, Copy)]
-pub struct Setup {
-    pub proxy: Kind,
-    pub hosts: usize,
-    pub beside: bool,
+pub(crate) struct Setup {
+    pub(crate) proxy: Kind,
+    pub(crate) hosts: usize,
+    pub(crate) beside: bool,
 }
 
 impl Setup {
-    pub fn haproxy_fleet() -> Self {
+    pub(crate) fn haproxy_fleet() -> Self {
         Self { proxy: Kind::Haproxy, hosts: 3, beside: false }
     }
 
-    pub fn caddy_fleet() -> Self {
+    pub(crate) fn caddy_fleet() -> Self {
         Self { proxy: Kind::Caddy, ..Self::haproxy_fleet() }
     }
 
-    pub fn haproxy_beside() -> Self {
+    pub(crate) fn haproxy_beside() -> Self {
         Self { proxy: Kind::Haproxy, hosts: 1, beside: true }
     }
 
-    pub fn caddy_beside() -> Self {
+    pub(crate) fn caddy_beside() -> Self {
         Self { proxy: Kind::Caddy, ..Self::haproxy_beside() }
     }
 
-    pub fn nginx_beside() -> Self {
+    pub(crate) fn nginx_beside() -> Self {
         Self { proxy: Kind::Nginx, ..Self::haproxy_beside() }
     }
 
-    pub fn nginx_fleet() -> Self {
+    pub(crate) fn nginx_fleet() -> Self {
         Self { proxy: Kind::Nginx, ..Self::haproxy_fleet() }
     }
 }
 
-pub struct Site {
+pub(crate) struct Site {
     // Dropped before the stage, which removes its log.
-    pub proxy: Proxy,
-    pub stage: Stage,
+    pub(crate) proxy: Proxy,
+    pub(crate) stage: Stage,
 }
 
 impl Site {
     /// With `balancer.kind = "check"`, or `"program"` for nginx.
-    pub async fn start(setup: Setup) -> Result<Self> {
+    pub(crate) async fn start(setup: Setup) -> Result<Self> {
         Self::start_on(Stage::headless(setup.hosts, "")?, setup).await
     }
 
     /// The same, on a stage that is not started yet.
-    pub async fn start_on(stage: Stage, setup: Setup) -> Result<Self> {
+    pub(crate) async fn start_on(stage: Stage, setup: Setup) -> Result<Self> {
         if setup.beside {
             add_to_service(&stage, &format!("beside = {BESIDE_PORT}"))?;
         }
@@ -87,7 +87,7 @@ impl Site {
     }
 
     /// Without a `balancer`: the proxy has to notice a restart by itself.
-    pub async fn without_balancer(setup: Setup) -> Result<Self> {
+    pub(crate) async fn without_balancer(setup: Setup) -> Result<Self> {
         let stage = Stage::headless(setup.hosts, "")?;
         let upstreams = upstreams::checking_the_service(setup.proxy, &stage);
         Self::launch(stage, setup.proxy, &upstreams).await
@@ -106,11 +106,11 @@ impl Site {
         Ok(site)
     }
 
-    pub fn traffic(&self) -> Traffic {
+    pub(crate) fn traffic(&self) -> Traffic {
         Traffic::start(self.proxy.address)
     }
 
-    pub async fn push(&self, name: &str, bad: Option<Bad>) -> Result<Follower> {
+    pub(crate) async fn push(&self, name: &str, bad: Option<Bad>) -> Result<Follower> {
         // A release that stays unhealthy takes this long to fail.
         let healthy_deadline_ms = Some(if bad.is_some() { 6_000 } else { 30_000 });
         let policy = v1::Policy { healthy_deadline_ms, ..policy() };
@@ -118,41 +118,41 @@ impl Site {
         Ok(self.stage.watch(&push))
     }
 
-    pub async fn roll_out(&self, name: &str) -> Result<()> {
+    pub(crate) async fn roll_out(&self, name: &str) -> Result<()> {
         ends_with(self.push(name, None).await?, 0).await
     }
 
     /// Pushes a release that accepts requests but never passes its probe.
-    pub async fn roll_back_from(&self, name: &str) -> Result<()> {
+    pub(crate) async fn roll_back_from(&self, name: &str) -> Result<()> {
         ends_with(self.push(name, Some(Bad::Health)).await?, 1).await
     }
 }
 
-pub async fn ends_with(mut rollout: Follower, code: u32) -> Result<()> {
+pub(crate) async fn ends_with(mut rollout: Follower, code: u32) -> Result<()> {
     let ended = rollout.ended().await?;
     ensure!(ended.exit_code == code, "expected exit code {code}: {ended:#?}\n{}", rollout.seen());
     Ok(())
 }
 
 /// A release that dies at once on SIGTERM.
-pub fn abrupt(name: &str, bad: Option<Bad>) -> Recipe {
+pub(crate) fn abrupt(name: &str, bad: Option<Bad>) -> Recipe {
     Recipe { bad, migrates: false, first: "export DEMO_DIE_ON_TERM=1".to_owned(), ..Recipe::good(name) }
 }
 
 /// An address in the stage's own loopback network. Hosts are numbered from 11.
-pub fn spare_address(stage: &Stage, number: u8) -> Result<SocketAddr> {
+pub(crate) fn spare_address(stage: &Stage, number: u8) -> Result<SocketAddr> {
     let IpAddr::V4(host) = stage.fleet.agents[0].address.ip() else { anyhow::bail!("a stage uses IPv4") };
     let [first, second, third, _] = host.octets();
     Ok((Ipv4Addr::new(first, second, third, number), PROXY_PORT).into())
 }
 
 /// Copies our programs into `folder` as new files, as a package manager does.
-pub fn install_programs(folder: &Path) -> Result<()> {
+pub(crate) fn install_programs(folder: &Path) -> Result<()> {
     let Programs { agent, cli, .. } = Programs::find()?;
     install(&[&agent, &agent.with_file_name("deployinatord-keeper"), &cli], folder)
 }
 
-pub fn install(programs: &[&Path], folder: &Path) -> Result<()> {
+pub(crate) fn install(programs: &[&Path], folder: &Path) -> Result<()> {
     let status =
         Command::new("install").arg("-Dt").arg(folder).args(programs).status().context("run install")?;
     ensure!(status.success(), "install ended with {status}");
@@ -166,7 +166,7 @@ fn proxy_dir(stage: &Stage) -> PathBuf {
 fn use_check(stage: &Stage) -> Result<()> {
     let settings =
         format!("port = {CHECK_PORT}, interval = \"{INTERVAL_MS}ms\", fall = 2, rise = 2, drain = \"3s\"");
-    add_to_service(stage, &format!("balancer = {{ kind = \"check\", {settings}, from = [\"127.0.0.0/8\"] }}"))
+    add_to_service(stage, &format!("balancer = {{ kind = \"check\", {settings} }}"))
 }
 
 /// Sets up the shipped script for the stage's only host, and returns the content of nginx's `upstream` block.

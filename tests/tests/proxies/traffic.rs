@@ -10,14 +10,14 @@ const LONG_WORKERS: usize = 6;
 /// A worker needs at least 2 s for these, which is longer than any proxy here takes to mark a server down.
 const LONG_REQUESTS_PER_WAIT: usize = 5;
 
-pub struct Traffic {
+pub(crate) struct Traffic {
     short: Load,
     long: Load,
 }
 
 impl Traffic {
     /// Each request has its own connection. A proxy closes idle connections when it reloads, and a client that reuses one at that moment must retry.
-    pub fn start(target: SocketAddr) -> Self {
+    pub(crate) fn start(target: SocketAddr) -> Self {
         let options = LoadOptions {
             short_workers: 0,
             think: THINK,
@@ -31,25 +31,25 @@ impl Traffic {
     }
 
     /// Waits until many more long requests have ended.
-    pub async fn flows(&self) -> Result<()> {
+    pub(crate) async fn flows(&self) -> Result<()> {
         let ended = || self.long.snapshot().long_requests;
         let goal = ended() + u64::try_from(LONG_WORKERS * LONG_REQUESTS_PER_WAIT)?;
         within("more long requests have ended", async || (goal <= ended()).then_some(())).await
     }
 
-    pub fn failed(&self) -> u64 {
+    pub(crate) fn failed(&self) -> u64 {
         self.short.snapshot().failed + self.long.snapshot().failed
     }
 
     /// Stops, and returns the totals of the short and of the long requests.
-    pub async fn stop(self) -> [Totals; 2] {
+    pub(crate) async fn stop(self) -> [Totals; 2] {
         let (short, long) = tokio::join!(self.short.stop(), self.long.stop());
         eprintln!("short requests: {short:?}\nlong requests: {long:?}");
         [short, long]
     }
 
     /// Stops, and fails unless all requests succeeded, and exactly this number of releases answered them.
-    pub async fn none_failed(self, releases: usize) -> Result<()> {
+    pub(crate) async fn none_failed(self, releases: usize) -> Result<()> {
         for totals in self.stop().await {
             ensure!(totals.failed == 0, "requests failed: {totals:#?}");
             ensure!(

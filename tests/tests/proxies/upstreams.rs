@@ -7,7 +7,7 @@ use tests::{OneDaemon, Stage};
 use crate::{proxy::Kind, site::INTERVAL_MS};
 
 /// Merges the snippets that `deployinatord check` prints on each host, as a user would.
-pub async fn from_snippets(kind: Kind, stage: &Stage) -> Result<String> {
+pub(crate) async fn from_snippets(kind: Kind, stage: &Stage) -> Result<String> {
     let mut snippets = Vec::new();
     for agent in &stage.fleet.agents {
         let checked = OneDaemon::new(stage.agent_program(), &agent.config).checks().await?;
@@ -35,32 +35,35 @@ fn snippet(kind: Kind, output: &str) -> Option<Vec<String>> {
 }
 
 /// The usual set-up without a `balancer`: checks on the service's own port, and retries of failed connections.
-pub fn checking_the_service(kind: Kind, stage: &Stage) -> String {
-    match kind {
-        Kind::Haproxy => {
-            let checks = format!(
-                "option httpchk GET /healthz\ndefault-server check inter {INTERVAL_MS}ms fall 2 rise 2"
-            );
-            format!("option redispatch 1\n{checks}\n{}", unchecked(kind, stage))
-        }
-        Kind::Caddy => {
-            let checks = format!("health_uri /healthz\nhealth_interval {INTERVAL_MS}ms");
-            format!("{} {{\n{checks}\nlb_try_duration 5s\n}}", unchecked(kind, stage))
-        }
-        Kind::Nginx => unchecked(kind, stage),
-    }
+pub(crate) fn checking_the_service(kind: Kind, stage: &Stage) -> String {
+    let options = match kind {
+        Kind::Haproxy => format!(
+            "option redispatch 1\noption httpchk GET /healthz\ntimeout check 3s\ndefault-server check inter {INTERVAL_MS}ms"
+        ),
+        Kind::Caddy => format!("health_uri /healthz\nhealth_interval {INTERVAL_MS}ms\nlb_try_duration 5s"),
+        Kind::Nginx => String::new(),
+    };
+    listing(kind, stage, &options)
 }
 
 /// Only the hosts' addresses.
-pub fn unchecked(kind: Kind, stage: &Stage) -> String {
+pub(crate) fn unchecked(kind: Kind, stage: &Stage) -> String {
+    listing(kind, stage, "")
+}
+
+fn listing(kind: Kind, stage: &Stage, options: &str) -> String {
     let servers = stage.fleet.agents.iter().map(|agent| {
         let address = format!("{}:{SERVICE_PORT}", agent.address.ip());
         match kind {
             Kind::Haproxy => format!("server {} {address}\n", agent.host),
-            Kind::Caddy => format!(" {address}"),
+            Kind::Caddy => format!("{address} "),
             Kind::Nginx => format!("server {address} max_fails=0;\n"),
         }
     });
-    let directive = if kind == Kind::Caddy { "reverse_proxy" } else { "" };
-    format!("{directive}{}", servers.collect::<String>())
+    let servers: String = servers.collect();
+    match kind {
+        Kind::Haproxy => format!("backend web\n{options}\n{servers}"),
+        Kind::Caddy => format!("reverse_proxy {servers}{{\n{options}\n}}"),
+        Kind::Nginx => servers,
+    }
 }
