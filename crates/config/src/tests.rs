@@ -57,7 +57,14 @@ fn the_example_means_what_it_says() {
         }),
         readiness: ports::supervisor::Readiness::Up,
         programs: Programs { user: Some("web".into()), ..Programs::default() },
-        balancer: Some(Balancer::Local { url: "http://127.0.0.1:7500".into(), group: "web".into() }),
+        balancer: Some(Balancer::Check(CheckBalancer {
+            listen: address("127.0.0.1:8079"),
+            interval: Duration::from_secs(2),
+            fall: 2,
+            rise: 2,
+            drain: Duration::from_secs(30),
+            from: Vec::new(),
+        })),
         channel: None,
         environment: BTreeMap::from([("DATABASE_URL".into(), "postgres:///shop".into())]),
         secrets: BTreeMap::new(),
@@ -158,7 +165,6 @@ fn all_that_is_missing_is_named_at_once() {
         "10.toml: service.web.port: is required by service.web.balancer",
         "10.toml: service.web.probe.kind: is required",
         "10.toml: service.web.balancer.kind: is required",
-        "10.toml: service.web.balancer.url: is required",
     ];
     assert_eq!(found, expected);
 }

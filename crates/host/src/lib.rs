@@ -16,6 +16,7 @@ mod metadata_firewall;
 pub mod orphans;
 pub mod own_program;
 pub mod rescue;
+pub mod responder;
 pub mod secrets;
 pub mod signatures;
 pub mod start_order;

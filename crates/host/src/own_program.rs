@@ -16,8 +16,13 @@ pub fn this() -> PathBuf {
     std::env::current_exe().ok().and_then(|reported| file(&reported)).unwrap_or_else(|| RUNNING.into())
 }
 
+/// The program for keepers and check responders: the small one if it is installed, or else this one.
+pub(crate) fn keeper() -> PathBuf {
+    beside("deployinatord-keeper").unwrap_or_else(this)
+}
+
 /// The program with this name in the same directory as this one, if there is one.
-pub(crate) fn beside(name: &str) -> Option<PathBuf> {
+fn beside(name: &str) -> Option<PathBuf> {
     let reported = std::env::current_exe().ok()?;
     Some(reported.with_file_name(name)).filter(|beside| beside.is_file())
 }

@@ -37,7 +37,13 @@ async fn rescue_one(
     let dir = ledger::service_dir(&host_context.settings.agent.state_dir, service);
     let ledger = ledger::load(&dir).map_err(|error| message(&error))?;
     let Some(release) = ledger.last_served() else { return Ok(()) };
-    let wiring = Wiring { balancer: None, assignments: watch::channel(Default::default()).1 };
+    if let Some(responder) = crate::responder::open(configured, &dir, &ledger)
+        && let Err(fault) = responder.start().await
+    {
+        error!(%service, error = %Chain(&fault), "the balancer's health checks are not answered");
+    }
+    let wiring =
+        Wiring { balancer: None, responder: None, assignments: watch::channel(Default::default()).1 };
     // No guard: a host needs no signatures for the release that it serves.
     let (worlds, _) = wiring::build(host_context, (service, configured), (&dir, &ledger), None, &wiring)
         .map_err(|it| message(&it))?;

@@ -16,6 +16,7 @@ use ports::{Balancer, SecretSource, Target, supervisor::Readiness};
 use supervisor::{
     KeeperClient,
     cgroup::{Delegation, NoCgroups},
+    responder::ResponderClient,
 };
 use tokio::sync::watch;
 
@@ -27,14 +28,12 @@ use crate::{
     masking::ServiceMasks,
     metadata_firewall::MetadataRule,
     own_program,
+    responder::Reporting,
     secrets::{self, Secrets},
     signatures::{Guard, Guarded},
     state_file::FileError,
     store::HostStore,
 };
-
-/// The keeper's own program, which is smaller than the agent's.
-const KEEPER: &str = "deployinatord-keeper";
 
 /// The dependencies of all services of a host. None of them needs a cluster.
 pub struct HostContext<'a> {
@@ -59,6 +58,8 @@ pub type MakeBalancer<'a> = &'a (dyn Fn(&config::Balancer, u16, &Path) -> Arc<dy
 pub struct Wiring<'a> {
     /// Without it the service is run without its balancer.
     pub balancer: Option<MakeBalancer<'a>>,
+    /// The service's check responder, if it has one.
+    pub responder: Option<Arc<ResponderClient>>,
     /// This host's assignment.
     pub assignments: watch::Receiver<Arc<Assignment>>,
 }
@@ -192,8 +193,13 @@ fn worlds(
         if second.is_some() {
             environment.insert("DEPLOYINATOR_SIDE".into(), if *side == Side::A { "a" } else { "b" }.into());
         }
-        let probers =
-            Probers::new(|instance| prober(configured, instance, &environment, &programs), count.clone());
+        let probers = Probers::new(
+            |instance| Reporting {
+                prober: prober(configured, instance, &environment, &programs),
+                responder: wiring.responder.clone(),
+            },
+            count.clone(),
+        );
         let directories = checks::directories(host_context.settings);
         let mut site = Site::new(directories.releases, directories.state, checks::addresses(configured));
         (site.side, site.keepers) = (*side, configured.programs.holds_socket.then(|| dir.clone()));
@@ -242,8 +248,7 @@ fn keeper(
     dir: PathBuf,
     open_files: Option<u64>,
 ) -> KeeperClient {
-    // Prefer the small keeper program if it is installed. The agent's own program can also act as a keeper.
-    let program = own_program::beside(KEEPER).unwrap_or_else(own_program::this);
+    let program = own_program::keeper();
     let command =
         [program.clone().into_os_string(), "keeper".into(), "--dir".into(), dir.clone().into_os_string()];
     KeeperClient::new(supervisor::Options {

@@ -30,7 +30,7 @@ pub trait Balancer: Send + Sync + 'static {
     /// Registers the target. Idempotent. During a drain, it cancels the drain.
     async fn join(&self, target: &Target) -> Result<(), Fault>;
     /// Deregisters the target, which starts its drain. Idempotent. Returns the longest remaining drain time, if the
-    /// balancer reports one.
+    /// balancer reports one. The target is in service for as long as it may still receive new requests.
     async fn leave(&self, target: &Target) -> Result<Option<Duration>, Fault>;
     /// Queries the target's current health.
     async fn health(&self, target: &Target) -> Result<TargetHealth, Fault>;

@@ -43,6 +43,18 @@ pub enum ProbeSpec {
     },
 }
 
+impl ProbeSpec {
+    /// The time limit of one probe.
+    #[must_use]
+    pub fn timeout(&self) -> Duration {
+        let (Self::Http { timeout, .. }
+        | Self::Tcp { timeout }
+        | Self::Grpc { timeout, .. }
+        | Self::Command { timeout, .. }) = self;
+        *timeout
+    }
+}
+
 impl fmt::Display for ProbeSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

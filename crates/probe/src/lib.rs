@@ -14,6 +14,8 @@ mod grpc;
 mod network;
 mod words;
 
+pub use network::{http, tcp};
+
 /// What a program that probes a service is given.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Surroundings {

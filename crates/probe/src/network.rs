@@ -20,14 +20,20 @@ const HEADERS_LIMIT: usize = 5000;
 /// How long the rest of an answer may take once its status is known. Whoever is cut off in the middle of it writes an error to its log.
 const REST_LIMIT: Duration = Duration::from_millis(100);
 
-/// A connection must be accepted.
-pub(crate) async fn tcp(timeout: Duration, address: SocketAddr) -> Result<(), ProbeFailure> {
+/// Probes by connecting.
+///
+/// # Errors
+/// The connection was not accepted in time.
+pub async fn tcp(timeout: Duration, address: SocketAddr) -> Result<(), ProbeFailure> {
     let connected = time::timeout(timeout, connect(address)).await;
     connected.unwrap_or_else(|_| Err(no_connection(timeout))).map(part)
 }
 
-/// A GET must be answered with `status`.
-pub(crate) async fn http(
+/// Probes with a GET request.
+///
+/// # Errors
+/// It was not answered in time with `status`.
+pub async fn http(
     path: &str,
     status: u16,
     headers: &BTreeMap<String, String>,

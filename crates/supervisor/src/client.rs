@@ -20,7 +20,7 @@ use tokio::{sync::Mutex, time::timeout};
 use crate::protocol::{Reply, Request};
 
 mod call;
-mod replace;
+pub(crate) mod replace;
 mod spawn;
 
 use call::Refused;

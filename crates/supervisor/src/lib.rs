@@ -5,7 +5,9 @@
 //! next one adopts the service by pid, start time and boot id. Every request carries a fence, and a keeper refuses one
 //! that is older than the newest on disk.
 //!
-//! Absent on purpose: health, deadlines, and whether to try again.
+//! The [`responder`] is the other process that outlives the agent: it answers a load balancer's health checks.
+//!
+//! Absent from the keeper on purpose: health, deadlines, and whether to try again.
 //!
 //! # Under systemd
 //!
@@ -46,8 +48,11 @@ pub mod logs;
 mod processes;
 mod protocol;
 mod record;
+pub mod responder;
 mod socket;
+mod tcp_table;
 
 pub use client::{KeeperClient, Options};
 pub use keeper::KeeperError;
 pub use record::running_service;
+pub use tcp_table::table_address;

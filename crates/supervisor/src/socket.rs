@@ -24,14 +24,18 @@ pub(crate) struct Reach {
 }
 
 impl Reach {
-    /// How to reach the socket in `dir`.
+    /// How to reach the keeper's socket in `dir`.
     pub(crate) fn new(dir: &Path) -> io::Result<Self> {
-        let path = dir.join(NAME);
+        Self::named(dir, NAME)
+    }
+
+    pub(crate) fn named(dir: &Path, name: &str) -> io::Result<Self> {
+        let path = dir.join(name);
         if path.as_os_str().as_bytes().len() <= PATH_LIMIT_BYTES {
             return Ok(Self { path, _dir: None });
         }
         let open = File::open(dir)?;
-        let path = PathBuf::from(format!("/proc/self/fd/{}/{NAME}", open.as_raw_fd()));
+        let path = PathBuf::from(format!("/proc/self/fd/{}/{name}", open.as_raw_fd()));
         Ok(Self { path, _dir: Some(open) })
     }
 

@@ -4,6 +4,7 @@ use std::{path::Path, sync::Arc};
 
 use config::Balancer as BalancerSettings;
 use ports::Balancer;
+use supervisor::responder::ResponderClient;
 
 use super::Adapters;
 use crate::cluster::link::Link;
@@ -15,14 +16,14 @@ impl Adapters {
         settings: &BalancerSettings,
         port: u16,
         dir: &Path,
-        link: &Link,
+        (link, responder): (&Link, Option<&Arc<ResponderClient>>),
     ) -> Arc<dyn Balancer> {
         match settings {
             BalancerSettings::Local { url, group } => {
                 Arc::new(localbalancer::Client::new(url, group).expect("the configuration was checked"))
             }
             BalancerSettings::Aws { groups } => self.aws().balancer(groups, port, dir, link),
-            BalancerSettings::Check(_) => unimplemented!("the check responder"),
+            BalancerSettings::Check(_) => responder.expect("this kind has a responder").clone(),
 
             BalancerSettings::Program(_) => unimplemented!("the balancer program"),
         }

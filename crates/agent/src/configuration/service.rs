@@ -1,5 +1,6 @@
 //! When each setting of a service may change.
 
+use config::Balancer;
 use model::{ServiceName, host::Ledger};
 
 use super::{Keys, Version, changed};
@@ -40,6 +41,16 @@ impl Scope {
     }
 }
 
+/// Whether the balancer may change under a running process, because no registration is left behind. A wrong check port or
+/// command blocks every rollout, so its correction cannot wait for one.
+fn is_adjustment(old: Option<&Balancer>, new: Option<&Balancer>) -> bool {
+    matches!(
+        (old, new),
+        (None | Some(Balancer::Check(_)), Some(Balancer::Check(_)))
+            | (Some(Balancer::Program(_)), Some(Balancer::Program(_)))
+    )
+}
+
 /// The settings of one service.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Table {
@@ -70,10 +81,17 @@ impl Table {
         }
         if scope < Scope::Placement {
             (new.address, new.beside, new.instances) = (old.address, old.beside, old.instances);
-            (new.balancer, new.programs.holds_socket) = (old.balancer, old.programs.holds_socket);
+            new.programs.holds_socket = old.programs.holds_socket;
         }
-        let kept = self.keys.iter().filter(|(key, _)| scope < Scope::of(key));
-        let taken = wanted.keys.iter().filter(|(key, _)| Scope::of(key) <= scope);
+        let is_adjusted = is_adjustment(old.balancer.as_ref(), new.balancer.as_ref());
+        if scope < Scope::Placement && !is_adjusted {
+            new.balancer = old.balancer;
+        }
+        let needed = |key: &str| {
+            if is_adjusted && key.starts_with("balancer") { Scope::Agent } else { Scope::of(key) }
+        };
+        let kept = self.keys.iter().filter(|(key, _)| scope < needed(key));
+        let taken = wanted.keys.iter().filter(|(key, _)| needed(key) <= scope);
         Self {
             settings: new,
             keys: kept.chain(taken).map(|(key, value)| (key.clone(), value.clone())).collect(),

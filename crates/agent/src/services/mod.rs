@@ -11,6 +11,7 @@ use model::{
     fleet::{Assignment, Declaration},
 };
 use ports::fault::Chain;
+use supervisor::responder::ResponderClient;
 use tokio::{
     sync::{Notify, watch},
     task::JoinSet,
@@ -48,6 +49,7 @@ pub(crate) enum ServiceError {
 pub(crate) struct Running {
     /// Its status report and balancer targets.
     pub(crate) exit: Drainable,
+    responder: Option<Arc<ResponderClient>>,
     /// The settings in use.
     table: Table,
     /// The keys with which its process was started.
@@ -137,6 +139,8 @@ pub(crate) fn notices(context: &Context, roster: &RunningServices) -> Vec<String
             ));
         }
     }
+    notices
+        .extend(roster.values().filter_map(|running| running.responder.as_ref()).flat_map(|it| it.notices()));
     let missing = loaded.services.keys().filter(|name| !roster.contains_key(*name));
     notices.extend(missing.map(|name| format!("could not load service {name}; see its agent's log")));
     notices.extend(orphans::notices(&loaded));

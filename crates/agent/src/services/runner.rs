@@ -13,7 +13,9 @@ use model::{
     host::{Host, Ledger, Sighting, ledger::MigrationProgress},
 };
 use ports::fault::Chain;
+use supervisor::responder::ResponderClient;
 use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use super::{Running, ServiceError, Services};
@@ -39,8 +41,16 @@ const STARTED_FILE: &str = "started.json";
 /// The machine of one service, ready to run.
 pub(super) struct Runner {
     settings: ServiceSettings,
-    machine: (Host, Worlds),
+    machine: Machine,
     order: Order,
+}
+
+/// A host machine with its adapters.
+struct Machine {
+    host: Host,
+    worlds: Worlds,
+    /// The task that keeps the check responder running. The process outlives it.
+    responder: Option<AbortOnDropHandle<()>>,
 }
 
 /// The active and pending settings of one service.
@@ -95,15 +105,18 @@ impl Runner {
         let Self { mut settings, mut machine, order } = self;
         let context = settings.services.context.clone();
         let report_waiting = |waits_for| {
-            let seen = machine.0.sighting(clock::now());
+            let seen = machine.host.sighting(clock::now());
             settings.sighting.send_replace(Some(Sighting { waits_for: Some(waits_for), ..seen }));
         };
         tokio::select! {
-            () = order.wait(machine.0.ledger(), &*machine.1.first.supervisor, report_waiting) => (),
+            () = order.wait(machine.host.ledger(), &*machine.worlds.first.supervisor, report_waiting) => (),
             () = context.stop.cancelled() => return,
         }
         let failure = loop {
-            if let Err(error) = driver::run(machine.0, machine.1, settings.deps(), &mut settings).await {
+            let Machine { host, worlds, responder } = machine;
+            let ended = driver::run(host, worlds, settings.deps(), &mut settings).await;
+            drop(responder);
+            if let Err(error) = ended {
                 break ServiceError::from(error);
             }
             if context.stop.is_cancelled() {
@@ -126,7 +139,7 @@ impl Runner {
 
 impl ServiceSettings {
     /// Builds a machine from the ledger on disk, and adds the service to the roster.
-    fn build(&self, table: &Table) -> Result<(Host, Worlds), ServiceError> {
+    fn build(&self, table: &Table) -> Result<Machine, ServiceError> {
         let Services { context, link, assignments, roster, .. } = &self.services;
         let ledger = ledger::load(&self.dir)?;
         let mut settings = (*context.configuration.settings()).clone();
@@ -140,10 +153,15 @@ impl ServiceSettings {
             open_files: context.open_files,
             masks: &context.masks,
         };
+        let responder = host::responder::open(&table.settings, &self.dir, &ledger);
         let balancer = |settings: &config::Balancer, port, dir: &Path| {
-            context.adapters.balancer(settings, port, dir, link)
+            context.adapters.balancer(settings, port, dir, (link, responder.as_ref()))
         };
-        let wiring = Wiring { balancer: Some(&balancer), assignments: assignments.clone() };
+        let wiring = Wiring {
+            balancer: Some(&balancer),
+            responder: responder.clone(),
+            assignments: assignments.clone(),
+        };
         let (worlds, setup) = wiring::build(
             &host_context,
             (&self.name, &table.settings),
@@ -158,18 +176,26 @@ impl ServiceSettings {
             seen: self.sighting.subscribe(),
             targets: targets.collect(),
         };
-        let running = Running { exit, table: table.clone(), started: self.started.clone() };
+        let running = Running {
+            exit,
+            responder: responder.clone(),
+            table: table.clone(),
+            started: self.started.clone(),
+        };
         roster.send_modify(|roster| drop(roster.insert(self.name.clone(), running)));
-        Ok((Host::new(setup, ledger), worlds))
+        let keep_running =
+            |responder: Arc<ResponderClient>| tokio::spawn(async move { responder.keep_running().await });
+        let responder = responder.map(keep_running).map(AbortOnDropHandle::new);
+        Ok(Machine { host: Host::new(setup, ledger), worlds, responder })
     }
 
     /// A machine with new settings, or with the old ones if the new ones cannot be used.
-    fn replace(&mut self, next: Table) -> Result<(Host, Worlds), ServiceError> {
+    fn replace(&mut self, next: Table) -> Result<Machine, ServiceError> {
         match self.build(&next) {
             Ok(machine) => {
                 info!(service = %self.name, "applied the new settings");
                 if next.settings.address != self.applied.settings.address {
-                    machine.1.first.site.distrust_listeners();
+                    machine.worlds.first.site.distrust_listeners();
                 }
                 self.applied = next;
                 Ok(machine)

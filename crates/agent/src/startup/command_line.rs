@@ -76,6 +76,13 @@ enum Command {
         #[arg(long)]
         dir: PathBuf,
     },
+    /// Answer a load balancer's health checks for one service. The agent starts this process, which outlives it.
+    #[command(hide = true)]
+    Responder {
+        /// The responder's directory.
+        #[arg(long)]
+        dir: PathBuf,
+    },
 }
 
 /// Parses the command line and runs the command.
@@ -114,6 +121,10 @@ pub fn main(version: &'static str) -> ExitCode {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => fail(&error),
         },
+        Command::Responder { dir } => match supervisor::responder::run(&dir) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => fail(&error),
+        },
         Command::Keeper { dir } => match supervisor::keeper::run(&dir) {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => fail(&error),
@@ -139,6 +150,11 @@ fn check(settings: &Settings, metadata_runtime: Option<Runtime>) -> ExitCode {
     let agent = &settings.agent;
     let zone = agent.zone.as_ref().map(|zone| format!(" in {zone}")).unwrap_or_default();
     println!("ok: host {} of cluster {}, at {}{zone}", agent.host, settings.cluster.name, agent.advertise);
+    for (name, service) in &settings.services {
+        if let Some(config::Balancer::Check(check)) = &service.balancer {
+            print!("{}", super::balancer_snippets::snippets(&agent.host, name, service, check));
+        }
+    }
     ExitCode::SUCCESS
 }
 

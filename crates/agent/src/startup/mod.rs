@@ -1,5 +1,6 @@
 //! Startup and shutdown: the command line, logging, preflight checks and the state directory.
 
+mod balancer_snippets;
 pub(crate) mod command_line;
 pub(crate) mod logging;
 pub(crate) mod preflight;

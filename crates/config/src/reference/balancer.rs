@@ -6,10 +6,10 @@ use crate::settings::DEFAULTS;
 pub(super) fn keys() -> Vec<Key> {
     let kind = key(
         "service.NAME.balancer.kind",
-        "`\"check\"`, `\"program\"`, `\"aws\"` or `\"local\"`",
+        "`\"check\"`, `\"program\"` or `\"aws\"`",
         "required in `balancer`",
         "How the agent [drains and admits](guide/load-balancers.md) the service. `check`: by answering the balancer's health \
-         checks. `program`: by running `balancer.command`. `aws`: through Elastic Load Balancing. `local` is for the demo only.",
+         checks. `program`: by running `balancer.command`. `aws`: through Elastic Load Balancing.",
     );
     std::iter::once(kind).chain(check()).chain(others()).collect()
 }
@@ -95,12 +95,5 @@ fn others() -> Vec<Key> {
             "`port`",
             "Port to register, if it is not the service's `port`. Further instances use the following ports.",
         ),
-        key(
-            "service.NAME.balancer.url",
-            "`http://HOST:PORT`",
-            "required for `\"local\"`",
-            "Address of the demo balancer's API.",
-        ),
-        key("service.NAME.balancer.group", "name", "`NAME`", "For `\"local\"`: name of the target group."),
     ]
 }

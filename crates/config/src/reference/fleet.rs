@@ -38,7 +38,7 @@ pub(super) fn fleet() -> Vec<Key> {
             "transport.insecure",
             "boolean",
             code(DEFAULTS.insecure),
-            "Allow plaintext outside loopback: between agents, and for `http://` balancers, channels and \
+            "Allow plaintext outside loopback: between agents, and for `http://` channels and \
              `store.headers`. Without this or `transport.tls`, `agent.listen`, `agent.advertise` and inventory \
              addresses must be loopback. With `transport.tls`, agents use plaintext only with hosts that have [not \
              switched to TLS yet](guide/tls.md#from-plaintext-to-tls).",

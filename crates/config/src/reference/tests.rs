@@ -129,6 +129,9 @@ fn the_reference_names_the_keys_that_are_read_and_no_others() {
     }
     // It does not go with all of the others; `tests/beside.rs` reads it.
     read.insert("service.NAME.beside".to_owned());
+    // The demo's balancer is not for users.
+    read.remove("service.NAME.balancer.url");
+    read.remove("service.NAME.balancer.group");
     // The program and its arguments are one value.
     read.remove("service.NAME.probe.command[]");
     read.remove("people.NAME.oidc.claims.project_id");

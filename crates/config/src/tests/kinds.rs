@@ -28,7 +28,7 @@ fn what_a_service_says_is_checked() {
         r#"
         20.toml: service.a.port: must be 1 to 65535
         20.toml: service.a.address: must be a specific address, not 0.0.0.0 or ::
-        20.toml: service.a.balancer.kind: must be "local" or "aws"
+        20.toml: service.a.balancer.kind: must be "check" or "program" or "aws" or "local"
         20.toml: service.a.balancer.url: must be http://HOST:PORT, with nothing after it
         20.toml: service.a.balancer.group: may contain only letters, digits, `-`, `_` and `.`
         20.toml: service.a.environment.COUNT: must be a quoted string, not a whole number
@@ -109,14 +109,14 @@ fn what_a_probe_says_is_checked() {
 #[test]
 fn a_balancers_address_is_taken_in_every_usual_form() {
     for url in ["http://127.0.0.1:80", "http://[::1]:80/", "http://localhost:80"] {
-        check(&format!("service.web.balancer.url = {url:?}"), "");
+        check(&format!("[service.api]\nport = 9\nbalancer = {{ kind = 'local', url = {url:?} }}"), "");
     }
     for url in
         ["http://127.0.0.1", "127.0.0.1:80", "http://:80", "http://a:0", "http://a:80/x", "http://a:99999"]
     {
         check(
-            &format!("service.web.balancer.url = {url:?}"),
-            "20.toml: service.web.balancer.url: must be http://HOST:PORT, with nothing after it",
+            &format!("[service.api]\nport = 9\nbalancer = {{ kind = 'local', url = {url:?} }}"),
+            "20.toml: service.api.balancer.url: must be http://HOST:PORT, with nothing after it",
         );
     }
 }

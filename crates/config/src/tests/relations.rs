@@ -10,7 +10,7 @@ fn plaintext_stays_on_loopback_unless_it_is_allowed() {
         agent.listen = "0.0.0.0:7400"
         agent.advertise = "10.0.0.1:7400"
         inventory.hosts = [{ host = "h1", address = "10.0.0.1:7400" }, { host = "h2", address = "10.0.0.2:7400" }]
-        service.web.balancer.url = "http://10.0.0.9:7500"
+        service.api = { port = 8, balancer = { kind = "local", url = "http://10.0.0.9:7500" } }
         [service.job]
         port = 9
         balancer = { kind = "local", url = "http://balancer.example:80" }
@@ -24,7 +24,7 @@ fn plaintext_stays_on_loopback_unless_it_is_allowed() {
     }
     let balancers = [
         ("service.job.balancer.url", "a host name cannot be verified"),
-        ("service.web.balancer.url", "plaintext traffic could be read"),
+        ("service.api.balancer.url", "plaintext traffic could be read"),
     ];
     let of_balancers = |problems: &[Problem]| {
         for (key, text) in balancers {

@@ -9,10 +9,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use api::v1;
-use demo::{
-    fleet::{SERVICE, Shape},
-    reaper,
-};
+use demo::{fleet::Shape, reaper};
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -45,7 +42,7 @@ enum Role {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Taken {
     pub(crate) rss_mb: f64,
-    anonymous_mb: f64,
+    pub(crate) anonymous_mb: f64,
     /// Of one core, in hundredths.
     pub(crate) cpu: f64,
 }
@@ -60,21 +57,15 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let roles = roles(&stage).await?;
     let interval = Duration::from_secs(if run.quick { 1 } else { 20 });
     let mut agents = BTreeMap::new();
-    let mut keepers = BTreeMap::new();
     for agent in &stage.fleet.agents {
         let pid = agent.pid().with_context(|| format!("the agent of {} does not run", agent.host))?;
         agents.insert(pid, roles[&agent.host]);
     }
-    for pid in reaper::descendants().into_iter().filter(|pid| reaper::is_of(*pid, stage.dir())) {
-        let pid = pid.as_raw_nonzero().get().unsigned_abs();
-        if is_keeper(pid) {
-            keepers.insert(pid, ());
-        }
-    }
+    let keepers = helpers(&stage, "keeper");
     anyhow::ensure!(keepers.len() == hosts, "there are {} keepers on {hosts} hosts", keepers.len());
-    let pids: Vec<u32> = agents.keys().chain(keepers.keys()).copied().collect();
+    let pids: Vec<u32> = agents.keys().chain(&keepers).copied().collect();
     let taken = watch(&pids, interval).await?;
-    Ok(conclude(run, &stage, &agents, &keepers.into_keys().collect(), &taken, interval))
+    Ok(conclude(run, &stage, &agents, &keepers, &taken, interval))
 }
 
 fn conclude(
@@ -154,11 +145,14 @@ async fn roles(stage: &Stage) -> Result<BTreeMap<String, Role>> {
     Ok(stage.fleet.agents.iter().map(|agent| (agent.host.clone(), role(&agent.host))).collect())
 }
 
-fn is_keeper(pid: u32) -> bool {
-    let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let of_service = format!("services/{SERVICE}");
-    let mut words = line.split(|byte| *byte == 0).map(String::from_utf8_lossy);
-    words.nth(1).is_some_and(|word| word == "keeper") && words.any(|word| word.ends_with(&of_service))
+/// The processes of a stage that run in this mode: `keeper` or `responder`.
+pub(crate) fn helpers(stage: &Stage, mode: &str) -> BTreeSet<u32> {
+    let has_mode = |pid: &u32| {
+        let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        line.split(|byte| *byte == 0).nth(1) == Some(mode.as_bytes())
+    };
+    let of_stage = reaper::descendants().into_iter().filter(|pid| reaper::is_of(*pid, stage.dir()));
+    of_stage.map(|pid| pid.as_raw_nonzero().get().unsigned_abs()).filter(has_mode).collect()
 }
 
 /// Looks at processes for a while.

@@ -20,6 +20,7 @@ mod overhead;
 mod peers;
 mod push;
 mod report;
+mod responder;
 mod scale;
 mod stage;
 mod stats;
@@ -90,6 +91,8 @@ enum Part {
     Leader,
     /// Memory and processor of a fleet at rest, and the size of the programs.
     Idle,
+    /// Memory and processor time of a check responder, beside a keeper.
+    Responder,
     /// Bytes and messages between agents.
     Traffic,
     /// A release that is fetched as an archive, beside `curl | tar`.
@@ -105,12 +108,13 @@ enum Part {
 }
 
 impl Part {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 12] = [
         Self::Overhead,
         Self::Handoff,
         Self::Push,
         Self::Leader,
         Self::Idle,
+        Self::Responder,
         Self::Traffic,
         Self::Archive,
         Self::Tls,
@@ -126,6 +130,7 @@ impl Part {
             Self::Push => "Push to first host draining",
             Self::Leader => "Loss of the leader",
             Self::Idle => "Footprint at rest",
+            Self::Responder => "The check responder",
             Self::Traffic => "Traffic between agents",
             Self::Archive => "Fetching an archive",
             Self::Tls => "What TLS adds",
@@ -171,6 +176,7 @@ impl Run {
             Part::Push => push::measure(self).await,
             Part::Leader => leader::measure(self).await,
             Part::Idle => idle::measure(self).await,
+            Part::Responder => responder::measure(self).await,
             Part::Traffic => traffic::measure(self).await,
             Part::Archive => archive::measure(self).await,
             Part::Tls => tls::measure(self).await,

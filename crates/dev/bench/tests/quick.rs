@@ -9,12 +9,13 @@ use std::{
 use serde_json::Value;
 
 /// Every part, with how many figures it has at least.
-const PARTS: [(&str, usize); 11] = [
+const PARTS: [(&str, usize); 12] = [
     ("overhead", 6),
     ("handoff", 1),
     ("push", 2),
     ("leader", 2),
     ("idle", 5),
+    ("responder", 1),
     ("traffic", 1),
     // Where there is something to compare with.
     ("archive", 0),

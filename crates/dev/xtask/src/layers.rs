@@ -31,7 +31,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("nixstore", &["durable", "model", "ports"]),
     ("oidc", &["model", "ports", "web"]),
     ("probe", &["model", "ports"]),
-    ("supervisor", &["durable", "model", "ports"]),
+    ("supervisor", &["durable", "model", "ports", "probe"]),
     ("host", &["config", "directory", "durable", "model", "nixstore", "ports", "probe", "supervisor"]),
     (
         "agent",

@@ -1,11 +1,8 @@
 //! Finds the listeners on a service's ports in `/proc`.
 
-use std::{
-    fmt, fs, io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
-    path::Path,
-};
+use std::{fmt, fs, io, net::SocketAddr, path::Path};
 
+use supervisor::table_address as address;
 use tokio::net::TcpSocket;
 
 /// A socket that accepts connections.
@@ -112,20 +109,6 @@ pub fn owner_of(from: SocketAddr, to: SocketAddr) -> Option<u32> {
             fields.get(7).filter(|_| is_match)?.parse().ok()
         },
     )
-}
-
-fn address(field: &str) -> Option<SocketAddr> {
-    let (address, port) = field.split_once(':')?;
-    let word = |at: usize| Some(u32::from_str_radix(address.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
-    let ip = if address.len() == 8 {
-        IpAddr::V4(Ipv4Addr::from(word(0)?))
-    } else {
-        let words = [word(0)?, word(8)?, word(16)?, word(24)?];
-        let mut bytes = [0; 16];
-        bytes.copy_from_slice(&words.concat());
-        IpAddr::V6(Ipv6Addr::from(bytes)).to_canonical()
-    };
-    Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
 }
 
 /// Fills in the listener's owner, if this process is allowed to see it.

@@ -14,6 +14,10 @@ pub const PATIENCE: u32 = 1_000;
 pub trait Fixture: Sync {
     /// The balancer under test.
     type Balancer: Balancer;
+    /// The kinds of fault that [`Self::fail_next`] can cause. They include `Transient` and `Permanent`.
+    const FAULTS: &[FaultKind] = &[FaultKind::Throttled, FaultKind::Transient, FaultKind::Permanent];
+    /// Whether a target stays in service after `leave`, until the balancer notices.
+    const LEAVES_LATE: bool = false;
     /// The balancer under test.
     fn balancer(&self) -> &Self::Balancer;
     /// Two targets, neither of them registered.
@@ -142,14 +146,14 @@ async fn joining_ends_a_drain<S: Fixture>(fixture: &S, target: &Target) {
 }
 
 async fn faults_are_classified<S: Fixture>(fixture: &S, target: &Target) {
-    for kind in [FaultKind::Throttled, FaultKind::Transient, FaultKind::Permanent] {
+    for &kind in S::FAULTS {
         fixture.fail_next(kind).await;
         let fault = fixture.balancer().join(target).await.expect_err("the call was made to fail");
         assert_eq!(fault.kind, kind, "{fault}: {}", fault.source);
         assert!(fault.attempted.contains(target.host.as_str()), "{fault:?} does not name the host");
         assert_eq!(health(fixture, target).await, TargetHealth::Absent, "after a call that failed");
     }
-    fixture.fail_next(FaultKind::Throttled).await;
+    fixture.fail_next(S::FAULTS[0]).await;
     fixture.balancer().health(target).await.expect_err("a failed health query returned a result");
 }
 
@@ -171,6 +175,9 @@ async fn join<S: Fixture>(fixture: &S, target: &Target) {
 
 async fn leave<S: Fixture>(fixture: &S, target: &Target) {
     fixture.balancer().leave(target).await.expect("leave");
+    if S::LEAVES_LATE {
+        until(fixture, target, "in service after it left", |s| *s != TargetHealth::InService).await;
+    }
 }
 
 async fn gone<S: Fixture>(fixture: &S, target: &Target) {

@@ -1,7 +1,7 @@
-//! The keeper as a program of its own: `deployinatord-keeper keeper --dir DIR`.
+//! The keeper and the check responder as a small program: `deployinatord-keeper keeper|responder --dir DIR`.
 //!
-//! It does what `deployinatord keeper` does, and is a small part of its size: one runs for each service, and what is not in its program
-//! takes no memory. Absent on purpose: help, and everything else that the agent can do.
+//! It does what `deployinatord keeper` and `deployinatord responder` do, at a fraction of the size: several run on each host,
+//! and code that is not in the program takes no memory. Absent on purpose: help, and everything else that the agent can do.
 
 use std::{ffi::OsString, path::Path, process::ExitCode};
 
@@ -13,10 +13,15 @@ const EXIT_USAGE: u8 = 64;
 fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     let [word, option, dir] = &arguments[..] else { return usage() };
-    if word != "keeper" || option != "--dir" {
-        return usage();
+    match word.to_str() {
+        Some("keeper") if option == "--dir" => exit_code(supervisor::keeper::run(Path::new(dir))),
+        Some("responder") if option == "--dir" => exit_code(supervisor::responder::run(Path::new(dir))),
+        _ => usage(),
     }
-    match supervisor::keeper::run(Path::new(dir)) {
+}
+
+fn exit_code(result: Result<(), impl std::error::Error>) -> ExitCode {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("deployinatord-keeper: {}", Chain(&error));

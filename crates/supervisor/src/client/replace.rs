@@ -44,7 +44,7 @@ impl KeeperClient {
 }
 
 /// Whether a keeper runs another program than the one that is wanted. Nobody makes room for one that is not there.
-fn runs_another(pid: Option<i32>, told: &Path, wanted: &Path) -> bool {
+pub(crate) fn runs_another(pid: Option<i32>, told: &Path, wanted: &Path) -> bool {
     let Ok(wanted_file) = identity(wanted) else { return false };
     // What runs keeps its inode, so that no later file can have the same one.
     match pid.map(|pid| identity(Path::new(&format!("/proc/{pid}/exe")))) {

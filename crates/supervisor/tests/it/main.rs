@@ -16,6 +16,7 @@ mod misbehaving;
 mod protocol;
 mod readiness;
 mod replaced;
+mod responder;
 mod service;
 mod stops;
 mod world;

@@ -1,0 +1,73 @@
+//! The memory and processor time of a check responder, beside those of a keeper on the same host.
+
+use std::{net::SocketAddr, time::Duration};
+
+use anyhow::{Context, Result};
+use demo::fleet::Shape;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    task::JoinSet,
+};
+
+use crate::{
+    Run,
+    idle::{self, Taken},
+    report::{Figure, Section, Table},
+    stage::{Service, Stage, policy},
+};
+
+const CHECK_PORT: u16 = 8079;
+const INTERVAL: Duration = Duration::from_millis(200);
+
+pub(crate) async fn measure(run: &Run) -> Result<Section> {
+    // `unprobed` leaves out the demo's probe and balancer.
+    let service = format!(
+        "probe = {{ kind = 'http', path = '/healthz' }}
+        balancer = {{ kind = 'check', port = {CHECK_PORT}, interval = '{INTERVAL:?}', fall = 5, rise = 2 }}\n"
+    );
+    let stage =
+        Stage::formed(&run.dir, Shape { hosts: 1, unprobed: true, service, ..Shape::default() }).await?;
+    let _checks =
+        JoinSet::from_iter([check(SocketAddr::new(stage.fleet.agents[0].address.ip(), CHECK_PORT))]);
+    for name in ["a", "b"] {
+        stage.roll(0, &stage.release(name, Service::default())?, &policy(1, Duration::ZERO)).await?;
+    }
+    let pid = |mode| idle::helpers(&stage, mode).pop_first().with_context(|| format!("no {mode} runs"));
+    let (responder, keeper, seconds) = (pid("responder")?, pid("keeper")?, run.size(1, 20) as u64);
+    let taken = idle::watch(&[responder, keeper], Duration::from_secs(seconds)).await?;
+    let (responder, keeper) = (taken[&responder], taken[&keeper]);
+
+    let mut section = run.section();
+    let ratio = responder.rss_mb / keeper.rss_mb;
+    section.figures.push(
+        Figure::new("resident memory, responder by keeper", format!("{ratio:.2}"), 1).number(ratio, "ratio"),
+    );
+    let mut table =
+        Table::new("Both processes", ["process", "resident", "of that its own memory", "of a core"]);
+    for (name, Taken { rss_mb, anonymous_mb, cpu }) in [("check responder", responder), ("keeper", keeper)] {
+        table.row([
+            name.into(),
+            format!("{rss_mb:.1} MB"),
+            format!("{anonymous_mb:.1} MB"),
+            format!("{cpu:.2} %"),
+        ]);
+    }
+    section.tables.push(table);
+    section.notes.push(format!(
+        "One host, checked every {INTERVAL:?} for {seconds} s. Each check causes an HTTP probe."
+    ));
+    Ok(section)
+}
+
+async fn check(address: SocketAddr) {
+    let mut ticks = tokio::time::interval(INTERVAL);
+    loop {
+        ticks.tick().await;
+        // A check that fails shows as a rollout that does not complete.
+        if let Ok(mut stream) = TcpStream::connect(address).await {
+            let _ = stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await;
+            let _ = stream.read_to_end(&mut Vec::new()).await;
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Builds a service's check responder from its settings, and passes it the probes that only the agent can run.
+
+use std::{collections::BTreeSet, net::SocketAddr, path::Path, sync::Arc};
+
+use model::host::{Ledger, Side, Step};
+use ports::{ProbeSpec, Prober, prober::ProbeFailure};
+use supervisor::responder::{self, Options, ResponderClient, Settings};
+
+use crate::own_program;
+
+/// The responder of the service whose directory is `dir`. If its balancer is of another kind, a leftover responder is stopped.
+pub fn open(configured: &config::Service, dir: &Path, ledger: &Ledger) -> Option<Arc<ResponderClient>> {
+    let dir = dir.join("responder");
+    let Some(config::Balancer::Check(check)) = &configured.balancer else {
+        responder::retire(&dir);
+        return None;
+    };
+    let instances = |first: u16| (0..configured.instances).map(move |number| first.saturating_add(number));
+    let first = configured.address.port();
+    let second = ledger.sides.as_ref().map(|sides| sides.port).or(configured.beside);
+    let front = second.filter(|_| ledger.front() == Side::B).unwrap_or(first);
+    let settings = Settings {
+        listen: check.listen,
+        service_ip: configured.address.ip(),
+        ports: std::iter::once(first).chain(second).flat_map(instances).collect(),
+        serving: if is_serving(ledger) { instances(front).collect() } else { BTreeSet::new() },
+        probe: configured.probe.clone(),
+        interval: check.interval,
+        fall: check.fall,
+        rise: check.rise,
+        from: check.from.iter().map(|network| (network.addr(), network.prefix_len())).collect(),
+    };
+    Some(Arc::new(ResponderClient::new(Options {
+        dir,
+        program: own_program::keeper(),
+        settings,
+        drain: check.drain,
+        required: instances(first).collect(),
+        needs_names: configured.instances_at_once.is_some_and(|at_once| at_once < configured.instances),
+    })))
+}
+
+fn is_serving(ledger: &Ledger) -> bool {
+    match &ledger.change {
+        None => ledger.serving.is_some(),
+        Some(change) => matches!(change.phase.step(), Some(Step::Joining | Step::Soaking)),
+    }
+}
+
+/// A prober that tells the responder the results of command and gRPC probes.
+pub(crate) struct Reporting<P> {
+    pub(crate) prober: P,
+    pub(crate) responder: Option<Arc<ResponderClient>>,
+}
+
+#[ports::async_trait]
+impl<P: Prober> Prober for Reporting<P> {
+    async fn probe(&self, spec: &ProbeSpec, address: SocketAddr) -> Result<(), ProbeFailure> {
+        let result = self.prober.probe(spec, address).await;
+        if let (Some(responder), ProbeSpec::Command { .. } | ProbeSpec::Grpc { .. }) = (&self.responder, spec)
+        {
+            match &result {
+                Ok(()) => responder.probed(address.port(), None).await,
+                // The probe's output may contain secrets, and only the agent masks them.
+                Err(ProbeFailure::Failed(_)) => {
+                    responder.probed(address.port(), Some("the probe fails".into())).await;
+                }
+                Err(ProbeFailure::NotRun(_)) => (),
+            }
+        }
+        result
+    }
+}

@@ -1,0 +1,189 @@
+//! Counts the answers that each balancer got, and infers where it sends requests. Pure: time is an argument.
+
+use std::{net::IpAddr, time::Duration};
+
+use serde::{Deserialize, Serialize};
+
+use super::protocol::{Coverage, Progress, Settings};
+
+/// A longer gap between two checks, in intervals, is a pause rather than a balancer's pace.
+const LONGEST_GAP: u32 = 10;
+/// Limits on the records, which clients on the network cause.
+const LISTED_LIMIT: usize = 1024;
+const UNLISTED_LIMIT: usize = 16;
+/// The number of gaps over which a balancer's interval is averaged.
+const AVERAGED: u32 = 8;
+
+/// One series of checks: a balancer has one for each target that it names.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Origin {
+    pub(super) source: IpAddr,
+    /// Whether the source is in `from`.
+    pub(super) listed: bool,
+    /// HAProxy's name of the backend and server, which tells several behind one address apart.
+    pub(super) name: String,
+    /// The target's port. `None`: the check is about the whole host.
+    pub(super) port: Option<u16>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Checker {
+    origin: Origin,
+    first: Duration,
+    last: Duration,
+    /// The number of gaps between its checks, the latest one, and their moving average.
+    gaps: u32,
+    gap: Duration,
+    mean_gap: Duration,
+    /// The reason of the latest refusal. `None` if the check passed.
+    failure: Option<String>,
+    /// The number of equal answers in a row, and the time of the first.
+    streak: u32,
+    streak_since: Duration,
+    /// Since when it certainly sends requests.
+    up_since: Option<Duration>,
+    /// Since when it certainly sends none.
+    down_since: Option<Duration>,
+}
+
+/// All recent checkers.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Checkers(Vec<Checker>);
+
+impl Checkers {
+    /// Records an answer. `says_up` is the balancer's own view before this check, if it tells it.
+    pub(super) fn record(
+        &mut self,
+        settings: &Settings,
+        (origin, says_up): (Origin, Option<bool>),
+        failure: Option<String>,
+        now: Duration,
+    ) {
+        let longest_gap = settings.interval * LONGEST_GAP;
+        self.0
+            .retain(|known| known.is_current(settings, now) || now.saturating_sub(known.last) <= longest_gap);
+        if let Some(known) = self.0.iter_mut().find(|known| known.origin == origin) {
+            known.add_gap(now.saturating_sub(known.last).min(longest_gap));
+            return known.answered(settings, failure, says_up, now);
+        }
+        let limit = if origin.listed { LISTED_LIMIT } else { UNLISTED_LIMIT };
+        if self.0.iter().filter(|known| known.origin.listed == origin.listed).count() < limit {
+            let mut new = Checker::new(origin, now);
+            new.answered(settings, failure, says_up, now);
+            self.0.push(new);
+        }
+    }
+
+    /// Restarts the count for a target that was just admitted: earlier answers say nothing about its new process.
+    pub(super) fn restart(&mut self, port: u16) {
+        for checker in self.0.iter_mut().filter(|checker| checker.covers(port)) {
+            (checker.streak, checker.failure, checker.up_since, checker.down_since) = (0, None, None, None);
+        }
+    }
+
+    pub(super) fn progress(&self, settings: &Settings, port: u16, admitted: bool, now: Duration) -> Progress {
+        let counts = |checker: &&Checker| checker.origin.listed && checker.covers(port);
+        let checkers: Vec<_> = self.current(settings, now).filter(counts).collect();
+        if checkers.is_empty() {
+            return Progress::Unchecked { admitted };
+        }
+        if !admitted {
+            let since: Option<Vec<_>> = checkers.iter().map(|checker| checker.down_since).collect();
+            let last = since.and_then(|since| since.into_iter().max());
+            return last.map_or(Progress::Falling, |last| Progress::Refused(now.saturating_sub(last)));
+        }
+        let failing = checkers.iter().filter(|checker| settings.fall <= checker.streak);
+        if let Some(failure) = failing.filter_map(|checker| checker.failure.clone()).next() {
+            return Progress::Unhealthy(failure);
+        }
+        // A client that appears later, such as an operator's curl, does not take the target out of service.
+        let first_up = checkers.iter().filter_map(|checker| checker.up_since).min();
+        let is_up = |up| checkers.iter().all(|checker| checker.up_since.is_some() || up < checker.first);
+        if first_up.is_some_and(is_up) { Progress::InService } else { Progress::Rising }
+    }
+
+    pub(super) fn coverage(&self, settings: &Settings, now: Duration) -> Coverage {
+        let mut coverage = Coverage::default();
+        // One or two requests may be a person's.
+        for checker in self.current(settings, now).filter(|checker| 2 <= checker.gaps) {
+            let Origin { source, listed, port, .. } = checker.origin;
+            match port {
+                _ if !listed => coverage.unlisted.insert(source),
+                Some(port) => coverage.ports.insert(port),
+                None => coverage.unnamed.insert(source),
+            };
+            let is_slow = settings.interval * 3 / 2 < checker.mean_gap.min(checker.gap);
+            if listed && AVERAGED <= checker.gaps && is_slow {
+                coverage.slow.insert(source, checker.mean_gap);
+            }
+        }
+        coverage
+    }
+
+    fn current(&self, settings: &Settings, now: Duration) -> impl Iterator<Item = &Checker> {
+        self.0.iter().filter(move |checker| checker.is_current(settings, now))
+    }
+}
+
+impl Checker {
+    fn new(origin: Origin, now: Duration) -> Self {
+        Self {
+            origin,
+            first: now,
+            last: now,
+            gaps: 0,
+            gap: Duration::ZERO,
+            mean_gap: Duration::ZERO,
+            failure: None,
+            streak: 0,
+            streak_since: now,
+            up_since: None,
+            down_since: None,
+        }
+    }
+
+    fn covers(&self, port: u16) -> bool {
+        self.origin.port.is_none_or(|named| named == port)
+    }
+
+    /// A balancer that is slower than configured gets its own pace, or it would be forgotten between two checks.
+    fn is_current(&self, settings: &Settings, now: Duration) -> bool {
+        let pace = settings.interval.max(self.gap).max(self.mean_gap);
+        now.saturating_sub(self.last) <= pace * settings.silent_intervals()
+    }
+
+    fn add_gap(&mut self, gap: Duration) {
+        self.gaps = self.gaps.saturating_add(1);
+        let weight = self.gaps.min(AVERAGED);
+        (self.gap, self.mean_gap) = (gap, (self.mean_gap * (weight - 1) + gap) / weight);
+    }
+
+    fn answered(
+        &mut self,
+        settings: &Settings,
+        failure: Option<String>,
+        says_up: Option<bool>,
+        now: Duration,
+    ) {
+        if self.streak == 0 || failure.is_some() != self.failure.is_some() {
+            (self.streak, self.streak_since) = (0, now);
+        }
+        (self.streak, self.failure, self.last) = (self.streak.saturating_add(1), failure, now);
+        // One check beyond the threshold shows that the balancer has acted on it. The time guards against several
+        // balancers behind one address, whose checks add up.
+        let exceeds = |threshold: u32| {
+            threshold < self.streak && settings.interval * threshold <= now.saturating_sub(self.streak_since)
+        };
+        if self.failure.is_none() {
+            let is_up = says_up != Some(false) && (self.up_since.is_some() || exceeds(settings.rise));
+            (self.up_since, self.down_since) = (self.up_since.or(Some(now)).filter(|_| is_up), None);
+        } else {
+            let is_down = says_up != Some(true) && exceeds(settings.fall);
+            self.down_since = self.down_since.or(Some(now)).filter(|_| is_down);
+            self.up_since = self.up_since.filter(|_| self.streak < settings.fall);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,216 @@
+//! The agent's end of a responder: starts it, keeps it running and sends it requests.
+
+use std::{
+    fs::{self, DirBuilder, OpenOptions},
+    io,
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    path::{Path, PathBuf},
+    sync::Mutex,
+    time::{Duration, Instant},
+};
+
+use ports::{Fault, FaultKind, fault::Chain};
+use tokio::{
+    io::AsyncReadExt,
+    net::{TcpListener, UnixStream},
+    time::{sleep, timeout},
+};
+
+use super::{
+    SOCKET, process,
+    protocol::{self, Action, Reply, Report, Request, Settings},
+};
+use crate::{client::replace::runs_another, socket::Reach};
+
+const LOG: &str = "responder.log";
+const CALL_TIMEOUT: Duration = Duration::from_secs(8);
+/// A port may be taken for this long by a responder that is exiting or being replaced.
+const PORT_WAIT: Duration = Duration::from_secs(2);
+/// The longest time by which a broken responder may delay the agent's probes.
+const PROBE_DELAY: Duration = Duration::from_millis(200);
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
+/// How often the notices are refreshed, and a failed start is retried.
+const REFRESH: Duration = Duration::from_secs(2);
+
+/// The options of a [`ResponderClient`].
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// The responder's directory.
+    pub dir: PathBuf,
+    /// The program that runs it, with the arguments `responder --dir DIR`.
+    pub program: PathBuf,
+    /// Its configuration.
+    pub settings: Settings,
+    /// The longest wait for requests in flight.
+    pub drain: Duration,
+    /// The ports that the balancer must check before a rollout: those of the first side.
+    pub required: Vec<u16>,
+    /// Whether instances change separately, so that each check must name its target.
+    pub needs_names: bool,
+}
+
+/// The responder of one service. It is started by the first call.
+#[derive(Debug)]
+pub struct ResponderClient {
+    pub(super) options: Options,
+    starting: tokio::sync::Mutex<()>,
+    notices: Mutex<Vec<String>>,
+}
+
+/// Ends the responder in `dir`, if there is one, and forgets its targets.
+pub fn retire(dir: &Path) {
+    match fs::remove_dir_all(dir) {
+        Ok(()) => tracing::info!(dir = %dir.display(), "stopped the check responder"),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => (),
+        Err(error) => tracing::warn!(dir = %dir.display(), %error, "cannot stop the check responder"),
+    }
+}
+
+impl ResponderClient {
+    /// Creates a client. Starts nothing.
+    #[must_use]
+    pub fn new(options: Options) -> Self {
+        Self { options, starting: tokio::sync::Mutex::default(), notices: Mutex::default() }
+    }
+
+    /// Starts the responder if there is none, and replaces one with another address or program.
+    ///
+    /// # Errors
+    /// It could not be started, or did not answer.
+    pub async fn start(&self) -> Result<(), Fault> {
+        let attempted = "start the check responder";
+        let Options { program, settings, .. } = &self.options;
+        let report = self.call(attempted, Action::Report).await?;
+        if report.listen != settings.listen {
+            self.call(attempted, Action::Exit).await?;
+            self.wait_for_end().await;
+            self.call(attempted, Action::Report).await?;
+        } else if runs_another(Some(report.pid.cast_signed()), program, program) {
+            // Opened first, so that it is closed by the handover.
+            let idle = self.connect().await;
+            self.call(attempted, Action::Replace(program.clone())).await?;
+            let _ = timeout(PORT_WAIT, closed(idle)).await;
+            self.call(attempted, Action::Report).await?;
+            tracing::info!(program = %program.display(), "replaced the check responder");
+        }
+        Ok(())
+    }
+
+    /// Restarts the responder whenever it ends, and refreshes the [notices](Self::notices). Never returns.
+    pub async fn keep_running(&self) {
+        let mut is_started = false;
+        loop {
+            let began = Instant::now();
+            let refreshed = async {
+                if !is_started {
+                    self.start().await?;
+                    is_started = true;
+                }
+                self.call("start the check responder", Action::Report).await
+            };
+            let (notices, is_running) = match refreshed.await {
+                Ok(report) => (self.notices_of(&report), true),
+                Err(fault) => (vec![format!("cannot {}", Chain(&fault))], false),
+            };
+            let before = std::mem::replace(
+                &mut *self.notices.lock().expect("no panic under this lock"),
+                notices.clone(),
+            );
+            if notices.len() != before.len() {
+                notices.iter().for_each(|notice| tracing::warn!("this host {notice}"));
+            }
+            if is_running {
+                self.wait_for_end().await;
+            }
+            // A responder that keeps exiting must not be started in a tight loop.
+            sleep(if is_running { RETRY_PAUSE * 5 } else { REFRESH }.saturating_sub(began.elapsed())).await;
+        }
+    }
+
+    /// Problems for `status`, each a phrase that follows the host's name.
+    ///
+    /// # Panics
+    /// Never: nothing panics under the lock.
+    pub fn notices(&self) -> Vec<String> {
+        self.notices.lock().expect("no panic under this lock").clone()
+    }
+
+    /// Passes on the result of a probe that the responder cannot run itself. A failure to do so shows in the notices.
+    pub async fn probed(&self, port: u16, failure: Option<String>) {
+        let _ = timeout(PROBE_DELAY, self.call("pass on a probe", Action::Probed { port, failure })).await;
+    }
+
+    pub(super) async fn call(&self, attempted: &str, action: Action) -> Result<Report, Fault> {
+        let exchange = async {
+            let mut stream = self.connect_or_start().await?;
+            protocol::send(&mut stream, &Request { settings: self.options.settings.clone(), action }).await?;
+            protocol::receive::<Reply>(&mut stream).await
+        };
+        let no_answer = || io::Error::new(io::ErrorKind::TimedOut, "the check responder does not answer");
+        let kind = |permanent| if permanent { FaultKind::Permanent } else { FaultKind::Transient };
+        match timeout(CALL_TIMEOUT, exchange).await.unwrap_or_else(|_| Err(no_answer())) {
+            Ok(Ok(report)) => Ok(report),
+            Ok(Err(failure)) => Err(Fault::new(kind(failure.permanent), attempted, failure.text)),
+            Err(error) => Err(Fault::new(FaultKind::Transient, attempted, error)),
+        }
+    }
+
+    async fn connect(&self) -> io::Result<UnixStream> {
+        UnixStream::connect(Reach::named(&self.options.dir, SOCKET)?.path()).await
+    }
+
+    /// Waits for the responder to end, at most until the next refresh.
+    async fn wait_for_end(&self) {
+        let _ = timeout(REFRESH, closed(self.connect().await)).await;
+    }
+
+    async fn connect_or_start(&self) -> io::Result<UnixStream> {
+        let _one_at_a_time = self.starting.lock().await;
+        let (listen, began) = (self.options.settings.listen, Instant::now());
+        let mut child: Option<tokio::process::Child> = None;
+        loop {
+            if let Ok(stream) = self.connect().await {
+                // Tokio reaps the child if it ends before this process.
+                return Ok(stream);
+            }
+            if let Some(child) = &mut child {
+                if let Some(status) = child.try_wait()? {
+                    let log = fs::read_to_string(self.options.dir.join(LOG)).unwrap_or_default();
+                    return Err(io::Error::other(format!("it exited ({status}): {}", log.trim())));
+                }
+            } else {
+                match TcpListener::bind(listen).await {
+                    Ok(listener) => child = Some(self.spawn(listener)?),
+                    Err(error) if error.kind() == io::ErrorKind::AddrInUse && began.elapsed() < PORT_WAIT => {
+                    }
+                    Err(error) => {
+                        let fix = "set another balancer.port or balancer.address";
+                        return Err(io::Error::new(
+                            error.kind(),
+                            format!("listen on {listen}: {error}; {fix}"),
+                        ));
+                    }
+                }
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    fn spawn(&self, listener: TcpListener) -> io::Result<tokio::process::Child> {
+        let Options { dir, program, .. } = &self.options;
+        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        let log =
+            OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(dir.join(LOG))?;
+        let mut command = process::command(program, dir, listener.into_std()?.into());
+        command.stdout(log.try_clone()?).stderr(log);
+        let spawned = tokio::process::Command::from(command).spawn();
+        spawned.map_err(|error| io::Error::new(error.kind(), format!("run {}: {error}", program.display())))
+    }
+}
+
+/// Returns when the responder closes an idle connection, which it does only by ending.
+async fn closed(connection: io::Result<UnixStream>) {
+    if let Ok(mut stream) = connection {
+        let _ = stream.read(&mut [0]).await;
+    }
+}

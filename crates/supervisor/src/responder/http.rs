@@ -1,0 +1,139 @@
+//! Answers health checks over HTTP/1.
+
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    net::IpAddr,
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+
+use hyper::{HeaderMap, Response, StatusCode, server::conn::http1, service::service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    sync::Semaphore,
+    task::JoinSet,
+};
+
+use super::{checkers::Origin, probes::Probes, state::State};
+
+/// Open connections. Clients outside `from` have their own limit, so that they cannot crowd out the balancer.
+const LISTED_CONNECTIONS: usize = 384;
+const UNLISTED_CONNECTIONS: usize = 128;
+const HEADER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The smallest buffer that hyper accepts.
+const HEADER_LIMIT_BYTES: usize = 8192;
+const NAME_LIMIT: usize = 64;
+/// The pause after a failed accept, such as when no file descriptor is free.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// The state that checks and the agent's requests share.
+pub(super) struct Shared {
+    state: Mutex<State>,
+    probes: Probes,
+    listed: Arc<Semaphore>,
+    unlisted: Arc<Semaphore>,
+}
+
+impl Shared {
+    pub(super) fn new(state: State) -> Arc<Self> {
+        let [listed, unlisted] = [LISTED_CONNECTIONS, UNLISTED_CONNECTIONS].map(Semaphore::new).map(Arc::new);
+        Arc::new(Self { state: Mutex::new(state), probes: Probes::default(), listed, unlisted })
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no panic under this lock")
+    }
+
+    /// Accepts one connection, and answers it in a task of `checks`.
+    pub(super) async fn accept(self: &Arc<Self>, listener: &TcpListener, checks: &mut JoinSet<()>) {
+        let Ok((stream, peer)) = listener.accept().await else {
+            return tokio::time::sleep(ACCEPT_PAUSE).await;
+        };
+        let Ok(local) = stream.local_addr() else { return };
+        let source = peer.ip().to_canonical();
+        let listed = self.state().settings.counts(source, local.ip().to_canonical());
+        let limit = if listed { &self.listed } else { &self.unlisted };
+        let Ok(permit) = limit.clone().try_acquire_owned() else { return };
+        while checks.try_join_next().is_some() {}
+        let shared = self.clone();
+        checks.spawn(async move {
+            shared.serve(stream, source, listed).await;
+            drop(permit);
+        });
+    }
+
+    async fn serve(&self, stream: TcpStream, source: IpAddr, listed: bool) {
+        let service = service_fn(|request| {
+            let checker = identify(source, listed, request.headers());
+            async move { Ok::<_, Infallible>(self.respond(checker).await) }
+        });
+        let mut server = http1::Builder::new();
+        server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
+        server.keep_alive(false).half_close(true).max_buf_size(HEADER_LIMIT_BYTES);
+        // A client that sends no HTTP gets no answer, and does not count.
+        let _ = server.serve_connection(TokioIo::new(stream), service).await;
+    }
+
+    async fn respond(&self, checker: (Origin, Option<bool>)) -> Response<String> {
+        let (settings, ports) = {
+            let state = self.state();
+            (state.settings.clone(), state.admitted(checker.0.port))
+        };
+        let probes = ports.iter().map(|port| self.probes.probe(&settings, *port));
+        let results = futures_util::future::join_all(probes).await;
+        let probed: BTreeMap<_, _> = ports.into_iter().zip(results).collect();
+        let passes = self.state().answer(checker, &probed);
+        // The reason is for `status`: this port is open to the network.
+        let (status, body) = if passes {
+            (StatusCode::OK, "ok\n")
+        } else {
+            (StatusCode::SERVICE_UNAVAILABLE, "out of service\n")
+        };
+        let mut response = Response::new(body.to_owned());
+        *response.status_mut() = status;
+        response
+    }
+}
+
+/// The series that a check belongs to, and whether the balancer considers the target up. Only the target's port is used,
+/// because the balancer may know the host by any address or name.
+fn identify(source: IpAddr, listed: bool, headers: &HeaderMap) -> (Origin, Option<bool>) {
+    let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+    // "UP 1/2; address=10.0.0.1; port=8080; name=web/h1; node=lb1; …"
+    let haproxy = header("x-haproxy-server-state").unwrap_or_default();
+    let field = |key: &str| haproxy.split(';').find_map(|field| field.trim().strip_prefix(key));
+    let target = header("target").and_then(|target| target.rsplit(':').next());
+    let port = target.or_else(|| field("port=")).and_then(|port| port.trim().parse().ok());
+    let says_up = [("UP", true), ("DOWN", false)].into_iter().find(|(word, _)| haproxy.starts_with(word));
+    let name = field("name=").unwrap_or_default().chars().take(NAME_LIMIT).collect();
+    (Origin { source, listed, name, port }, says_up.map(|(_, up)| up))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_target_is_read_from_either_header() {
+        let haproxy = "X-Haproxy-Server-State";
+        for (header, value, expected) in [
+            ("Target", "10.0.0.1:8080", (Some(8080), "", None)),
+            ("Target", "[::1]:8180", (Some(8180), "", None)),
+            ("Target", "{an.unknown.placeholder}", (None, "", None)),
+            (
+                haproxy,
+                "UP 1/2; address=::1; port=8081; name=web/h1; node=lb",
+                (Some(8081), "web/h1", Some(true)),
+            ),
+            (haproxy, "DOWN; address=10.0.0.1; port=8080; name=a/b", (Some(8080), "a/b", Some(false))),
+            (haproxy, "NOLB; address=unix; port=unix; name=a/b", (None, "a/b", None)),
+            ("Host", "10.0.0.1:8079", (None, "", None)),
+        ] {
+            let headers = HeaderMap::from_iter([(header.parse().unwrap(), value.parse().unwrap())]);
+            let (origin, says_up) = identify([10, 0, 0, 9].into(), true, &headers);
+            assert_eq!((origin.port, origin.name.as_str(), says_up), expected, "{value}");
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! The responder's own probes of the service. Checks that arrive together share one.
+
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+
+use ports::{ProbeSpec, prober::ProbeFailure};
+
+use super::protocol::Settings;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+type Latest = Arc<tokio::sync::Mutex<Option<(Instant, Result<(), String>)>>>;
+
+/// The latest probe of each port.
+#[derive(Default)]
+pub(super) struct Probes(Mutex<BTreeMap<u16, Latest>>);
+
+impl Probes {
+    /// Runs an HTTP probe as configured. For other probes, a connection is all that the responder can test.
+    pub(super) async fn probe(&self, settings: &Settings, port: u16) -> Result<(), String> {
+        let latest = self.0.lock().expect("no panic under this lock").entry(port).or_default().clone();
+        let mut latest = latest.lock().await;
+        // Reuse also limits the load that clients of the check port can put on the service.
+        let reuse = (settings.interval / 2).min(Duration::from_millis(500));
+        if let Some((_, result)) = latest.as_ref().filter(|(at, _)| at.elapsed() < reuse) {
+            return result.clone();
+        }
+        let address = SocketAddr::new(settings.service_ip, port);
+        let result = match &settings.probe {
+            Some(ProbeSpec::Http { path, status, headers, timeout }) => {
+                probe::http(path, *status, headers, *timeout, address).await
+            }
+            _ => probe::tcp(CONNECT_TIMEOUT, address).await,
+        };
+        let result = result.map_err(|failure: ProbeFailure| failure.to_string());
+        *latest = Some((Instant::now(), result.clone()));
+        result
+    }
+}

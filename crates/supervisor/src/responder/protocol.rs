@@ -1,0 +1,151 @@
+//! The messages between agent and responder: one JSON line in each direction.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+    time::Duration,
+};
+
+use ipnet::IpNet;
+use ports::ProbeSpec;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio::{
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+    net::UnixStream,
+};
+
+/// The responder's configuration. Every request carries it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settings {
+    /// The address on which checks are answered.
+    pub listen: SocketAddr,
+    /// The service's address.
+    pub service_ip: IpAddr,
+    /// The ports of all configured instances, on both sides.
+    pub ports: BTreeSet<u16>,
+    /// The ports to admit if there is no record yet: they served before the service had a responder.
+    pub serving: BTreeSet<u16>,
+    /// The service's probe.
+    pub probe: Option<ProbeSpec>,
+    /// The balancer's time between two checks.
+    pub interval: Duration,
+    /// The number of failed checks after which the balancer stops sending requests.
+    pub fall: u32,
+    /// The number of passed checks after which it sends requests.
+    pub rise: u32,
+    /// The networks whose checks count, each an address and a prefix length. Empty: this host only.
+    pub from: Vec<(IpAddr, u8)>,
+}
+
+impl Settings {
+    /// Whether checks count that arrive from `source` at the local address `local`.
+    pub(super) fn counts(&self, source: IpAddr, local: IpAddr) -> bool {
+        if self.from.is_empty() {
+            source.is_loopback() || source == local
+        } else {
+            self.from
+                .iter()
+                .any(|(ip, prefix)| IpNet::new(*ip, *prefix).is_ok_and(|network| network.contains(&source)))
+        }
+    }
+
+    /// The number of intervals without a check after which a balancer counts as gone.
+    pub(super) fn silent_intervals(&self) -> u32 {
+        (self.fall + 1).max(4)
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Request {
+    pub(super) settings: Settings,
+    pub(super) action: Action,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Action {
+    /// Changes nothing.
+    Report,
+    /// Admits the target at this port.
+    Admit(u16),
+    /// Starts to refuse its checks.
+    Drain(u16),
+    /// Ends its drain.
+    Forget(u16),
+    /// Records the result of a probe that only the agent can run.
+    Probed { port: u16, failure: Option<String> },
+    /// Runs this program instead, with the same socket and counts.
+    Replace(PathBuf),
+    /// Exits.
+    Exit,
+}
+
+pub(super) type Reply = Result<Report, Failure>;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Failure {
+    pub(super) permanent: bool,
+    pub(super) text: String,
+}
+
+/// The responder's state after a request.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Report {
+    pub(super) pid: u32,
+    /// The address that it really listens on.
+    pub(super) listen: SocketAddr,
+    /// It started too recently to have counted a balancer's checks.
+    pub(super) is_new: bool,
+    /// The targets that are admitted or draining, by port.
+    pub(super) targets: BTreeMap<u16, Progress>,
+    pub(super) coverage: Coverage,
+}
+
+/// The state of a target, as inferred from the checks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Progress {
+    /// No balancer checks it.
+    Unchecked {
+        admitted: bool,
+    },
+    /// Admitted; some balancer has not seen enough passed checks.
+    Rising,
+    InService,
+    /// Admitted, but it fails its checks for this reason.
+    Unhealthy(String),
+    /// Draining; some balancer has not seen enough failed checks, and still sends requests.
+    Falling,
+    /// Draining; no balancer has sent requests for this long.
+    Refused(Duration),
+}
+
+/// The clients that check regularly.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Coverage {
+    /// The target ports that balancers name.
+    pub(super) ports: BTreeSet<u16>,
+    /// Balancers that name no target.
+    pub(super) unnamed: BTreeSet<IpAddr>,
+    /// Balancers that check less often than configured, with their interval.
+    pub(super) slow: BTreeMap<IpAddr, Duration>,
+    /// Clients outside `from`.
+    pub(super) unlisted: BTreeSet<IpAddr>,
+}
+
+pub(super) async fn send(stream: &mut UnixStream, message: &impl Serialize) -> io::Result<()> {
+    let mut line = serde_json::to_vec(message)?;
+    line.push(b'\n');
+    stream.write_all(&line).await
+}
+
+pub(super) async fn receive<T: DeserializeOwned>(stream: &mut UnixStream) -> io::Result<T> {
+    let mut line = Vec::new();
+    BufReader::new(stream).read_until(b'\n', &mut line).await?;
+    if !line.ends_with(b"\n") {
+        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the connection was closed"));
+    }
+    Ok(serde_json::from_slice(&line)?)
+}

@@ -1,0 +1,176 @@
+//! The responder's state: admitted targets, which are stored, and the counts of its answers.
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use ports::ProbeSpec;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    checkers::{Checkers, Origin},
+    protocol::{Failure, Report, Settings},
+};
+
+const TARGETS_FILE: &str = "targets.json";
+/// How long the agent's failed probe counts, beyond the time that its next one may take. Without an agent, only the
+/// responder's own probe decides.
+const FAILURE_GRACE: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Admission {
+    Admitted,
+    Draining,
+}
+
+type Targets = BTreeMap<u16, Admission>;
+
+/// Everything that a responder passes to its successor.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct State {
+    pub(super) settings: Settings,
+    dir: PathBuf,
+    listen: SocketAddr,
+    started: Duration,
+    targets: Targets,
+    checkers: Checkers,
+    /// The agent's failed probes, by port, with their time.
+    failures: BTreeMap<u16, (String, Duration)>,
+}
+
+/// The monotonic clock, in a form that survives an `exec`.
+fn now() -> Duration {
+    rustix::time::clock_gettime(rustix::time::ClockId::Monotonic).try_into().unwrap_or_default()
+}
+
+impl State {
+    pub(super) fn open(dir: &Path, listen: SocketAddr, settings: Settings) -> Self {
+        let stored = fs::read(dir.join(TARGETS_FILE)).and_then(|text| Ok(serde_json::from_slice(&text)?));
+        let (dir, started, checkers) = (dir.to_owned(), now(), Checkers::default());
+        let mut state = Self {
+            settings,
+            dir,
+            listen,
+            started,
+            targets: Targets::new(),
+            checkers,
+            failures: BTreeMap::new(),
+        };
+        match stored {
+            Ok(targets) => state.targets = targets,
+            Err(error) => {
+                if error.kind() != io::ErrorKind::NotFound {
+                    eprintln!("cannot read {TARGETS_FILE}, so the agent's list is used: {error}");
+                }
+                state.targets =
+                    state.settings.serving.iter().map(|port| (*port, Admission::Admitted)).collect();
+                state.store_if_possible();
+            }
+        }
+        state
+    }
+
+    pub(super) fn admit(&mut self, port: u16) {
+        if self.targets.insert(port, Admission::Admitted) != Some(Admission::Admitted) {
+            self.checkers.restart(port);
+            self.failures.remove(&port);
+            self.store_if_possible();
+        }
+    }
+
+    /// The drain is stored first, or a restarted responder would admit a process that is about to stop.
+    pub(super) fn drain(&mut self, port: u16) -> Result<(), Failure> {
+        let mut targets = self.targets.clone();
+        // After a change of `port` or `instances`, this is the last chance to remove the old targets.
+        let leaving =
+            targets.iter_mut().filter(|(known, _)| **known == port || !self.settings.ports.contains(known));
+        leaving.for_each(|(_, admission)| *admission = Admission::Draining);
+        if targets != self.targets {
+            self.store(&targets).map_err(|error| Failure {
+                permanent: matches!(
+                    error.kind(),
+                    io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem
+                ),
+                text: format!("write {}: {error}", self.dir.join(TARGETS_FILE).display()),
+            })?;
+            self.targets = targets;
+        }
+        Ok(())
+    }
+
+    pub(super) fn forget(&mut self, port: u16) {
+        if self.targets.get(&port) == Some(&Admission::Draining) {
+            self.targets.remove(&port);
+            self.store_if_possible();
+        }
+    }
+
+    pub(super) fn probed(&mut self, port: u16, failure: Option<String>) {
+        match failure {
+            Some(failure) => self.failures.insert(port, (failure, now())),
+            None => self.failures.remove(&port),
+        };
+    }
+
+    /// The admitted ports that a check is about: the named one, or all.
+    pub(super) fn admitted(&self, named: Option<u16>) -> Vec<u16> {
+        let admitted = self.targets.iter().filter(|(_, admission)| **admission == Admission::Admitted);
+        admitted.map(|(port, _)| *port).filter(|port| named.is_none_or(|named| named == *port)).collect()
+    }
+
+    /// Decides a check and counts it. `probed` holds the responder's own probes; admissions may have changed while they ran.
+    pub(super) fn answer(
+        &mut self,
+        checker: (Origin, Option<bool>),
+        probed: &BTreeMap<u16, Result<(), String>>,
+    ) -> bool {
+        let (now, ports) = (now(), self.admitted(checker.0.port));
+        let lifetime =
+            self.settings.probe.as_ref().map_or(Duration::ZERO, ProbeSpec::timeout) + FAILURE_GRACE;
+        let of_agent = |port| self.failures.get(port).filter(|(_, at)| now.saturating_sub(*at) < lifetime);
+        let failure_of = |port| match probed.get(port) {
+            Some(Ok(())) => of_agent(port).map(|(failure, _)| failure.clone()),
+            Some(Err(failure)) => Some(failure.clone()),
+            None => Some("it has not been probed yet".to_owned()),
+        };
+        let failure = if ports.is_empty() {
+            Some("it is not admitted".to_owned())
+        } else {
+            ports.iter().find_map(failure_of)
+        };
+        let passes = failure.is_none();
+        self.checkers.record(&self.settings, checker, failure, now);
+        passes
+    }
+
+    pub(super) fn report(&self) -> Report {
+        let (settings, now) = (&self.settings, now());
+        let progress = |(port, admission): (&u16, &Admission)| {
+            (*port, self.checkers.progress(settings, *port, *admission == Admission::Admitted, now))
+        };
+        let warm_up = settings.interval * (settings.rise + settings.silent_intervals());
+        Report {
+            pid: std::process::id(),
+            listen: self.listen,
+            is_new: now.saturating_sub(self.started) < warm_up,
+            targets: self.targets.iter().map(progress).collect(),
+            coverage: self.checkers.coverage(settings, now),
+        }
+    }
+
+    /// A full disk must not keep a healthy service out of the balancer.
+    fn store_if_possible(&self) {
+        if let Err(error) = self.store(&self.targets) {
+            eprintln!("cannot write {TARGETS_FILE}: {error}");
+        }
+    }
+
+    fn store(&self, targets: &Targets) -> io::Result<()> {
+        durable::replace(&self.dir.join(TARGETS_FILE), &serde_json::to_vec(targets)?, 0o600)
+    }
+}
