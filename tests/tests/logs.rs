@@ -302,15 +302,17 @@ async fn a_reader_that_does_not_read_costs_neither_memory_nor_others_their_lines
     assert!(grown < 8 << 20, "{grown} bytes more, while three hosts wrote 12 MiB each");
 
     // It reads on, and is told what it has missed.
+    // On a busy machine, smaller gaps may come before the one that its pause caused.
     let told = timeout(PATIENCE, async {
         while let Some(answer) = slow.message().await? {
-            if let Some(v1::logs_response::Item::Gap(gap)) = answer.item {
-                return anyhow::Ok(gap.lost_bytes);
+            if let Some(v1::logs_response::Item::Gap(gap)) = answer.item
+                && gap.lost_bytes.is_some_and(|lost| 1 << 20 < lost)
+            {
+                return Ok(());
             }
         }
         bail!("the stream ended")
     });
-    let lost = told.await.context("waited until the slow reader was told of a gap")??;
-    assert!(lost.is_some_and(|lost| 1 << 20 < lost), "{lost:?}");
+    told.await.context("waited until the slow reader was told of a gap of over 1 MiB")??;
     Ok(())
 }

@@ -231,7 +231,7 @@ fn values_are_checked_by_themselves() {
         20.toml: cluster.name: must not be empty
         20.toml: cluster.bootstrap_expect: must be 1 to 10000
         20.toml: transport.insecure: must be true or false, not a string
-        20.toml: inventory.kind: must be "static" or "ec2"
+        20.toml: inventory.kind: must be "static" or "ec2" or "program"
         20.toml: inventory.hosts: must be a list of tables, such as [{ host = "h1", … }]
         20.toml: store.kind: must be "directory" or "nix"
         20.toml: store.keep_releases: must be 2 to 1000

@@ -181,7 +181,7 @@ fn so_does_each_port_of_an_instance() {
         "#,
     );
     check(
-        "service.job.port = 7399\nservice.job.instances = 2\nservice.last.port = 8079\nservice.last.instances = 2",
+        "service.job.port = 7399\nservice.job.instances = 2\nservice.last.port = 8079\nservice.last.instances = 2\nservice.web.balancer.port = 9",
         "20.toml: service.job.instances: instance 1 would listen on port 7400, which is already used by agent.listen
          10.toml: service.web.port: 8080 is already used by service.last.port",
     );
