@@ -231,7 +231,10 @@ impl InstanceAdapters {
         Self {
             balancers: balancer.map(|balancer| Balancers::new(balancer, count.clone())),
             target: Target { host: host.clone(), address: configured.address },
-            probers: Probers::new(|instance| prober(configured, instance, environment, programs), count.clone()),
+            probers: Probers::new(
+                |instance| prober(configured, instance, environment, programs),
+                count.clone(),
+            ),
             probe: configured.probe.clone(),
         }
     }
@@ -256,7 +259,11 @@ impl InstanceAdapters {
     }
 }
 
-fn secrets_of(host_context: &HostContext, service: &ServiceName, configured: &config::Service) -> Option<Arc<Secrets>> {
+fn secrets_of(
+    host_context: &HostContext,
+    service: &ServiceName,
+    configured: &config::Service,
+) -> Option<Arc<Secrets>> {
     (!configured.secrets.is_empty()).then(|| {
         let source = host_context.secrets.clone().expect("a service has secrets");
         Arc::new(Secrets::new(

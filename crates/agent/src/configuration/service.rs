@@ -34,7 +34,11 @@ impl Scope {
             _ if ledger.is_idle() => Some(Self::Placement),
             None => Some(Self::Launch),
             Some(change) if !starts => change.is_stuck().then_some(Self::Checks),
-            Some(change) if change.order.replaces() && change.batches.is_none() && ledger.other().is_none() => Some(Self::Placement),
+            Some(change)
+                if change.order.replaces() && change.batches.is_none() && ledger.other().is_none() =>
+            {
+                Some(Self::Placement)
+            }
             Some(_) => Some(Self::Checks),
         }
     }

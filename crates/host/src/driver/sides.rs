@@ -40,7 +40,13 @@ pub struct Worlds {
 
 impl Worlds {
     /// Combines the sides of a service. `second` is `None` if it has only one.
-    pub fn new(first: Arc<World>, second: Option<Arc<World>>, select: Select, returns_to_a: bool, collides: bool) -> Self {
+    pub fn new(
+        first: Arc<World>,
+        second: Option<Arc<World>>,
+        select: Select,
+        returns_to_a: bool,
+        collides: bool,
+    ) -> Self {
         Self { first, second, select, returns_to_a, collides, balancer_obstacle: Mutex::default() }
     }
 
@@ -53,7 +59,9 @@ impl Worlds {
 
     pub(super) async fn perform(&self, effect: Effect) -> Option<Event> {
         let (side, effect) = match effect.by_instances() {
-            (Some(instances), effect) => return (self.select)(Selection::only(instances)).perform(effect).await,
+            (Some(instances), effect) => {
+                return (self.select)(Selection::only(instances)).perform(effect).await;
+            }
             (None, effect) => effect.by_side(),
         };
         let beside = if let Effect::LookAhead { beside, .. } = &effect { *beside } else { None };

@@ -90,7 +90,10 @@ impl Balancer for Balancers {
         let oldest = read.iter().map(|(_, age)| *age).max().unwrap_or_default();
         let named =
             |(number, (health, _)): (usize, (TargetHealth, Duration))| (format!("instance {number}"), health);
-        Ok((combine_health(&self.numbers(self.count.present()).zip(read).map(named).collect::<Vec<_>>()), oldest))
+        Ok((
+            combine_health(&self.numbers(self.count.present()).zip(read).map(named).collect::<Vec<_>>()),
+            oldest,
+        ))
     }
 
     async fn two_targets_obstacle(&self) -> Result<Option<String>, Fault> {

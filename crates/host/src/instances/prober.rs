@@ -34,7 +34,9 @@ impl<P: Prober> Prober for Probers<P> {
     async fn probe(&self, spec: &ProbeSpec, address: SocketAddr) -> Result<(), ProbeFailure> {
         let present = self.count.present();
         let probes = self.selected.of(self.probers.iter().take(present));
-        let probes = probes.map(|(number, prober)| async move { (number, prober.probe(spec, address_of(address, number)).await) });
+        let probes = probes.map(|(number, prober)| async move {
+            (number, prober.probe(spec, address_of(address, number)).await)
+        });
         let probes: Vec<_> = probes.collect();
         let named = |number: usize, message: String| match present {
             1 => message,

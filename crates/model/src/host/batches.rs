@@ -150,7 +150,8 @@ impl Host {
         };
         let was_stopped = before == Some(Step::Stopping) && step.is_none_or(|step| Step::Stopping < step);
         // A start needs the whole batch stopped.
-        let is_occupied = step == Some(Step::Starting) && !was_stopped && !batches.current.is_subset(&self.down());
+        let is_occupied =
+            step == Some(Step::Starting) && !was_stopped && !batches.current.is_subset(&self.down());
         if next.is_going() && step == Some(Step::Stopping) {
             batches.touched.extend(&batches.current);
         }
@@ -169,7 +170,8 @@ impl Host {
         }
         let (unhealthy, down) = (self.unhealthy(), self.down());
         // Without a release to go back to, only the instances that failed are stopped.
-        batches.pending = if change.fallback { &batches.touched | &down } else { &batches.touched & &unhealthy };
+        batches.pending =
+            if change.fallback { &batches.touched | &down } else { &batches.touched & &unhealthy };
         if change.phase.step() == Some(Step::Soaking) {
             batches.advance(&unhealthy);
             return if batches.current.is_empty() { Some(Step::Idle) } else { step };
@@ -192,9 +194,8 @@ impl Host {
 
     /// Maintenance that is requested in the middle of a change stops all instances together.
     pub(super) fn merge_for_maintenance(&mut self, now: Timestamp) {
-        let stops_all = |change: &Change| {
-            change.phase.has_started_nothing() && (change.park || change.goal.is_none())
-        };
+        let stops_all =
+            |change: &Change| change.phase.has_started_nothing() && (change.park || change.goal.is_none());
         if self.batch().is_some() && self.ledger.change.as_ref().is_some_and(stops_all) {
             self.merge_batches();
             self.enter_step(now);

@@ -14,10 +14,7 @@ use super::{
 };
 use crate::{
     Fence, ReleaseId, Timestamp,
-    fleet::{
-        assignment::ChangeGrant,
-        command::Cause,
-    },
+    fleet::{assignment::ChangeGrant, command::Cause},
 };
 
 /// Probes that fail in a row before a host that soaks has failed.

@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 use super::{batches::Batches, event::ReportId, phase::Phase, sides::Sides};
 use crate::{
     Fence, Incarnation, Policy, Release, ReleaseId, Revision,
-    fleet::{Order, assignment::ServiceAssignment, command::Report, host::PhaseKind, service::COMPLETED_KEPT},
+    fleet::{
+        Order, assignment::ServiceAssignment, command::Report, host::PhaseKind, service::COMPLETED_KEPT,
+    },
 };
 
 /// Releases whose migration is remembered, for the case that the cluster forgets it in a recovery.

@@ -60,7 +60,12 @@ impl Host {
     }
 
     /// The same on these instances, or on all. It runs if it runs on each, and has ended if it has on one.
-    pub(super) fn life_of(&self, instances: Option<&Instances>, release: &ReleaseId, fence: Option<Fence>) -> Life {
+    pub(super) fn life_of(
+        &self,
+        instances: Option<&Instances>,
+        release: &ReleaseId,
+        fence: Option<Fence>,
+    ) -> Life {
         if self.front().is_none() {
             return Life::Unsure;
         }

@@ -96,7 +96,9 @@ impl Host {
             Event::Probed { ticket, result } if monitor.probe.answered(*ticket) => {
                 match result {
                     Ok(()) => monitor.misses = None,
-                    Err(Miss::Service(why)) => monitor.misses = Some(one_more(monitor.misses.take(), why.clone())),
+                    Err(Miss::Service(why)) => {
+                        monitor.misses = Some(one_more(monitor.misses.take(), why.clone()));
+                    }
                     Err(Miss::Unasked(why)) => monitor.probe.failed(why.clone(), now, KEEPER_BACKOFF, seed),
                 }
                 monitor.probe.plan(now + PROBE_INTERVAL);
@@ -106,7 +108,9 @@ impl Host {
                 match result {
                     // An unused target says nothing about its process.
                     Ok(TargetHealth::InService | TargetHealth::Unused { .. }) => monitor.bad_readings = None,
-                    Ok(bad) => monitor.bad_readings = Some(one_more(monitor.bad_readings.take(), bad.clone())),
+                    Ok(bad) => {
+                        monitor.bad_readings = Some(one_more(monitor.bad_readings.take(), bad.clone()));
+                    }
                     Err(fault) => monitor.health.failed(fault.text.clone(), now, BALANCER_BACKOFF, seed),
                 }
                 monitor.health.plan(now + HEALTH_INTERVAL);
@@ -155,7 +159,11 @@ impl Host {
                 Some((Cause::Release, deadlines.healthy, format!("the probe failed: {why}")))
             }
             (_, Some((count, health))) if BAD_READINGS <= *count && !frozen.excuses(deadlines.join, now) => {
-                Some((health.blames(), deadlines.join, format!("the balancer says {}", standing_words(health))))
+                Some((
+                    health.blames(),
+                    deadlines.join,
+                    format!("the balancer says {}", standing_words(health)),
+                ))
             }
             _ => None,
         }

@@ -174,7 +174,8 @@ impl Host {
     fn go_on_returning(&mut self, now: Timestamp) {
         let Some(serving) = &self.ledger.serving else { return };
         let life = self.life(&serving.id, None);
-        let stopped = self.seen.asked && (self.process() == Some(&Process::Stopped) || !self.lost_instances().is_empty());
+        let stopped = self.seen.asked
+            && (self.process() == Some(&Process::Stopped) || !self.lost_instances().is_empty());
         if !self.ledger.returning {
             if stopped {
                 self.begin_return(now);

@@ -30,7 +30,8 @@ impl Batches {
         let stops_all = change.is_some_and(|it| it.park || it.goal.is_none() || it.from.is_none());
         let all_down = world.instances(spot).all(|one| world.keeper(one).process().is_none());
         // A stale answer can show an instance in service that has only just left.
-        let is_misled = 0 < world.balancers[spot.service].stale && change.is_some_and(|it| !it.phase.is_going());
+        let is_misled =
+            0 < world.balancers[spot.service].stale && change.is_some_and(|it| !it.phase.is_going());
         if stops_all || all_down || is_misled {
             self.exempt.insert((spot.host, spot.service));
         }
@@ -47,7 +48,10 @@ impl Batches {
         self.out.insert(spot, change.fence);
         let out = world.instances(spot).filter(|one| self.out.get(one) == Some(&change.fence)).count();
         if (limit as usize) < out {
-            return Err(("batches", format!("{spot} is taken out, and {out} instances are out then, of {limit}")));
+            return Err((
+                "batches",
+                format!("{spot} is taken out, and {out} instances are out then, of {limit}"),
+            ));
         }
         Ok(())
     }
@@ -59,7 +63,10 @@ impl Batches {
         let releases: BTreeSet<_> =
             world.instances(front).filter_map(|one| Some(&world.keeper(one).process()?.release)).collect();
         if 1 < releases.len() {
-            return Err(("batches", format!("a change has ended on {front}, and its instances run {releases:?}")));
+            return Err((
+                "batches",
+                format!("a change has ended on {front}, and its instances run {releases:?}"),
+            ));
         }
         Ok(())
     }

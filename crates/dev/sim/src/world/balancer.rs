@@ -182,9 +182,10 @@ impl World {
     }
 
     pub(super) fn check(&mut self, spot: Spot) {
-        let sick = self.keeper(spot).process().is_some_and(|process| {
-            self.ill(spot, &process.release) == Some(Ill::Sick)
-        });
+        let sick = self
+            .keeper(spot)
+            .process()
+            .is_some_and(|process| self.ill(spot, &process.release) == Some(Ill::Sick));
         let healthy = self.serves(spot) && !sick;
         let target = self.target_mut(spot);
         target.looks = false;

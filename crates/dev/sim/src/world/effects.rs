@@ -69,8 +69,12 @@ impl World {
                 self.answer(from, 1, Event::LookedAhead { ticket, outlook });
             }
             Effect::Stop { ticket, fence, grace, .. } => self.stop(from, spots, ticket, fence, ms(grace)),
-            Effect::VerifyAndStart { ticket, fence, release } => self.start(from, spots, ticket, fence, &release),
-            Effect::KeepRunning { ticket, fence, keep } => self.keep_running(from, spots, ticket, fence, keep),
+            Effect::VerifyAndStart { ticket, fence, release } => {
+                self.start(from, spots, ticket, fence, &release);
+            }
+            Effect::KeepRunning { ticket, fence, keep } => {
+                self.keep_running(from, spots, ticket, fence, keep);
+            }
             Effect::Probe { ticket } => {
                 let result = if 0 < self.hosts[host].unasked[service] {
                     Err(Miss::Unasked("ask the service: no such program".to_owned()))
@@ -89,7 +93,11 @@ impl World {
             Effect::ReadTail { ticket, .. } => {
                 self.answer(from, 1, Event::TailRead { ticket, result: Ok("the end".into()) });
             }
-            Effect::Persist(_) | Effect::Propose { .. } | Effect::Log(_) | Effect::Beside(_) | Effect::Only(..) => (),
+            Effect::Persist(_)
+            | Effect::Propose { .. }
+            | Effect::Log(_)
+            | Effect::Beside(_)
+            | Effect::Only(..) => (),
         }
     }
 
@@ -132,19 +140,19 @@ impl World {
             return self.answer(from, BALANCER_LIMIT, event(Err(fault(FaultKind::Transient, "no answer"))));
         }
         for &spot in spots {
-        self.watch(|invariants, world| invariants.balances(world, spot, join));
-        if join {
-            let late = self.balancers[spot.service].registers_late;
-            if late == 0 {
-                self.register(spot);
+            self.watch(|invariants, world| invariants.balances(world, spot, join));
+            if join {
+                let late = self.balancers[spot.service].registers_late;
+                if late == 0 {
+                    self.register(spot);
+                } else {
+                    let leaves = self.target(spot).leaves;
+                    self.later(late, Happening::Registers { spot, leaves });
+                }
             } else {
-                let leaves = self.target(spot).leaves;
-                self.later(late, Happening::Registers { spot, leaves });
+                self.deregister(spot);
             }
-        } else {
-            self.deregister(spot);
         }
-}
         if lost {
             let what = fault(FaultKind::Transient, "no answer within 10 s");
             return self.answer(from, BALANCER_LIMIT, event(Err(what)));
@@ -201,7 +209,13 @@ impl World {
         self.answer(from, after, Event::Started { ticket, result });
     }
 
-    fn starts(&mut self, from: Caller, spots: &[Spot], fence: Fence, release: &Release) -> Result<Observation, Denied> {
+    fn starts(
+        &mut self,
+        from: Caller,
+        spots: &[Spot],
+        fence: Fence,
+        release: &Release,
+    ) -> Result<Observation, Denied> {
         let newest = self.check_fence(spots, fence)?;
         let running: Vec<_> = spots.iter().filter_map(|spot| self.keeper(*spot).process()).collect();
         // An incomplete start is completed under its own fence.
@@ -239,16 +253,16 @@ impl World {
         }
         for &spot in spots {
             let keeper = self.keeper_mut(spot);
-        keeper.newest = Some(fence);
-        if keeper.runs != Runs::Nothing {
-            let before = std::mem::replace(&mut keeper.keep, keep);
-            let ended = matches!(keeper.runs, Runs::Exited { .. });
-            if keep && ended && !before {
-                let pid = keeper.pid();
-                self.later(1000, Happening::Restart { spot, pid });
+            keeper.newest = Some(fence);
+            if keeper.runs != Runs::Nothing {
+                let before = std::mem::replace(&mut keeper.keep, keep);
+                let ended = matches!(keeper.runs, Runs::Exited { .. });
+                if keep && ended && !before {
+                    let pid = keeper.pid();
+                    self.later(1000, Happening::Restart { spot, pid });
+                }
             }
         }
-}
         self.answer(from, 1, Event::Kept { ticket, result: Ok(()) });
     }
 

@@ -168,9 +168,9 @@ impl World {
     /// Users send requests, whatever has changed.
     pub(super) fn users_see(&mut self, spot: Spot) {
         self.watch(|invariants, world| {
-invariants.batches.look(world, spot);
-invariants.users.look(world, spot)
-});
+            invariants.batches.look(world, spot);
+            invariants.users.look(world, spot)
+        });
     }
 
     /// Not by our doing a host no longer answers, if it did.

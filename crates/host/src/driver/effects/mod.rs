@@ -28,7 +28,11 @@ impl World {
     /// Performs an effect that has a ticket. The driver handles the others itself.
     pub(super) async fn perform(&self, effect: Effect) -> Option<Event> {
         Some(match effect {
-            Effect::Persist(_) | Effect::Propose { .. } | Effect::Log(_) | Effect::Beside(_) | Effect::Only(..) => return None,
+            Effect::Persist(_)
+            | Effect::Propose { .. }
+            | Effect::Log(_)
+            | Effect::Beside(_)
+            | Effect::Only(..) => return None,
             Effect::Observe { ticket } => {
                 let result = self.keeper(Duration::ZERO, self.supervisor.observe()).await;
                 let result = result.map_err(|error| convert::supervisor_fault(&error));
@@ -153,7 +157,9 @@ impl World {
             if self.selected.is_all() {
                 convert::readiness(&seen.process, masked)?;
             } else {
-                self.selected.of(seen.processes()).try_for_each(|(_, one)| convert::readiness(one, masked))?;
+                self.selected
+                    .of(seen.processes())
+                    .try_for_each(|(_, one)| convert::readiness(one, masked))?;
             }
         }
         let Some((prober, spec)) = &self.prober else { return Ok(()) };

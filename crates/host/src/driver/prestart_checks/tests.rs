@@ -15,7 +15,7 @@ use supervisor::cgroup::NoCgroups;
 
 use super::*;
 use crate::driver::Site;
-use crate::driver::{StagingProgress};
+use crate::driver::StagingProgress;
 
 fn release() -> Release {
     Release { id: "a".parse().unwrap(), source: "a".into(), migrates: false }

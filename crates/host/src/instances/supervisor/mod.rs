@@ -31,7 +31,13 @@ impl<S: Supervisor> Supervisors<S> {
     /// Creates a supervisor for each possible instance. The first listens on `port`.
     pub fn new(make: impl FnMut(usize) -> S, count: Arc<Count>, port: u16) -> Self {
         let newest = Arc::new(LatestObservations::new(count.reach()));
-        Self { keepers: (0..count.reach()).map(make).collect(), count, newest, selected: Selection::default(), port }
+        Self {
+            keepers: (0..count.reach()).map(make).collect(),
+            count,
+            newest,
+            selected: Selection::default(),
+            port,
+        }
     }
 
     /// The same keepers, limited to `selected`.
@@ -191,7 +197,8 @@ impl<S: Supervisor> Supervisor for Supervisors<S> {
     }
 
     async fn close_socket(&self) {
-        let closed: Vec<_> = self.selected.of(self.keepers.iter()).map(|(_, keeper)| keeper.close_socket()).collect();
+        let closed: Vec<_> =
+            self.selected.of(self.keepers.iter()).map(|(_, keeper)| keeper.close_socket()).collect();
         join_all(closed).await;
     }
 

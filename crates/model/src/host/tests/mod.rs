@@ -42,8 +42,15 @@ use crate::{
     },
 };
 
-const SETUP: Setup =
-    Setup { headful: false, probe: false, asks_ready: false, instances: 1, instances_at_once: None, beside: None, seed: 7 };
+const SETUP: Setup = Setup {
+    headful: false,
+    probe: false,
+    asks_ready: false,
+    instances: 1,
+    instances_at_once: None,
+    beside: None,
+    seed: 7,
+};
 const HEADFUL: Setup = Setup { headful: true, probe: true, ..SETUP };
 const HEADLESS: Setup = Setup { headful: false, probe: true, ..SETUP };
 const BARE: Setup = Setup { headful: false, probe: false, ..SETUP };
