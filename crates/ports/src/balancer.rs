@@ -35,6 +35,7 @@ pub trait Balancer: Send + Sync + 'static {
     /// Queries the target's current health.
     async fn health(&self, target: &Target) -> Result<TargetHealth, Fault>;
     /// Like [`Self::health`], but may reuse another caller's response if it is at most `age` old. Also returns the response's age.
+    /// `age` is above zero only on an idle host, where a balancer with costly queries may also repeat its own last good response.
     async fn health_within(&self, target: &Target, age: Duration) -> Result<(TargetHealth, Duration), Fault> {
         let _ = age;
         Ok((self.health(target).await?, Duration::ZERO))
@@ -45,6 +46,10 @@ pub trait Balancer: Send + Sync + 'static {
     /// Why the balancer cannot tell the health of two targets on one host apart, with the fix. `None` if it can.
     async fn two_targets_obstacle(&self) -> Result<Option<String>, Fault> {
         Ok(None)
+    }
+    /// Whether every call ends within a time limit that the user has set. The caller must then not impose its own.
+    fn has_own_timeout(&self) -> bool {
+        false
     }
 }
 

@@ -64,4 +64,20 @@ pub trait Inventory: Send + Sync + 'static {
         let _ = hosts;
         Ok(BTreeSet::new())
     }
+
+    /// Returns those of `hosts`, which were reported as terminated, that still are. An inventory whose names can be
+    /// reused must ask its source again: a cached answer may be about a host's predecessor.
+    async fn confirm_terminated(&self, hosts: BTreeSet<HostId>) -> Result<BTreeSet<HostId>, Fault> {
+        Ok(hosts)
+    }
+
+    /// This host's zone, if the settings could not know it. May wait for the first list.
+    async fn own_zone(&self) -> Option<String> {
+        None
+    }
+
+    /// A problem that needs an operator, with the fix. `status` prints it after this host's name.
+    fn notice(&self) -> Option<String> {
+        None
+    }
 }

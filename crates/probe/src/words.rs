@@ -1,15 +1,8 @@
 //! Words that all kinds of probe share.
 
-use std::{io, time::Duration};
+use std::io;
 
-/// Whole seconds where they are, milliseconds otherwise.
-pub(crate) fn shown(duration: Duration) -> String {
-    if duration.subsec_nanos() == 0 {
-        format!("{} s", duration.as_secs())
-    } else {
-        format!("{} ms", duration.as_millis())
-    }
-}
+pub(crate) use program::process::shown;
 
 /// The kind of error where there is a word for it: the system's own words add only a number.
 pub(crate) fn reason(error: &io::Error) -> String {
@@ -32,12 +25,6 @@ pub(crate) fn lacks_means(error: &io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn times_are_shown_as_people_write_them() {
-        assert_eq!(shown(Duration::from_secs(2)), "2 s");
-        assert_eq!(shown(Duration::from_millis(1500)), "1500 ms");
-    }
 
     #[test]
     fn what_the_host_lacks_is_no_word_on_the_service() {

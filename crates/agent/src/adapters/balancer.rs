@@ -3,6 +3,7 @@
 use std::{path::Path, sync::Arc};
 
 use config::Balancer as BalancerSettings;
+use model::ServiceName;
 use ports::Balancer;
 
 use super::Adapters;
@@ -12,6 +13,7 @@ impl Adapters {
     /// The balancer of a service whose first instance listens on `port`. The adapter may keep files in `dir`.
     pub(crate) fn balancer(
         &self,
+        service: &ServiceName,
         settings: &BalancerSettings,
         port: u16,
         dir: &Path,
@@ -23,8 +25,7 @@ impl Adapters {
             }
             BalancerSettings::Aws { groups } => self.aws().balancer(groups, port, dir, link),
             BalancerSettings::Check(_) => unimplemented!("the check responder"),
-
-            BalancerSettings::Program(_) => unimplemented!("the balancer program"),
+            BalancerSettings::Program(program) => Arc::new(self.program_balancer(service, program)),
         }
     }
 }
@@ -41,9 +42,8 @@ pub(crate) fn target_groups_in(declaration: &str) -> Vec<(String, u16)> {
 /// The balancer as it is declared to the fleet: the same text on all hosts behind it. The text is replicated, so it must not change.
 pub(crate) fn declared(balancer: &BalancerSettings) -> String {
     match balancer {
-        // Addresses, timing and commands may differ between hosts.
-        BalancerSettings::Check(_) => "health checks".to_owned(),
-        BalancerSettings::Program(_) => "a program".to_owned(),
+        // Each host may have its own proxy, so addresses, timing, commands and even these two kinds may differ.
+        BalancerSettings::Check(_) | BalancerSettings::Program(_) => "health checks or a program".to_owned(),
         BalancerSettings::Local { url, group } => format!("{group} at {url}"),
         BalancerSettings::Aws { groups } => {
             let named: Vec<String> =

@@ -12,6 +12,7 @@ mod instance;
 #[cfg(not(feature = "aws"))]
 mod no_aws;
 mod origin;
+mod programs;
 // Outside `aws`, so that its tests run without the SDK.
 pub(crate) mod static_inventory;
 #[cfg(any(test, feature = "aws"))]
@@ -31,6 +32,7 @@ pub(crate) use self::{
     balancer::{declared, target_groups_in},
     headers::headers_for,
     instance::{CHECK_TIMEOUT, STARTUP_TIMEOUT, SettingsError, resolve_settings},
+    programs::{balancer_program_warnings, program_inventory},
 };
 use crate::{
     adapters::static_inventory::StaticInventory, configuration::Configuration, trust::keys::CloudIdentity,
@@ -61,20 +63,24 @@ pub(crate) enum AdapterError {
 pub(crate) struct Adapters {
     /// Present if the configuration needs AWS.
     aws: Option<Aws>,
+    call_queues: programs::CallQueues,
 }
 
 impl Adapters {
     /// Connects to what the configuration needs.
     pub(crate) async fn open(settings: &Settings) -> Result<Self, AdapterError> {
         let Some(key) = key_needing_aws(settings) else { return Ok(Self::default()) };
-        Ok(Self { aws: Some(Aws::open(settings, key).await?) })
+        Ok(Self { aws: Some(Aws::open(settings, key).await?), ..Self::default() })
     }
 
     pub(crate) fn inventory(&self, configuration: &Configuration) -> Arc<dyn Inventory> {
-        match &configuration.settings().inventory {
+        let settings = configuration.settings();
+        match &settings.inventory {
             InventorySettings::Static { .. } => Arc::new(StaticInventory(configuration.clone())),
             InventorySettings::Ec2(ec2) => self.aws().inventory(ec2),
-            InventorySettings::Program { .. } => unimplemented!("the inventory program"),
+            InventorySettings::Program { program, poll, port } => {
+                Arc::new(program_inventory(&settings, program, *poll, *port))
+            }
         }
     }
 

@@ -8,7 +8,7 @@ use model::{
     host::Ledger,
 };
 use ports::fault::Chain;
-use tokio::sync::watch;
+use tokio::{sync::watch, time::timeout};
 use tracing::error;
 
 use crate::{
@@ -21,10 +21,29 @@ use host::{ledger, state_file::FileError};
 
 /// Pause between enrolment attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// How long an enrolment waits for this host's zone. A later answer causes another enrolment.
+const ZONE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time between two comparisons of the enrolled zone with the inventory's.
+const ZONE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// This host's zone. `agent.zone` takes precedence over the inventory.
+async fn own_zone(context: &Context) -> Option<String> {
+    match &context.settings.agent.zone {
+        Some(zone) => Some(zone.clone()),
+        None => timeout(ZONE_TIMEOUT, context.inventory.own_zone()).await.ok().flatten(),
+    }
+}
+
+async fn zone_changes(context: &Context, enrolled: Option<String>) {
+    while own_zone(context).await == enrolled {
+        tokio::time::sleep(ZONE_INTERVAL).await;
+    }
+}
 
 fn enrolment(
     context: &Context,
     declares: BTreeMap<ServiceName, Declaration>,
+    zone: Option<String>,
 ) -> Result<Enrolment, FileError> {
     let Context { settings, state, .. } = context;
     let read = |name: &ServiceName| Ok((name.clone(), ledger::load(&state.service_path(name))?));
@@ -38,7 +57,7 @@ fn enrolment(
         host: settings.agent.host.clone(),
         state: state.state().simple().to_string(),
         address: settings.agent.advertise,
-        zone: settings.agent.zone.clone(),
+        zone,
         declares,
         level: supported_level(),
         obeyed: ledgers.values().filter_map(Ledger::obeyed).max(),
@@ -47,7 +66,7 @@ fn enrolment(
     })
 }
 
-/// Enrols this host at startup and whenever its services change. Enrols again if the fleet does not know the host, or
+/// Enrols this host at startup and whenever its services or its zone change. Enrols again if the fleet does not know the host, or
 /// if a delayed enrolment from an earlier run of the agent has replaced this one.
 pub(crate) async fn enrol(
     task: Task,
@@ -59,8 +78,9 @@ pub(crate) async fn enrol(
 ) {
     let failed = &context.failed;
     loop {
+        let zone = own_zone(&context).await;
         let declares = services::declarations(&running.borrow_and_update());
-        let enrolment = match enrolment(&context, declares.clone()) {
+        let enrolment = match enrolment(&context, declares.clone(), zone.clone()) {
             Ok(enrolment) => enrolment,
             Err(error) => return drop(failed.send_replace(Some(Chain(&error).to_string()))),
         };
@@ -83,6 +103,7 @@ pub(crate) async fn enrol(
                 let is_running = tokio::select! {
                     asked = async { assigned.wait_for(must_enrol_again).await.is_ok() } => asked,
                     changed = async { running.wait_for(|now| services::declarations(now) != declares).await.is_ok() } => changed,
+                    () = zone_changes(&context, zone) => true,
                 };
                 if !is_running {
                     return;

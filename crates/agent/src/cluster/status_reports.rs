@@ -39,9 +39,10 @@ fn own_profile(context: &Context, roster: &RunningServices) -> HostProfile {
     let (settings, credentials) =
         (context.configuration.settings(), context.trust.as_ref().map(|trust| &trust.credentials));
     let signed = settings.services.iter().filter(|(_, service)| service.signatures.is_some());
+    let notices = services::notices(context, roster).into_iter().chain(context.inventory.notice());
     HostProfile {
         roles: credentials.map(|_| roles::digest(&settings)).unwrap_or_default(),
-        notices: services::notices(context, roster).into_iter().chain(task_notices(&context.tasks)).collect(),
+        notices: notices.chain(task_notices(&context.tasks)).collect(),
         ahead_ms: Some(0),
         keys: credentials.map(tls::Credentials::keys).unwrap_or_default(),
         expiries: credentials.map(tls::Credentials::expiries).unwrap_or_default(),

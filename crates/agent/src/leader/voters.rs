@@ -84,12 +84,19 @@ async fn record_terminated_hosts(link: &Link, inventory: &dyn Inventory) {
         BTreeSet::new()
     });
     let gone = listed.into_iter().filter(|listed| listed.state == ListedState::Terminated);
-    for host in gone.map(|listed| listed.host).chain(unlisted) {
-        if ours.contains(&host) {
-            let command = link.command(Act::Depart { host, evidence: Evidence::Terminated });
-            if let Err(redirect) = link.propose_locally(&command, CHANGE_TIMEOUT).await {
-                tracing::debug!(why = redirect.why, "cannot record the departure of a host");
-            }
+    let gone: BTreeSet<HostId> =
+        gone.map(|listed| listed.host).chain(unlisted).filter(|host| ours.contains(host)).collect();
+    if gone.is_empty() {
+        return;
+    }
+    let gone = inventory.confirm_terminated(gone).await.unwrap_or_else(|error| {
+        tracing::debug!(error = %Chain(&error), "cannot confirm that hosts are terminated");
+        BTreeSet::new()
+    });
+    for host in gone {
+        let command = link.command(Act::Depart { host, evidence: Evidence::Terminated });
+        if let Err(redirect) = link.propose_locally(&command, CHANGE_TIMEOUT).await {
+            tracing::debug!(why = redirect.why, "cannot record the departure of a host");
         }
     }
 }

@@ -141,7 +141,7 @@ impl ServiceSettings {
             masks: &context.masks,
         };
         let balancer = |settings: &config::Balancer, port, dir: &Path| {
-            context.adapters.balancer(settings, port, dir, link)
+            context.adapters.balancer(&self.name, settings, port, dir, link)
         };
         let wiring = Wiring { balancer: Some(&balancer), assignments: assignments.clone() };
         let (worlds, setup) = wiring::build(

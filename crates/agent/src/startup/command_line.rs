@@ -133,7 +133,10 @@ fn check(settings: &Settings, metadata_runtime: Option<Runtime>) -> ExitCode {
     let metadata_runtime = metadata_runtime.or_else(|| has_secrets.then(single_threaded_runtime)?.ok());
     let cloud =
         metadata_runtime.map(|runtime| runtime.block_on(cloud_warnings(settings))).unwrap_or_default();
-    for warning in preflight::warnings(settings, &Delegation::find_for_agent()).into_iter().chain(cloud) {
+    let listed =
+        single_threaded_runtime().map(|it| it.block_on(preflight::inventory::program_warnings(settings)));
+    let local = preflight::warnings(settings, &Delegation::find_for_agent());
+    for warning in local.into_iter().chain(listed.unwrap_or_default()).chain(cloud) {
         eprintln!("warning: {}", model::output::redact(&warning));
     }
     let agent = &settings.agent;

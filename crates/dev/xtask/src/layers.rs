@@ -30,7 +30,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("localbalancer", &["model", "ports", "web"]),
     ("nixstore", &["durable", "model", "ports"]),
     ("oidc", &["model", "ports", "web"]),
-    ("probe", &["model", "ports"]),
+    ("probe", &["model", "ports", "program"]),
+    ("program", &["model", "ports"]),
     ("supervisor", &["durable", "model", "ports"]),
     ("host", &["config", "directory", "durable", "model", "nixstore", "ports", "probe", "supervisor"]),
     (
@@ -49,6 +50,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "oidc",
             "ports",
             "probe",
+            "program",
             "raft",
             "supervisor",
             "tls",

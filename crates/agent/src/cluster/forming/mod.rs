@@ -91,6 +91,8 @@ pub(crate) struct Driver {
     last_question: Option<EncodedQuestion>,
     /// The inventory's last list.
     listed: Vec<Listed>,
+    /// The inventory's last logged error, until it lists again.
+    list_error: Option<String>,
     /// The last logged refusal of each host.
     refusals: Arc<Mutex<BTreeMap<HostId, String>>>,
     /// The last logged rival: a cluster recovered from the same predecessor as this host's own.
@@ -153,6 +155,7 @@ impl Driver {
                 in_flight,
                 last_question: None,
                 listed: Vec::new(),
+                list_error: None,
                 refusals,
                 rival: None,
             },
@@ -243,10 +246,14 @@ impl Driver {
         let listed = match context.inventory.list().await {
             Ok(listed) => listed,
             Err(error) => {
-                warn!(error = %Chain(&error), "cannot list the inventory");
+                let error = Chain(&error).to_string();
+                if self.list_error.replace(error.clone()).as_ref() != Some(&error) {
+                    warn!(%error, "cannot list the inventory");
+                }
                 return None;
             }
         };
+        self.list_error = None;
         if listed == self.listed {
             return None;
         }

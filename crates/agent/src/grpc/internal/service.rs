@@ -127,7 +127,7 @@ impl InternalService {
             return Ok(());
         }
         Err(Status::permission_denied(format!(
-            "this agent is configured for cluster {ours}, not {name}: list the hosts of only one cluster in inventory.tags or inventory.hosts"
+            "this agent is configured for cluster {ours}, not {name}: list the hosts of only one cluster in inventory.tags, inventory.hosts or inventory.command"
         )))
     }
 

@@ -2,12 +2,13 @@
 //!
 //! A refusal stops the agent. A warning does not: an unmet requirement prevents a service from starting, or the setting is skipped.
 
+pub(crate) mod inventory;
 mod likely_mistakes;
 mod unsafe_defaults;
 
 use std::path::Path;
 
-use config::{Inventory, Settings, Store};
+use config::{Settings, Store};
 use rustix::fs::Access;
 
 use host::checks::service;
@@ -37,27 +38,16 @@ pub(crate) fn warnings(settings: &Settings, cgroups: &Result<Delegation, NoCgrou
     let security = crate::trust::certificates::warnings(settings);
     security
         .into_iter()
-        .chain(bootstrap_expect_warning(settings))
+        .chain(inventory::static_warning(settings))
         .chain(nix)
         .chain(state_dir_warning(&settings.agent.state_dir))
         .chain(service::directory_warnings(settings))
         .chain(service::warnings(settings, cgroups.as_ref()))
+        .chain(adapters::balancer_program_warnings(settings))
         .chain(likely_mistakes::warnings(settings))
         .chain(unsafe_defaults::warnings(settings, rustix::process::geteuid().is_root()))
         .chain(host::orphans::notices(settings).into_iter().map(|notice| format!("this host {notice}")))
         .collect()
-}
-
-/// Checks `cluster.bootstrap_expect` against a static inventory. This is only a warning, because the fleet may have grown
-/// since the cluster formed.
-fn bootstrap_expect_warning(settings: &Settings) -> Option<String> {
-    let Inventory::Static { hosts } = &settings.inventory else { return None };
-    let (all, majority) = (hosts.len(), hosts.len() / 2 + 1);
-    (settings.cluster.bootstrap_expect < majority).then(|| {
-        format!(
-            "cluster.bootstrap_expect: two clusters can form from the {all} hosts in inventory.hosts; before the first one forms, set it to a majority ({majority} to {all})"
-        )
-    })
 }
 
 /// The agent creates its state directory, so the nearest directory that exists must be writable.

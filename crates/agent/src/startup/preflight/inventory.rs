@@ -1,0 +1,35 @@
+//! Warnings about the hosts that the inventory lists.
+
+use config::{Inventory, Settings};
+use ports::Inventory as _;
+
+use crate::adapters;
+
+/// Checks a static inventory.
+pub(super) fn static_warning(settings: &Settings) -> Option<String> {
+    let Inventory::Static { hosts } = &settings.inventory else { return None };
+    bootstrap_expect_warning(settings, hosts.len(), "in inventory.hosts")
+}
+
+/// Runs the inventory program once, if there is one, and checks its output.
+pub(crate) async fn program_warnings(settings: &Settings) -> Vec<String> {
+    let Inventory::Program { program, poll, port } = &settings.inventory else { return Vec::new() };
+    let inventory = adapters::program_inventory(settings, program, *poll, *port);
+    // The notice describes a failure.
+    let all = ports::inventory::present(&inventory.list().await.unwrap_or_default()).count();
+    let notice = inventory.notice().map(|notice| format!("this host {notice}"));
+    notice
+        .into_iter()
+        .chain(bootstrap_expect_warning(settings, all, "that inventory.command lists"))
+        .collect()
+}
+
+/// This is only a warning, because the fleet may have grown since the cluster formed.
+fn bootstrap_expect_warning(settings: &Settings, all: usize, source: &str) -> Option<String> {
+    let majority = all / 2 + 1;
+    (settings.cluster.bootstrap_expect < majority).then(|| {
+        format!(
+            "cluster.bootstrap_expect: two clusters can form from the {all} hosts {source}; before the first one forms, set it to a majority ({majority} to {all})"
+        )
+    })
+}

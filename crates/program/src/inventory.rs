@@ -1,0 +1,192 @@
+//! An inventory that a user's program prints.
+//!
+//! Promise: only a line with `"state": "terminated"`, in the valid output of a successful run, reports a host as terminated.
+//!
+//! The program runs on demand, once in each poll interval, and in the background: a slow one delays no frequent caller.
+
+mod lines;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    sync::Arc,
+    time::Duration,
+};
+
+use model::HostId;
+use ports::{Fault, Inventory, Listed, ListedState};
+use tokio::{sync::watch, time::Instant};
+use tracing::{info, warn};
+
+use crate::call::{Failure, Program};
+
+/// The most hosts that a notice names.
+const NAMED_LIMIT: usize = 10;
+
+/// The settings of a [`ProgramInventory`].
+#[derive(Debug, Clone)]
+pub struct InventoryOptions {
+    /// The program.
+    pub program: Program,
+    /// The time between two runs.
+    pub poll: Duration,
+    /// The port for addresses without one.
+    pub port: u16,
+    /// This host.
+    pub host: HostId,
+    /// The address at which this host must be listed.
+    pub advertise: SocketAddr,
+    /// Whether agents may talk only over loopback.
+    pub loopback_only: bool,
+}
+
+/// The inventory of `inventory.kind = "program"`.
+#[derive(Debug, Clone)]
+pub struct ProgramInventory {
+    options: Arc<InventoryOptions>,
+    state: watch::Sender<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    is_running: bool,
+    last: Option<Run>,
+    /// This host's zone, from the last run that listed it.
+    own_zone: Option<String>,
+    /// On the leader: the fleet's hosts that the list lacks, and since when.
+    unlisted: BTreeMap<HostId, Instant>,
+}
+
+#[derive(Debug)]
+struct Run {
+    started: Instant,
+    ended: Instant,
+    result: Result<Vec<Listed>, Failure>,
+    notice: Option<String>,
+}
+
+impl ProgramInventory {
+    /// Creates the inventory. The program first runs when the list is needed.
+    #[must_use]
+    pub fn new(options: InventoryOptions) -> Self {
+        Self { options: Arc::new(options), state: watch::Sender::default() }
+    }
+
+    /// Starts a run, unless one is under way.
+    fn start(&self) {
+        if self.state.send_if_modified(|state| !std::mem::replace(&mut state.is_running, true)) {
+            tokio::spawn(self.clone().run());
+        }
+    }
+
+    async fn run(self) {
+        let (options, started) = (&*self.options, Instant::now());
+        let result = options.program.call(|_| ()).await.and_then(|output| {
+            lines::parse(&output, options).map_err(|problem| options.program.invalid(&problem))
+        });
+        self.state.send_modify(|state| {
+            if let Some(own) = result.iter().flatten().find(|listed| listed.host == options.host) {
+                state.own_zone.clone_from(&own.zone);
+            }
+            // A host that joined during the run may be too new for it.
+            let unlisted = state.unlisted.iter().filter(|(_, since)| **since <= started);
+            let notice = notice(&result, unlisted.map(|(host, _)| host).chain([&options.host]).collect());
+            match (&notice, state.last.as_ref().and_then(|last| last.notice.as_ref())) {
+                (Some(new), old) if Some(new) != old => warn!("this host {new}"),
+                (None, Some(_)) => info!("the inventory is complete again"),
+                _ => (),
+            }
+            state.last = Some(Run { started, ended: Instant::now(), result, notice });
+            state.is_running = false;
+        });
+    }
+
+    /// The result of the last run if `is_recent` accepts it, otherwise of the next one that it accepts.
+    async fn list_if(&self, is_recent: impl Fn(&Run) -> bool) -> Result<Vec<Listed>, Fault> {
+        let mut changes = self.state.subscribe();
+        loop {
+            let recent =
+                |state: &State| Some(state.last.as_ref().filter(|run| is_recent(run))?.result.clone());
+            let result = recent(&changes.borrow_and_update());
+            if let Some(result) = result {
+                return result.map_err(|it| Fault::new(it.kind, "run the inventory program", it.text));
+            }
+            self.start();
+            changes.changed().await.expect("`self` holds the sender");
+        }
+    }
+}
+
+#[ports::async_trait]
+impl Inventory for ProgramInventory {
+    async fn list(&self) -> Result<Vec<Listed>, Fault> {
+        let InventoryOptions { poll, program, .. } = &*self.options;
+        let is_due = self.state.borrow().last.as_ref().is_some_and(|run| *poll <= run.ended.elapsed());
+        if is_due {
+            self.start();
+        }
+        // A result gets this old only if the caller is infrequent. That caller waits, rather than lag a whole period.
+        self.list_if(|run| run.ended.elapsed() < *poll * 2 + program.timeout).await
+    }
+
+    async fn own_zone(&self) -> Option<String> {
+        // After a failure, the last known zone still holds.
+        let _ = self.list_if(|_| true).await;
+        self.state.borrow().own_zone.clone()
+    }
+
+    fn set_leading(&self, all: bool) {
+        if !all {
+            self.state.send_modify(|state| state.unlisted.clear());
+        }
+    }
+
+    /// A missing line proves nothing, so the hosts are only noted for [`Self::notice`].
+    async fn terminated(&self, hosts: &BTreeSet<HostId>) -> Result<BTreeSet<HostId>, Fault> {
+        self.state.send_modify(|State { unlisted, .. }| {
+            let since = |host| unlisted.get(host).copied().unwrap_or_else(Instant::now);
+            *unlisted = hosts.iter().map(|host| (host.clone(), since(host))).collect();
+        });
+        Ok(BTreeSet::new())
+    }
+
+    async fn confirm_terminated(&self, hosts: BTreeSet<HostId>) -> Result<BTreeSet<HostId>, Fault> {
+        let asked = Instant::now();
+        let listed = self.list_if(|run| asked <= run.started).await?;
+        let terminated = listed.into_iter().filter(|listed| listed.state == ListedState::Terminated);
+        Ok(terminated.map(|listed| listed.host).filter(|host| hosts.contains(host)).collect())
+    }
+
+    fn notice(&self) -> Option<String> {
+        self.state.borrow().last.as_ref()?.notice.clone()
+    }
+}
+
+/// Describes a failed run, or the `expected` hosts that its list lacks.
+fn notice(result: &Result<Vec<Listed>, Failure>, mut expected: BTreeSet<&HostId>) -> Option<String> {
+    let listed = match result {
+        Ok(listed) => listed,
+        Err(failure) => {
+            return Some(format!("cannot list the inventory, and keeps all hosts: {}", failure.text));
+        }
+    };
+    for listed in listed {
+        expected.remove(&listed.host);
+    }
+    let named: Vec<&str> = expected.iter().take(NAMED_LIMIT).map(|host| host.as_str()).collect();
+    let more = match expected.len() - named.len() {
+        0 => String::new(),
+        count => format!(" and {count} more"),
+    };
+    (!named.is_empty()).then(|| {
+        format!(
+            "does not find {}{more} in the inventory; an unlisted host keeps its place and its locks. Make inventory.command list it, or if it is permanently gone, run `deployinator hosts remove HOST --reason WHY`",
+            named.join(", ")
+        )
+    })
+}
+
+#[cfg(test)]
+mod examples;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,246 @@
+//! Runs one process in its own process group, and collects its output.
+//!
+//! Promise: when a run has ended or is cancelled, everything that it started is killed, unless that has left the process
+//! group. If the agent itself is killed, the program runs on.
+
+use std::{
+    convert::Infallible,
+    future::pending,
+    io,
+    os::unix::process::{CommandExt as _, ExitStatusExt as _},
+    process::{Child, Command, ExitStatus, Stdio},
+    time::Duration,
+};
+
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
+use tokio::{net::unix::pipe, task, time};
+
+/// The size of one read, and of the end of the messages that is kept.
+const CHUNK_BYTES: usize = 4096;
+/// The longest message that is quoted, in characters.
+const MESSAGE_LIMIT: usize = 500;
+/// How long a killed program may take to exit.
+const KILL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How a program's standard output is used.
+#[derive(Debug, Clone, Copy)]
+pub enum Stdout {
+    /// As messages, together with its standard error.
+    Messages,
+    /// As data.
+    Data {
+        /// The most that is kept.
+        limit_bytes: usize,
+    },
+}
+
+/// The result of a run.
+#[derive(Debug)]
+pub struct Finished {
+    /// `None` if the program was killed at its time limit.
+    pub status: Option<ExitStatus>,
+    /// Its standard output, with [`Stdout::Data`]. `None` if that exceeded the limit.
+    pub data: Option<Vec<u8>>,
+    /// The last line of its messages that is not blank, without control characters.
+    pub message: Option<String>,
+    timeout: Duration,
+}
+
+impl Finished {
+    /// How the program failed, to follow its name: "exited with code 3". `None` if it succeeded.
+    #[must_use]
+    pub fn failure(&self) -> Option<String> {
+        let Some(status) = self.status else {
+            return Some(format!("did not exit within {}", shown(self.timeout)));
+        };
+        match (status.code(), status.signal()) {
+            (Some(0), _) => None,
+            (Some(code), _) => Some(format!("exited with code {code}")),
+            (None, Some(signal)) => Some(format!("was killed by signal {signal}")),
+            (None, None) => Some("exited with an unknown status".to_owned()),
+        }
+    }
+}
+
+/// Runs `command` without input, for at most `timeout`.
+///
+/// # Errors
+/// The program cannot be started or waited for. [`reason`] describes the error.
+pub async fn run(mut command: Command, stdout: Stdout, timeout: Duration) -> io::Result<Finished> {
+    let (mut messages, messages_end) = Output::open(CHUNK_BYTES)?;
+    let (mut data, data_end) = match stdout {
+        Stdout::Messages => (None, messages_end.try_clone()?),
+        Stdout::Data { limit_bytes } => Output::open(limit_bytes).map(|(data, end)| (Some(data), end))?,
+    };
+    let child =
+        command.stdin(Stdio::null()).stdout(data_end).stderr(messages_end).process_group(0).spawn()?;
+    // The command holds the pipes' write ends.
+    drop(command);
+    let mut group = Group::new(child)?;
+    let read_data = async {
+        match &mut data {
+            Some(data) => data.read_forever().await,
+            None => pending().await,
+        }
+    };
+    let exited = tokio::select! {
+        exited = time::timeout(timeout, group.exited()) => exited,
+        never = messages.read_forever() => match never {},
+        never = read_data => match never {},
+    };
+    // Before the leader is reaped, so that the group's id cannot have been reused.
+    group.kill();
+    let status = if let Ok(exited) = exited {
+        Some(exited.and_then(|()| group.reap())?)
+    } else {
+        // It should be gone before the caller starts the next one.
+        let _ = time::timeout(KILL_TIMEOUT, group.exited()).await;
+        None
+    };
+    let data = data.map(Output::finish).filter(|data| !data.overflowed).map(|data| data.kept);
+    Ok(Finished { status, data, message: last_line(&messages.finish().kept), timeout })
+}
+
+/// Describes an error of [`run`].
+#[must_use]
+pub fn reason(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::NotFound => "there is no such program".to_owned(),
+        io::ErrorKind::PermissionDenied => "permission denied".to_owned(),
+        _ => error.to_string(),
+    }
+}
+
+/// Formats a time limit: in whole seconds if possible, otherwise in milliseconds.
+#[must_use]
+pub fn shown(duration: Duration) -> String {
+    if duration.subsec_nanos() == 0 {
+        format!("{} s", duration.as_secs())
+    } else {
+        format!("{} ms", duration.as_millis())
+    }
+}
+
+/// Shortens a line of a program's output, and removes its control characters.
+pub(crate) fn printable(line: &str) -> String {
+    line.chars().filter(|letter| !letter.is_control()).take(MESSAGE_LIMIT).collect()
+}
+
+fn last_line(bytes: &[u8]) -> Option<String> {
+    String::from_utf8_lossy(bytes).lines().rev().map(str::trim).find(|line| !line.is_empty()).map(printable)
+}
+
+/// The process group of a program. Dropping it kills the group.
+struct Group {
+    leader: Pid,
+    /// The program, until it is reaped.
+    child: Option<Child>,
+}
+
+impl Group {
+    fn new(child: Child) -> io::Result<Self> {
+        let leader = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
+        let leader = leader.ok_or_else(|| io::Error::other("it has no process id"))?;
+        Ok(Self { leader, child: Some(child) })
+    }
+
+    /// Waits until the program exits, without reaping it.
+    async fn exited(&self) -> io::Result<()> {
+        let leader = self.leader;
+        let wait = move || {
+            let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+            rustix::io::retry_on_intr(|| waitid(WaitId::Pid(leader), options))
+        };
+        let waited = task::spawn_blocking(wait).await.map_err(io::Error::other)?;
+        Ok(waited.map(drop)?)
+    }
+
+    fn kill(&self) {
+        if self.child.is_some() {
+            // This fails if the group is already empty.
+            let _ = kill_process_group(self.leader, Signal::KILL);
+        }
+    }
+
+    /// Takes the exit status of a program that has exited.
+    fn reap(&mut self) -> io::Result<ExitStatus> {
+        let mut child =
+            self.child.take().ok_or_else(|| io::Error::other("its exit status was already collected"))?;
+        child.wait()
+    }
+}
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        self.kill();
+        if let Some(mut child) = self.child.take()
+            && !matches!(child.try_wait(), Ok(Some(_)))
+        {
+            // A killed process can take arbitrarily long to exit.
+            std::thread::spawn(move || child.wait());
+        }
+    }
+}
+
+/// The end of what a program writes to one pipe.
+struct Output {
+    pipe: pipe::Receiver,
+    kept: Vec<u8>,
+    limit_bytes: usize,
+    overflowed: bool,
+}
+
+impl Output {
+    fn open(limit_bytes: usize) -> io::Result<(Self, io::PipeWriter)> {
+        let (read, write) = io::pipe()?;
+        let pipe = pipe::Receiver::from_owned_fd(read.into())?;
+        Ok((Self { pipe, kept: Vec::new(), limit_bytes, overflowed: false }, write))
+    }
+
+    async fn read_forever(&mut self) -> Infallible {
+        let mut buffer = [0; CHUNK_BYTES];
+        while self.pipe.readable().await.is_ok() {
+            match self.pipe.try_read(&mut buffer) {
+                Ok(count @ 1..) => self.keep(&buffer[..count]),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                Ok(0) | Err(_) => break,
+            }
+            // A pipe that is always readable must not starve the timeout.
+            task::consume_budget().await;
+        }
+        pending().await
+    }
+
+    fn keep(&mut self, bytes: &[u8]) {
+        self.kept.extend_from_slice(bytes);
+        if self.limit_bytes < self.kept.len() {
+            self.overflowed = true;
+            self.kept.drain(..self.kept.len().saturating_sub(CHUNK_BYTES));
+        }
+    }
+
+    /// Reads what is in the pipe now, directly, because the runtime may not have seen it yet. It does not wait for the
+    /// end: a process that has left the group can hold the pipe open, and write forever.
+    fn finish(mut self) -> Self {
+        let mut buffer = [0; CHUNK_BYTES];
+        // 1 MiB, the default limit of a pipe's size.
+        for _ in 0..256 {
+            match rustix::io::retry_on_intr(|| rustix::io::read(&self.pipe, &mut buffer[..])) {
+                Ok(0) | Err(_) => break,
+                Ok(count) => self.keep(&buffer[..count]),
+            }
+        }
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_shown_as_people_write_them() {
+        assert_eq!(shown(Duration::from_secs(2)), "2 s");
+        assert_eq!(shown(Duration::from_millis(1500)), "1500 ms");
+    }
+}
