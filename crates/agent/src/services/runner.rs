@@ -155,7 +155,7 @@ impl ServiceSettings {
         };
         let responder = host::responder::open(&table.settings, &self.dir, &ledger);
         let balancer = |settings: &config::Balancer, port, dir: &Path| {
-            context.adapters.balancer(settings, port, dir, (link, responder.as_ref()))
+            context.adapters.balancer(&self.name, settings, port, dir, (link, responder.as_ref()))
         };
         let wiring = Wiring {
             balancer: Some(&balancer),
