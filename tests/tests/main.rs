@@ -21,6 +21,7 @@ mod forming;
 mod harness;
 mod held_socket;
 mod instances;
+mod instances_at_once;
 mod kept_releases;
 mod logs;
 mod look_ahead;

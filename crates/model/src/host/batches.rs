@@ -102,12 +102,17 @@ impl Host {
         self.batches().filter(|batches| !batches.is_whole()).map(|batches| &batches.current)
     }
 
+    /// Whether the service has more instances than may change at once.
+    pub(super) fn would_batch(&self) -> bool {
+        let is_limit = |size: u32| (size as usize) < self.processes().count();
+        self.ledger.sides.is_none() && self.setup.instances_at_once.is_some_and(is_limit)
+    }
+
     /// The batches of a change that begins; none if its instances change together.
     pub(super) fn plan_batches(&mut self, grant: &ChangeGrant) -> Option<Batches> {
         let (size, from) = self.setup.instances_at_once.zip(grant.from.as_ref())?;
         let count = u32::try_from(self.processes().count()).ok()?;
-        let replaces = grant.to.is_some() && !grant.park && self.ledger.sides.is_none();
-        if !replaces || count <= size || self.is_all_down() {
+        if !self.would_batch() || grant.to.is_none() || grant.park || self.is_all_down() {
             return None;
         }
         if count != self.setup.instances {
@@ -119,8 +124,13 @@ impl Host {
         let touched = self.instances_where(|process| process.release().is_some_and(|id| *id != from.id));
         let mut batches =
             Batches { count, size, current: Instances::new(), pending: (0..count).collect(), touched };
-        batches.advance(&self.down());
+        batches.advance(&self.unhealthy_at_start());
         Some(batches)
+    }
+
+    /// The instances that are known to be out when a change begins. A stuck change names the batch that it failed on.
+    fn unhealthy_at_start(&self) -> Instances {
+        self.unhealthy().into_iter().chain(self.batch().into_iter().flatten().copied()).collect()
     }
 
     /// Moves to the batch that `next` applies to. Returns the phase in which that batch continues.

@@ -1,4 +1,4 @@
-//! Watches each instance outside the current batch, and each instance during the soak.
+//! Watches each instance outside the current batch, and each instance during the soak or while the host is unhealthy.
 //!
 //! A changed instance that fails while a later batch has its turn fails the change. The results also order the batches.
 
@@ -50,11 +50,21 @@ fn one_more<T>(before: Option<(u32, T)>, last: T) -> (u32, T) {
 }
 
 impl Host {
+    fn watched(&self) -> Instances {
+        match (self.batches(), &self.ledger.change) {
+            (Some(batches), _) if self.step() == Some(Step::Soaking) => batches.all(),
+            (Some(batches), _) => &batches.all() - &batches.current,
+            // The next change begins with the instance that is at fault.
+            (None, None) if self.would_batch() && 0 < self.wait.misses + self.wait.not_in_service => {
+                self.instances_where(|_| true)
+            }
+            (None, _) => Instances::new(),
+        }
+    }
+
     /// Starts and ends monitors as the batch moves, and makes their calls.
     pub(super) fn monitor(&mut self, now: Timestamp) {
-        let soaks = self.step() == Some(Step::Soaking);
-        let watched = self.batches().map(|it| if soaks { it.all() } else { &it.all() - &it.current });
-        let watched = watched.unwrap_or_default();
+        let watched = self.watched();
         let mut monitors = std::mem::take(&mut self.monitors);
         monitors.retain(|number, _| watched.contains(number));
         for number in watched {

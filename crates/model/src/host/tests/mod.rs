@@ -2,6 +2,7 @@
 
 mod ahead;
 mod balancer;
+mod batches;
 mod changes;
 mod combine;
 mod crashes;

@@ -1,0 +1,272 @@
+//! A host with three instances, each with its own process and target, in virtual time.
+
+use std::{collections::VecDeque, time::Duration};
+
+use super::super::{fence, grant, nothing, process::running, release, secs};
+use crate::{
+    Fence, ReleaseId, Revision, Timestamp,
+    fleet::{assignment::ServiceAssignment, command::Report},
+    host::{
+        Answer, Effect, Event, Exit, Host, Ledger, Miss, Observation, Outlook, Process, Setup, Stored,
+        TargetHealth, combine,
+    },
+};
+
+const TICK: Duration = Duration::from_millis(50);
+/// The time that a process needs to become healthy.
+const WARM_UP: Duration = Duration::from_millis(300);
+
+pub(super) struct Instance {
+    pub(super) process: Process,
+    fence: Option<Fence>,
+    started: Timestamp,
+    /// The releases that fail their probe here.
+    pub(super) sick: Vec<&'static str>,
+    /// The end of its drain; none while it is registered.
+    drained: Option<Timestamp>,
+    pub(super) drain: Duration,
+    pub(super) kept: bool,
+}
+
+pub(super) struct Rig {
+    pub(super) host: Host,
+    setup: Setup,
+    pub(super) now: Timestamp,
+    /// The ledger as it is stored.
+    pub(super) disk: String,
+    pub(super) assignment: ServiceAssignment,
+    pub(super) instances: Vec<Instance>,
+    events: VecDeque<Event>,
+    changes: u64,
+    /// Every call that changed a process or a target, such as `stop 1`.
+    pub(super) acts: Vec<String>,
+    pub(super) reports: Vec<Report>,
+    pub(super) fewest_serving: usize,
+    /// The number of effects so far, without probes and queries.
+    pub(super) effects: usize,
+    pub(super) kill_at: Option<usize>,
+}
+
+impl Rig {
+    /// Three instances that serve release `a`.
+    pub(super) fn serving(setup: Setup) -> Self {
+        let ledger = Ledger { serving: Some(release("a")), fence: Some(fence(1)), ..Ledger::default() };
+        let instance = |pid| Instance {
+            process: running(release("a").id, fence(1), pid, 0),
+            fence: Some(fence(1)),
+            started: Timestamp(0),
+            sick: Vec::new(),
+            drained: None,
+            drain: secs(3),
+            kept: true,
+        };
+        let mut rig = Self {
+            host: Host::new(setup, ledger.clone()),
+            setup,
+            now: Timestamp(1_000_000),
+            disk: serde_json::to_string(&Stored::from(ledger)).unwrap(),
+            assignment: nothing(Some("a")),
+            instances: (1..=3).map(instance).collect(),
+            events: VecDeque::new(),
+            changes: 10,
+            acts: Vec::new(),
+            reports: Vec::new(),
+            fewest_serving: 3,
+            effects: 0,
+            kill_at: None,
+        };
+        rig.restart_agent();
+        rig
+    }
+
+    pub(super) fn change_to(&mut self, to: &str) -> &mut Self {
+        self.assignment.change = Some(grant(5, Some("a"), Some(to)));
+        self.assign()
+    }
+
+    pub(super) fn assign(&mut self) -> &mut Self {
+        let (revision, assignment) = (Revision(self.now.0), Box::new(self.assignment.clone()));
+        self.events.push_back(Event::Assigned { revision, assignment });
+        self
+    }
+
+    pub(super) fn restart_agent(&mut self) {
+        self.host = Host::new(self.setup, serde_json::from_str::<Stored>(&self.disk).unwrap().into());
+        self.events = [Event::Booted].into();
+        self.assign();
+    }
+
+    /// Lets time pass until the condition holds.
+    #[track_caller]
+    pub(super) fn until(&mut self, holds: impl Fn(&Self) -> bool) -> &mut Self {
+        let deadline = self.now + secs(3600);
+        while !holds(self) {
+            assert!(self.now < deadline, "{:?}\n{:?}", self.acts, self.host.sighting(self.now));
+            self.now = self.now + TICK;
+            let event = self.events.pop_front().unwrap_or(Event::DeadlinePassed);
+            self.handle(event);
+            for _ in 0..self.events.len() {
+                self.events.pop_front().into_iter().for_each(|event| self.handle(event));
+            }
+        }
+        self
+    }
+
+    #[track_caller]
+    pub(super) fn until_act(&mut self, act: &str) -> &mut Self {
+        self.until(|rig| rig.acts.iter().any(|done| done == act))
+    }
+
+    #[track_caller]
+    pub(super) fn until_ended(&mut self) -> &mut Self {
+        self.until(|rig| rig.assignment.change.is_none())
+    }
+
+    pub(super) fn wait(&mut self, length: Duration) -> &mut Self {
+        let end = self.now + length;
+        self.until(|rig| end <= rig.now)
+    }
+
+    /// The release of each instance, `-` if it does not run.
+    pub(super) fn releases(&self) -> String {
+        let release = |one: &Instance| one.process.started().map_or("-".into(), |(_, id)| id.to_string());
+        self.instances.iter().map(release).collect()
+    }
+
+    pub(super) fn crash(&mut self, number: usize) {
+        let (fence, release) = self.instances[number].process.started().unwrap();
+        let (release, exit) = (release.clone(), Exit::Code(3));
+        self.set_process(number, Process::Exited { release, fence, exit, restarts: 0, note: None });
+    }
+
+    pub(super) fn set_process(&mut self, number: usize, process: Process) {
+        (self.instances[number].process, self.instances[number].started) = (process, self.now);
+        self.changes += 1;
+        self.events.push_back(Event::ProcessChanged(self.observe()));
+    }
+
+    fn observe(&self) -> Observation {
+        let of = |one: &Instance| Observation {
+            change: self.changes,
+            process: one.process.clone(),
+            migration: None,
+            fence: one.fence,
+            instances: Vec::new(),
+            beside: None,
+        };
+        combine::observation(&self.instances.iter().map(of).collect::<Vec<_>>(), 3)
+    }
+
+    fn is_healthy(&self, number: usize) -> bool {
+        let one = &self.instances[number];
+        let is_well = |(_, id): (Fence, &ReleaseId)| !one.sick.contains(&id.as_str());
+        one.process.started().is_some_and(is_well) && one.started + WARM_UP <= self.now
+    }
+
+    fn health(&self, number: usize) -> TargetHealth {
+        match self.instances[number].drained {
+            Some(end) if end <= self.now => TargetHealth::Absent,
+            Some(_) => TargetHealth::Draining,
+            None if self.is_healthy(number) => TargetHealth::InService,
+            None => TargetHealth::Unhealthy { reason: "timeout".into() },
+        }
+    }
+
+    fn handle(&mut self, event: Event) {
+        for effect in self.host.handle(event, self.now) {
+            let (only, effect) = effect.by_instances();
+            if !matches!(effect, Effect::Probe { .. } | Effect::QueryStanding { .. }) {
+                self.effects += 1;
+                if self.kill_at == Some(self.effects) {
+                    return self.restart_agent();
+                }
+            }
+            let only = only.unwrap_or_else(|| (0..3).collect());
+            let answer = self.perform(effect, &only.into_iter().map(|it| it as usize).collect::<Vec<_>>());
+            self.events.extend(answer);
+            let serving = (0..3).filter(|number| self.health(*number) == TargetHealth::InService).count();
+            self.fewest_serving = self.fewest_serving.min(serving);
+        }
+    }
+
+    fn perform(&mut self, effect: Effect, only: &[usize]) -> Option<Event> {
+        only.iter().for_each(|number| self.act(&effect, *number));
+        Some(match effect {
+            Effect::Persist(ledger) => {
+                self.disk = serde_json::to_string(&Stored::from(*ledger)).unwrap();
+                return None;
+            }
+            Effect::Observe { ticket } => Event::Observed { ticket, result: Ok(self.observe()) },
+            Effect::QueryStanding { ticket, .. } => {
+                let mut all: Vec<_> = only.iter().map(|number| self.health(*number)).collect();
+                all.dedup();
+                let health = if all.len() == 1 { all.remove(0) } else { TargetHealth::Initial };
+                Event::StandingRead { ticket, age: Duration::ZERO, result: Ok(health) }
+            }
+            Effect::Probe { ticket } => {
+                let passes = only.iter().all(|number| self.is_healthy(*number));
+                Event::Probed { ticket, result: passes.then_some(()).ok_or(Miss::Service("503".into())) }
+            }
+            Effect::QueryStaged { ticket } => {
+                Event::StagedRead { ticket, result: Ok(["a", "b", "c"].map(|id| release(id).id).into()) }
+            }
+            Effect::LookAhead { ticket, .. } => Event::LookedAhead { ticket, outlook: Outlook::default() },
+            Effect::Leave { ticket, .. } => Event::Left { ticket, result: Ok(None) },
+            Effect::Join { ticket } => Event::Joined { ticket, result: Ok(()) },
+            Effect::Stop { ticket, .. } => Event::Stopped { ticket, result: Ok(self.observe()) },
+            Effect::VerifyAndStart { ticket, .. } => Event::Started { ticket, result: Ok(self.observe()) },
+            Effect::KeepRunning { ticket, .. } => Event::Kept { ticket, result: Ok(()) },
+            Effect::ReadTail { ticket, .. } => Event::TailRead { ticket, result: Ok(String::new()) },
+            Effect::Propose { id, report } => {
+                if matches!(
+                    report,
+                    Report::Changed { .. } | Report::Reverted { .. } | Report::Abandoned { .. }
+                ) {
+                    self.assignment.change = None;
+                    self.assignment.current.clone_from(&self.host.ledger().serving);
+                    self.assign();
+                }
+                self.reports.push(report);
+                Event::ReportAnswered { id, answer: Answer::Accepted, took: TICK }
+            }
+            _ => return None,
+        })
+    }
+
+    fn act(&mut self, effect: &Effect, number: usize) {
+        let (health, one) = (self.health(number), &mut self.instances[number]);
+        let act = match effect {
+            Effect::Leave { .. } if one.drained.is_none() => {
+                one.drained = Some(self.now + one.drain);
+                "leave".to_owned()
+            }
+            Effect::Join { .. } if one.drained.take().is_some() => "join".to_owned(),
+            Effect::Stop { fence, .. } if one.process != Process::Stopped => {
+                let is_drained = !self.setup.headful || health == TargetHealth::Absent;
+                assert!(
+                    is_drained || !one.process.is_running(),
+                    "instance {number} is stopped while {health:?}"
+                );
+                (one.fence, one.kept) = (Some(*fence), false);
+                self.set_process(number, Process::Stopped);
+                "stop".to_owned()
+            }
+            Effect::VerifyAndStart { fence, release, .. } if !one.process.is_running() => {
+                one.fence = Some(*fence);
+                let pid = u32::try_from(self.changes).unwrap();
+                self.set_process(number, running(release.id.clone(), *fence, pid, 0));
+                format!("start {}", release.id)
+            }
+            Effect::VerifyAndStart { fence, release, .. } => {
+                return assert_eq!(
+                    one.process.started(),
+                    Some((*fence, &release.id)),
+                    "{number} is occupied"
+                );
+            }
+            Effect::KeepRunning { fence, .. } => return (one.fence, one.kept) = (Some(*fence), true),
+            _ => return,
+        };
+        self.acts.push(format!("{act} {number}"));
+    }
+}
