@@ -151,7 +151,7 @@ pub(crate) enum Command {
     /// List or force-release slots and migration locks.
     #[command(subcommand)]
     Locks(Locks),
-    /// List, drain, exclude or remove hosts.
+    /// List, drain, admit, exclude or remove hosts.
     #[command(subcommand)]
     Hosts(Hosts),
     /// Show migrations, and resolve interrupted ones.

@@ -127,7 +127,8 @@ fn host_words(host: &HostStatus, target: Option<&str>, holds: &[Hold], paint: Pa
         let why = if counts_signatures(trouble) { "unsigned" } else { trouble };
         parts.push(paint.bad(&format!("not staged: {why}")));
     }
-    if !host.trouble.is_empty() && !counts_signatures(&host.trouble) {
+    let repeats_silence = host.silent_ms.is_some() && host.trouble == "silent";
+    if !host.trouble.is_empty() && !counts_signatures(&host.trouble) && !repeats_silence {
         parts.push(paint.bad(&host.trouble));
     } else if !host.waits_for.is_empty() && !is_parked(host) {
         parts.push(paint.faint(&format!("waiting for {}", host.waits_for)));
