@@ -130,13 +130,21 @@ impl Host {
         let archive =
             tests::done(&self.stage, &[], &format!("pack {release} -o {}", self.stage.dir().display()))
                 .await?;
-        let history = async || self.user.run("deployinator history web --output json").await.map(|it| it.1);
-        let url = self.archives.put(archive.trim_end().as_ref())?;
-        self.channel.say(&format!("{url}\n"));
-        within("the rollout has begun", async || history().await.ok().filter(|it| it.contains(&url))).await?;
+        let before = self.rollout_count().await.context("read the history")?;
+        self.channel.say(&self.archives.put(archive.trim_end().as_ref())?);
+        within("the rollout has begun", async || self.rollout_count().await.filter(|now| before < *now))
+            .await?;
         let (code, output) = self.user.run("deployinator watch web").await?;
         eprintln!("--- {name} ---\n{output}");
+        let (later, output) = self.user.run("deployinator watch web").await?;
+        ensure!(later == code, "after the rollout, `watch` ended with {later} instead of {code}: {output}");
         Ok(code)
+    }
+
+    async fn rollout_count(&self) -> Option<usize> {
+        let (_, output) = self.user.run("deployinator history web --output json").await.ok()?;
+        let history: serde_json::Value = serde_json::from_str(&output).ok()?;
+        Some(history["rollouts"].as_array()?.len())
     }
 }
 

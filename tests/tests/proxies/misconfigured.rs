@@ -28,7 +28,7 @@ async fn halts_until_corrected(setup: Setup, wrong: fn(Kind, &Stage) -> String) 
     let before = pids();
     site.proxy.reconfigure(&wrong(setup.proxy, stage)).await?;
     let traffic = site.traffic();
-    let cause = format!("port {CHECK_PORT}");
+    let cause = format!("no balancer checks {}:{CHECK_PORT}", stage.fleet.agents[0].address.ip());
     traffic.flows().await?;
 
     let policy = stage.dir().join("policy.toml");
@@ -36,7 +36,6 @@ async fn halts_until_corrected(setup: Setup, wrong: fn(Kind, &Stage) -> String) 
     let push =
         format!("push {} web --policy {} --wait", stage.release(&abrupt("good", None))?, policy.display());
     let output = ends_with(stage, &[], 0, &push, (3, &cause)).await?;
-    eprintln!("{output}");
     ensure!(output.contains("deployinatord check"), "no way out in: {output}");
     says(stage, "status", &cause).await?;
     ensure!(pids() == before, "a host was stopped");

@@ -5,6 +5,7 @@ use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
+    time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, ensure};
@@ -15,6 +16,7 @@ use tokio::net::TcpStream;
 const CONFIGURATION: &str = "proxy.conf";
 const LOG: &str = "proxy.log";
 const LOG_LINES_SHOWN: usize = 40;
+const SIGNAL_AGAIN: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -131,8 +133,16 @@ impl Proxy {
     async fn signal_until_logged(&self, reload: Signal, words: &str) -> Result<()> {
         let count = || self.log().matches(words).count();
         let before = count();
-        signal(Pid::from_child(&self.child), reload)?;
-        within(&format!("{:?} has reloaded", self.kind), async || (before < count()).then_some(())).await
+        let mut sent: Option<Instant> = None;
+        let has_reloaded = async || {
+            // HAProxy ignores the signal for a moment after each reload.
+            if count() == before && sent.is_none_or(|sent| SIGNAL_AGAIN < sent.elapsed()) {
+                signal(Pid::from_child(&self.child), reload).ok()?;
+                sent = Some(Instant::now());
+            }
+            (before < count()).then_some(())
+        };
+        within("the proxy has reloaded", has_reloaded).await
     }
 
     fn log(&self) -> String {
