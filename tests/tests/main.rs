@@ -29,6 +29,7 @@ mod migrations;
 mod mixed_raft;
 mod operators;
 mod order;
+mod programs;
 mod pushes;
 mod quorum;
 mod reboots;
