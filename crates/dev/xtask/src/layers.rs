@@ -32,7 +32,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("oidc", &["model", "ports", "web"]),
     ("probe", &["model", "ports", "program"]),
     ("program", &["model", "ports"]),
-    ("supervisor", &["durable", "model", "ports"]),
+    ("supervisor", &["durable", "model", "ports", "probe"]),
     ("host", &["config", "directory", "durable", "model", "nixstore", "ports", "probe", "supervisor"]),
     (
         "agent",
