@@ -33,9 +33,8 @@ async fn serving(hosts: usize, service: &str) -> Result<Stage> {
     for (number, agent) in stage.fleet.agents.iter().enumerate() {
         let path = program(&stage, number);
         install(&path, BALANCER).await?;
-        let keys = format!(
-            "[service.web]\n{service}\nbalancer = {{ kind = 'program', command = [{path:?}], timeout = '3s' }}"
-        );
+        let keys =
+            format!("[service.web]\n{service}\nbalancer = {{ kind = 'program', command = [{path:?}] }}");
         OneDaemon::new(stage.agent_program(), &agent.config).replace("[service.web]", &keys)?;
     }
     stage.fleet.start_all()?;
@@ -65,7 +64,7 @@ async fn a_broken_program_on_one_host_stops_no_host_and_status_gives_the_fix() -
     let pids = || stage.fleet.agents.iter().map(service_pids).collect::<Vec<_>>();
     let (before, path) = ((pids(), changes(&stage)), program(&stage, 1));
     for (number, (text, cause)) in (2..).zip([
-        (Some("sleep 600"), "did not exit within 3 s; find out where it hangs, or raise service.web.balancer.timeout"),
+        (Some("sleep 600"), "did not exit within 10 s; find out where it hangs, or raise service.web.balancer.timeout"),
         (Some("echo fine"), "printed \"fine\", but must print one line that begins with absent,"),
         (Some("echo no such pool >&2; exit 78"), "exited with code 78: no such pool"),
         (None, "there is no such program; install it and its interpreter, or correct service.web.balancer.command"),

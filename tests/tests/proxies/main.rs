@@ -19,6 +19,7 @@ macro_rules! for_setups {
 mod disturbances;
 mod example;
 mod misconfigured;
+mod nginx_target;
 mod proxy;
 mod rollouts;
 mod site;

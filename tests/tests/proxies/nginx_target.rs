@@ -1,0 +1,148 @@
+//! `packaging/nginx/nginx-target` by itself, against real nginx.
+
+use std::{fs, net::SocketAddr, path::PathBuf};
+
+use anyhow::{Result, ensure};
+use tests::{Stage, within};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::{TcpListener, TcpStream},
+    process::Command,
+};
+
+use crate::proxy::{Kind, Proxy};
+
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/nginx/nginx-target");
+
+/// nginx in front of one target, which has joined.
+struct Nginx {
+    proxy: Proxy,
+    target: TcpListener,
+    /// It runs no agent, but provides an address and ends nginx's workers.
+    stage: Stage,
+}
+
+impl Nginx {
+    async fn start() -> Result<Self> {
+        let stage = Stage::headless(1, "")?;
+        let address = stage.fleet.agents[0].address;
+        let target = TcpListener::bind((address.ip(), 0)).await?;
+        let servers = stage.dir().join("web.servers");
+        fs::write(&servers, format!("server {} weight=2 down; # first\n", target.local_addr()?))?;
+        let proxy = Proxy::start(Kind::Nginx, stage.dir(), address, &format!("include {servers:?};")).await?;
+        let nginx = Self { proxy, target, stage };
+        within("nginx has started", async || nginx.call("check").await.ok().filter(|(code, _)| *code == 0))
+            .await?;
+        nginx.expect("join", 0, "").await?;
+        Ok(nginx)
+    }
+
+    fn servers(&self) -> PathBuf {
+        self.stage.dir().join("web.servers")
+    }
+
+    /// Edits the configuration, without a reload.
+    fn replace(&self, old: &str, new: &str) -> Result<()> {
+        let path = Proxy::configuration_in(self.stage.dir());
+        Ok(fs::write(&path, fs::read_to_string(&path)?.replace(old, new))?)
+    }
+
+    async fn call_for(&self, action: &str, target: SocketAddr) -> Result<(i32, String)> {
+        let mut command = Command::new(SCRIPT);
+        command.args(["~/web.servers", "~/nginx.pid", "nginx", "-c"]);
+        command.arg(Proxy::configuration_in(self.stage.dir())).arg(action);
+        let output =
+            command.env("HOME", self.stage.dir()).env("DEPLOYINATOR_TARGET", target.to_string()).output();
+        let output = output.await?;
+        Ok((output.status.code().unwrap_or(-1), String::from_utf8([output.stdout, output.stderr].concat())?))
+    }
+
+    async fn call(&self, action: &str) -> Result<(i32, String)> {
+        self.call_for(action, self.target.local_addr()?).await
+    }
+
+    async fn expect(&self, action: &str, code: i32, words: &str) -> Result<()> {
+        let ended = self.call(action).await?;
+        ensure!(ended.0 == code && ended.1.contains(words), "{action}: {ended:?}, not {code} and {words:?}");
+        Ok(())
+    }
+
+    /// Waits until nginx passes a request on to the target.
+    async fn accept(&self) -> Result<TcpStream> {
+        let (mut connection, _) = tokio::time::timeout(tests::PATIENCE, self.target.accept()).await??;
+        ensure!(0 < connection.read(&mut [0; 4096]).await?, "no request");
+        Ok(connection)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_target_drains_while_an_old_worker_can_still_send_it_a_request() -> Result<()> {
+    let nginx = Nginx::start().await?;
+    // nginx connects to the target only when it has the whole body.
+    let mut client = TcpStream::connect(nginx.proxy.address).await?;
+    client
+        .write_all(b"POST / HTTP/1.1\r\nHost: web\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n")
+        .await?;
+    ensure!(0 < client.read(&mut [0; 4096]).await?, "no 100 Continue");
+    nginx.expect("leave", 0, "").await?;
+    nginx.expect("health", 0, "draining").await?;
+
+    client.write_all(b"body").await?;
+    let mut request = nginx.accept().await?;
+    nginx.expect("health", 0, "draining").await?;
+    request.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\ndone").await?;
+    let mut response = String::new();
+    client.read_to_string(&mut response).await?;
+    assert!(response.ends_with("done"), "{response}");
+    drop(client);
+    within("the drain ends", async || nginx.expect("health", 0, "absent").await.ok()).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_calls_lose_no_change() -> Result<()> {
+    let nginx = Nginx::start().await?;
+    let first = nginx.target.local_addr()?;
+    let [one, two] = [1, 2].map(|port| SocketAddr::new(first.ip(), port));
+    let ended =
+        tokio::try_join!(nginx.call_for("join", one), nginx.call("leave"), nginx.call_for("join", two))?;
+    assert_eq!([ended.0.0, ended.1.0, ended.2.0], [0; 3], "{ended:?}");
+    let text = fs::read_to_string(nginx.servers())?;
+    let mut lines: Vec<&str> = text.lines().collect();
+    assert_eq!(lines.remove(0), format!("server {first} weight=2 down; # first"));
+    lines.sort_unstable();
+    assert_eq!(lines, [one, two].map(|target| format!("server {target} max_fails=0;")));
+    assert!(nginx.call_for("health", one).await?.1.starts_with("unhealthy"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_reload_restores_the_file() -> Result<()> {
+    let nginx = Nginx::start().await?;
+    let (before, include) = (fs::read_to_string(nginx.servers())?, format!("include {:?};", nginx.servers()));
+    // `nginx -T` accepts a port that is in use, but the master does not.
+    let port_in_use = format!("{include} }} server {{ listen {};", nginx.target.local_addr()?);
+    for (upstream, code, cause) in [
+        ("nonsense;", 78, "unknown directive \"nonsense\""),
+        ("server 127.0.0.1:1;", 78, "nginx does not include"),
+        (&port_in_use, 1, "nginx did not reload within 5 s: see its error log"),
+    ] {
+        nginx.replace(&include, upstream)?;
+        nginx.expect("leave", code, cause).await?;
+        assert_eq!(fs::read_to_string(nginx.servers())?, before);
+        nginx.expect("check", code, cause).await?;
+        nginx.replace(upstream, &include)?;
+    }
+    nginx.expect("health", 0, "in-service").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_check_finds_another_name_for_the_target_and_a_wrong_pid_file() -> Result<()> {
+    let nginx = Nginx::start().await?;
+    let elsewhere = SocketAddr::new([127, 0, 0, 1].into(), nginx.target.local_addr()?.port());
+    let (code, said) = nginx.call_for("check", elsewhere).await?;
+    assert!(code == 78 && said.contains("change that line, or the service's address"), "{said}");
+    fs::remove_file(nginx.stage.dir().join("nginx.pid"))?;
+    nginx.expect("check", 78, "start nginx, or correct the path").await?;
+    nginx.expect("leave", 1, "nginx is not running").await?;
+    nginx.expect("health", 0, "unused nginx is not running").await
+}
