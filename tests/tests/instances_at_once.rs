@@ -34,7 +34,7 @@ async fn behind_a_balancer() -> Result<(Stage, String)> {
     Ok((stage, release))
 }
 
-fn fewest_in_service(stage: &Stage) -> Result<usize> {
+fn fewest_in_service(stage: &Stage) -> Result<u32> {
     Ok(stage.balancer.as_ref().context("a balancer")?.counters("web").in_service_min)
 }
 
@@ -104,7 +104,7 @@ async fn a_killed_agent_continues_with_the_instance_that_status_names() -> Resul
     let load = stage.load()?;
     let push = stage.push(&stage.release(&gated(&stage, "release-2"))?, policy()).await?;
     let second = push.release.clone().context("a release")?.id;
-    says(&stage, "status", "the probe to pass on instance 1 (2 of 3)").await?;
+    says(&stage, "status", "the probe is failing on instance 1 (2 of 3)").await?;
     assert_eq!([answer(&stage, 0).await?, answer(&stage, 2).await?], [second.clone(), first]);
     stage.fleet.kill(0)?;
     fs::write(stage.dir().join("gate"), "")?;
@@ -124,7 +124,7 @@ async fn a_killed_agent_continues_with_the_instance_that_status_names() -> Resul
 async fn a_reboot_in_the_middle_completes_the_change_on_all_instances() -> Result<()> {
     let (mut stage, _) = behind_a_balancer().await?;
     let push = stage.push(&stage.release(&gated(&stage, "release-2"))?, policy()).await?;
-    says(&stage, "status", "the probe to pass on instance 1 (2 of 3)").await?;
+    says(&stage, "status", "the probe is failing on instance 1 (2 of 3)").await?;
     stage.power_off(0)?;
     fs::write(stage.dir().join("gate"), "")?;
     stage.fleet.start(0)?;
@@ -136,11 +136,11 @@ async fn a_reboot_in_the_middle_completes_the_change_on_all_instances() -> Resul
 async fn held_sockets_take_turns_without_a_balancer_and_a_new_count_stops_all() -> Result<()> {
     let mut stage = Stage::headless(1, "")?;
     let daemon = OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config);
-    daemon.replace("[service.web]", &format!("[service.web]\nsocket = 'held'\n{KEYS}"))?;
+    daemon.replace("[service.web]", &format!("[service.web]\nsocket = 'held'\nready = 'notify'\n{KEYS}"))?;
     let first = serve(&mut stage).await?;
     let push = stage.push(&stage.release(&gated(&stage, "release-2"))?, policy()).await?;
     let second = push.release.clone().context("a release")?.id;
-    says(&stage, "status", "the probe to pass on instance 1 (2 of 3)").await?;
+    says(&stage, "status", "the probe is failing on instance 1 (2 of 3)").await?;
     assert_eq!([answer(&stage, 0).await?, answer(&stage, 2).await?], [second.clone(), first]);
     let waiting = tokio::net::TcpStream::connect((stage.fleet.agents[0].address.ip(), SERVICE_PORT + 1));
     drop(waiting.await.context("the socket of instance 1 stays open")?);

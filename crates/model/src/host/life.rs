@@ -35,6 +35,12 @@ impl Host {
         self.processes().filter(move |(number, _)| instances.is_none_or(|only| only.contains(number)))
     }
 
+    /// The processes in an observation that the present step applies to.
+    pub(super) fn in_batch<'a>(&'a self, seen: Option<&'a Observation>) -> impl Iterator<Item = &'a Process> {
+        let all = (0..).zip(seen.map_or(&[][..], Observation::processes));
+        all.filter(|(number, _)| self.batch().is_none_or(|batch| batch.contains(number))).map(|(_, it)| it)
+    }
+
     pub(super) fn instances_where(&self, matches: impl Fn(&Process) -> bool) -> Instances {
         self.processes().filter(|(_, process)| matches(process)).map(|(number, _)| number).collect()
     }
@@ -51,7 +57,7 @@ impl Host {
 
     /// Whether no instance runs that the present step applies to, as far as is known.
     pub(super) fn nothing_runs(&self) -> bool {
-        self.front().is_some() && !self.processes_of(self.batch()).any(|(_, process)| process.is_running())
+        self.front().is_some() && !self.in_batch(self.front()).any(Process::is_running)
     }
 
     /// The state of `release` on the instances that the present step applies to, started under `fence` if that is given.

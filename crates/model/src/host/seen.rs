@@ -193,8 +193,10 @@ impl Host {
             self.seen.asked = false;
             return self.calls.observe.plan(now);
         }
-        let process = &observed.of(self.ledger.front()).process;
-        if process_id(process) != self.process().and_then(process_id) {
+        let front = observed.of(self.ledger.front());
+        let ids = |of: Option<&Observation>| self.in_batch(of).filter_map(process_id).collect::<Vec<_>>();
+        let ready = |of: Option<&Observation>| self.in_batch(of).all(is_ready);
+        if ids(Some(front)) != ids(self.front()) {
             // Another process: what was known of the one before does not count.
             (self.wait.passes, self.wait.misses, self.wait.miss) = (0, 0, None);
             self.seen.probe = None;
@@ -203,7 +205,7 @@ impl Host {
                 self.calls.probe.supersede(now);
                 self.calls.probe.plan(now);
             }
-        } else if is_ready(process) != self.process().is_some_and(is_ready) {
+        } else if ready(Some(front)) != ready(self.front()) {
             // It has said so just now: the next probe need not wait for its turn.
             self.calls.probe.advance(now);
         }

@@ -110,6 +110,12 @@ impl Host {
         }
     }
 
+    /// Names the current batch, to follow other words; empty if there is none.
+    fn on_batch(&self) -> String {
+        let batch = self.ledger.change.as_ref().and_then(Change::batch_words);
+        batch.map(|batch| format!(" on {batch}")).unwrap_or_default()
+    }
+
     /// Whether one side or the other serves, in a change that overlaps.
     fn stays_in(&self, change: &Change) -> bool {
         let front = match &self.seen.standing {
@@ -125,7 +131,8 @@ impl Host {
         let calls = self.calls.all().into_iter().find_map(|call| call.trouble(now));
         // Once there is nothing to begin, it is no trouble that it was not let.
         let asks = self.grant_to_begin().is_some();
-        let miss = || self.wait.miss.as_ref().map(|miss| format!("the probe is failing: {miss}"));
+        let miss =
+            || self.wait.miss.as_ref().map(|miss| format!("the probe is failing{}: {miss}", self.on_batch()));
         let stuck = || match self.ledger.change.as_ref().map(|change| &change.phase) {
             Some(Phase::Stuck { failure, .. }) => Some(format!("rollback failed: {}", failure.reason)),
             _ => None,
@@ -201,7 +208,7 @@ impl Host {
             (_, Some(Step::Soaking)) => "the soak to end",
             (_, Some(Step::Idle) | None) => "a new slot",
         };
-        let what = change.batch_words().map_or_else(|| what.to_owned(), |batch| format!("{what} on {batch}"));
+        let what = format!("{what}{}", self.on_batch());
         let stands = change.phase.step() == Some(Step::Soaking) && 0 < self.wait.not_in_service;
         let left = match self.unasked_until() {
             _ if stands || self.is_unused(now) => None,

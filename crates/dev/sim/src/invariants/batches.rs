@@ -21,7 +21,7 @@ pub(crate) struct Batches {
 }
 
 impl Batches {
-    /// A process or a target has changed.
+    /// A process, a target or the ledger has changed.
     pub(crate) fn look(&mut self, world: &World, spot: Spot) {
         if world.is_spot_in_service(spot) {
             self.out.remove(&spot);

@@ -129,6 +129,10 @@ impl World {
                 if let Some(fence) = ends {
                     self.watch(|invariants, world| invariants.ends(world, host, service, fence));
                 }
+                self.watch(|invariants, world| {
+                    invariants.batches.look(world, world.front(host, service));
+                    Ok(())
+                });
                 if begins {
                     self.amid(host, service, Work::Change);
                 }
