@@ -1,0 +1,54 @@
+//! Good and bad releases behind each proxy, and the controls.
+
+use anyhow::{Result, ensure};
+
+use crate::{
+    proxy::{Kind, Proxy},
+    site::{INTERVAL_MS, Setup, Site, spare_address},
+    traffic::Traffic,
+    upstreams,
+};
+
+for_setups!(no_request_fails: haproxy_fleet, caddy_fleet, haproxy_beside, caddy_beside, nginx_beside);
+async fn no_request_fails(setup: Setup) -> Result<()> {
+    let site = Site::start(setup).await?;
+    let traffic = site.traffic();
+    traffic.flows().await?;
+    site.roll_out("good").await?;
+    site.roll_back_from("bad").await?;
+    traffic.flows().await?;
+    traffic.none_failed(2).await
+}
+
+for_setups!(control_loses_requests_without_a_balancer: haproxy_fleet, caddy_fleet, nginx_fleet);
+async fn control_loses_requests_without_a_balancer(setup: Setup) -> Result<()> {
+    let site = Site::without_balancer(setup).await?;
+    let traffic = site.traffic();
+    traffic.flows().await?;
+    ensure!(traffic.failed() == 0, "requests failed before the rollout");
+    site.roll_out("good").await?;
+    let [_, long] = traffic.stop().await;
+    ensure!(0 < long.failed, "no request failed, so the other tests prove nothing: {long:#?}");
+    Ok(())
+}
+
+/// The agent is configured with the faster balancer's interval. Its checks alone would end the drain while the slower one still sends requests.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_request_fails_behind_two_balancers_with_different_intervals() -> Result<()> {
+    let site = Site::start(Setup::haproxy_beside()).await?;
+    let (stage, usual) = (&site.stage, format!("health_interval {INTERVAL_MS}ms"));
+    let snippet = upstreams::from_snippets(Kind::Caddy, stage).await?;
+    ensure!(snippet.contains(&usual), "{snippet}");
+    let slower = snippet.replace(&usual, "health_interval 2500ms");
+    let second =
+        Proxy::start(Kind::Caddy, &stage.dir().join("second"), spare_address(stage, 2)?, &slower).await?;
+
+    let (fast, slow) = (site.traffic(), Traffic::start(second.address));
+    // The responder needs two of its checks to learn its pace.
+    slow.flows().await?;
+    slow.flows().await?;
+    site.roll_out("good").await?;
+    site.roll_back_from("bad").await?;
+    fast.none_failed(2).await?;
+    slow.none_failed(2).await
+}
