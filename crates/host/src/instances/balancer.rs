@@ -100,6 +100,10 @@ impl Balancer for Balancers {
         self.balancer.two_targets_obstacle().await
     }
 
+    fn has_own_timeout(&self) -> bool {
+        self.balancer.has_own_timeout()
+    }
+
     async fn check(&self, target: &Target) -> Result<(), Fault> {
         // The targets differ only in their ports, so checking the first covers all.
         self.balancer.check(target).await

@@ -104,7 +104,7 @@ impl World {
 
     async fn check_balancer(&self) -> Result<(), Fault> {
         let Some((balancer, target)) = &self.balancer else { return Ok(()) };
-        let checked = with_timeout(BALANCER_TIMEOUT, "check the target", balancer.check(target)).await;
+        let checked = with_timeout(timeout_of(&**balancer), "check the target", balancer.check(target)).await;
         checked.map_err(|fault| Fault {
             attempted: format!("the balancer cannot be used: {}", fault.attempted),
             ..fault
@@ -123,7 +123,8 @@ impl World {
     async fn query_health(&self, ticket: Ticket, age: Duration) -> Event {
         let read = match &self.balancer {
             Some((balancer, target)) => {
-                with_timeout(BALANCER_TIMEOUT, "ask the balancer", balancer.health_within(target, age)).await
+                with_timeout(timeout_of(&**balancer), "ask the balancer", balancer.health_within(target, age))
+                    .await
             }
             None => Err(no_balancer()),
         };
@@ -137,13 +138,13 @@ impl World {
 
     async fn join(&self) -> Result<(), FaultSeen> {
         let Some((balancer, target)) = &self.balancer else { return Err(convert::fault(&no_balancer())) };
-        let joined = with_timeout(BALANCER_TIMEOUT, "join the balancer", balancer.join(target)).await;
+        let joined = with_timeout(timeout_of(&**balancer), "join the balancer", balancer.join(target)).await;
         joined.map_err(|error| convert::fault(&error))
     }
 
     async fn leave(&self) -> Result<Option<Duration>, FaultSeen> {
         let Some((balancer, target)) = &self.balancer else { return Err(convert::fault(&no_balancer())) };
-        let left = with_timeout(BALANCER_TIMEOUT, "leave the balancer", balancer.leave(target)).await;
+        let left = with_timeout(timeout_of(&**balancer), "leave the balancer", balancer.leave(target)).await;
         left.map_err(|error| convert::fault(&error))
     }
 
@@ -214,6 +215,10 @@ impl World {
 
 fn observed(result: Result<Observation, SupervisorError>) -> Result<Observation, Denied> {
     result.map_err(|error| convert::denied(&error))
+}
+
+fn timeout_of(balancer: &dyn ports::Balancer) -> Duration {
+    if balancer.has_own_timeout() { Duration::MAX } else { BALANCER_TIMEOUT }
 }
 
 fn no_balancer() -> Fault {
