@@ -14,6 +14,8 @@ other_pids() { pgrep --uid app --full 'deployinatord-keeper|http[.]server' | xar
 is_served() { curl --silent --fail --max-time 5 http://127.0.0.1:8090/healthz; }
 is_replaced() { [ "$(agent_pid)" != "$1" ] && as_app deployinator status; }
 
+# The container boots only this script, without the usual targets.
+quietly systemctl start dbus.socket systemd-logind
 quietly loginctl enable-linger app
 soon as_app systemctl --user enable --now deployinatord
 same "not configured, the user's agent is not started" 0 "$(agent_pid)"
@@ -52,7 +54,7 @@ while sleep 1; do curl --silent --output /dev/null http://127.0.0.1:8089/ || tru
 checks=$!
 
 quietly as_app systemctl --user start deployinatord
-soon as_app deployinator status
+soon as_app deployinator push /home/app/release --service web --dry-run
 quietly as_app deployinator push /home/app/release --service web --wait
 pids=$(other_pids)
 same "a keeper, a check responder and the service run as the user" 3 "$(echo "$pids" | wc -w)"
