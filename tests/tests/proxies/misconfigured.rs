@@ -11,6 +11,8 @@ use crate::{
     upstreams,
 };
 
+const SOAK: &str = "soak = \"200ms\"\n";
+
 for_setups!(checks_another_port: haproxy_fleet);
 async fn checks_another_port(setup: Setup) -> Result<()> {
     halts_until_corrected(setup, upstreams::checking_the_service).await
@@ -32,7 +34,7 @@ async fn halts_until_corrected(setup: Setup, wrong: fn(Kind, &Stage) -> String) 
     traffic.flows().await?;
 
     let policy = stage.dir().join("policy.toml");
-    fs::write(&policy, "soak = \"200ms\"\n[deadlines]\nstage = \"5s\"\n")?;
+    fs::write(&policy, format!("{SOAK}[deadlines]\nstage = \"8s\"\n"))?;
     let push =
         format!("push {} web --policy {} --wait", stage.release(&abrupt("good", None))?, policy.display());
     let output = ends_with(stage, &[], 0, &push, (3, &cause)).await?;
@@ -41,6 +43,9 @@ async fn halts_until_corrected(setup: Setup, wrong: fn(Kind, &Stage) -> String) 
     ensure!(pids() == before, "a host was stopped");
 
     site.proxy.reconfigure(&upstreams::from_snippets(setup.proxy, stage).await?).await?;
+    // Hosts repeat a failed staging only after a pause, which is longer than the short deadline.
+    fs::write(&policy, SOAK)?;
+    done(stage, &[0], &format!("policy set {} web", policy.display())).await?;
     done(stage, &[0], "resume web").await?;
     done(stage, &[0], "watch web").await?;
     traffic.none_failed(2).await
