@@ -211,7 +211,7 @@ fn services() -> Vec<Key> {
             "service.NAME.instances_at_once",
             "1 to 64",
             "all",
-            "How many instances [are restarted at a time](guide/services.md#several-instances-on-a-host). Cannot be \
+            "How many instances [are restarted at a time](guide/services.md#one-instance-at-a-time). Cannot be \
              combined with `beside`.",
         ),
         key(

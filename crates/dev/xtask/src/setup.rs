@@ -58,11 +58,12 @@ const PARTS: [Part; 8] = [
     },
     Part {
         name: "test",
-        about: "OpenSSH's client, curl, nftables, zstd, and Python with gRPC, for the tests of signatures, access, userdata, examples and benchmarks",
+        about: "OpenSSH's client, curl, jq, nftables, zstd, and Python with gRPC, for the tests of signatures, access, userdata, examples and benchmarks",
         packages: &[
             "openssh-client",
             "curl",
             "iproute2",
+            "jq",
             "nftables",
             "openssl",
             "protobuf-compiler",
@@ -72,7 +73,7 @@ const PARTS: [Part; 8] = [
             "python3-protobuf",
             "zstd",
         ],
-        programs: &["ssh-keygen", "curl", "ip", "nft", "openssl", "protoc", "python3", "zstd"],
+        programs: &["ssh-keygen", "curl", "ip", "jq", "nft", "openssl", "protoc", "python3", "zstd"],
         works: &["/usr/bin/python3", "-c", "import cryptography, google.protobuf, grpc"],
     },
     Part {
