@@ -32,7 +32,7 @@ async fn control_loses_requests_without_a_balancer(setup: Setup) -> Result<()> {
     Ok(())
 }
 
-/// The agent is configured with the faster balancer's interval. Its checks alone would end the drain while the slower one still sends requests.
+/// The agent is configured with the faster balancer's interval. Its checks alone could end the drain while the slower one still sends requests.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_request_fails_behind_two_balancers_with_different_intervals() -> Result<()> {
     let site = Site::start(Setup::haproxy_beside()).await?;
