@@ -1,25 +1,39 @@
-//! Finds services that still run after their removal from the configuration.
+//! Finds the processes of services that were removed from the configuration.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use config::Settings;
 
 /// The deepest keeper directories below a service's directory are those of additional instances on side B.
 const MAX_DEPTH: usize = 4;
 
-/// One message for each such service, with the fix.
-pub fn notices(settings: &Settings) -> Vec<String> {
+/// The names and directories of services that are not in the configuration.
+fn removed(settings: &Settings) -> impl Iterator<Item = (String, PathBuf)> {
     let entries = fs::read_dir(settings.agent.state_dir.join("services")).into_iter().flatten().flatten();
-    let notice = |entry: fs::DirEntry| {
-        let name = entry.file_name().into_string().ok()?;
-        let is_configured = settings.services.keys().any(|known| known.as_str() == name);
-        let pid = (!is_configured).then(|| running(&entry.path(), MAX_DEPTH))??;
+    let named = entries.filter_map(|entry| Some((entry.file_name().into_string().ok()?, entry.path())));
+    named.filter(|(name, _)| !settings.services.keys().any(|known| known.as_str() == name))
+}
+
+/// Frees the check ports of removed services. One that still runs keeps its responder, and so its place in the balancer.
+pub fn retire_responders(settings: &Settings) {
+    for (_, dir) in removed(settings).filter(|(_, dir)| running(dir, MAX_DEPTH).is_none()) {
+        crate::responder::retire(&dir);
+    }
+}
+
+/// One message for each removed service that still runs, with the fix.
+pub fn notices(settings: &Settings) -> Vec<String> {
+    let notice = |(name, dir): (String, PathBuf)| {
+        let pid = running(&dir, MAX_DEPTH)?;
         Some(format!(
             "still runs service {name} (pid {pid}), which is not in its configuration: add it again and reload, then run \
              `deployinator stop {name} --reason WHY` or drain the host before you remove it"
         ))
     };
-    let mut notices: Vec<String> = entries.filter_map(notice).collect();
+    let mut notices: Vec<String> = removed(settings).filter_map(notice).collect();
     notices.sort();
     notices
 }

@@ -1,6 +1,6 @@
 //! Builds a service's check responder from its settings, and passes it the probes that only the agent can run.
 
-use std::{collections::BTreeSet, net::SocketAddr, path::Path, sync::Arc};
+use std::{net::SocketAddr, path::Path, sync::Arc};
 
 use model::host::{Ledger, Side, Step};
 use ports::{ProbeSpec, Prober, prober::ProbeFailure};
@@ -8,11 +8,13 @@ use supervisor::responder::{self, Options, ResponderClient, Settings};
 
 use crate::own_program;
 
+/// The responder's directory, in that of its service.
+const DIRECTORY: &str = "responder";
+
 /// The responder of the service whose directory is `dir`. If its balancer is of another kind, a leftover responder is stopped.
 pub fn open(configured: &config::Service, dir: &Path, ledger: &Ledger) -> Option<Arc<ResponderClient>> {
-    let dir = dir.join("responder");
     let Some(config::Balancer::Check(check)) = &configured.balancer else {
-        responder::retire(&dir);
+        retire(dir);
         return None;
     };
     let instances = |first: u16| (0..configured.instances).map(move |number| first.saturating_add(number));
@@ -23,7 +25,11 @@ pub fn open(configured: &config::Service, dir: &Path, ledger: &Ledger) -> Option
         listen: check.listen,
         service_ip: configured.address.ip(),
         ports: std::iter::once(first).chain(second).flat_map(instances).collect(),
-        serving: if is_serving(ledger) { instances(front).collect() } else { BTreeSet::new() },
+        serving: instances(front)
+            .zip(0..)
+            .filter(|(_, number)| is_serving(ledger, *number))
+            .map(|(port, _)| port)
+            .collect(),
         probe: configured.probe.clone(),
         interval: check.interval,
         fall: check.fall,
@@ -31,7 +37,7 @@ pub fn open(configured: &config::Service, dir: &Path, ledger: &Ledger) -> Option
         from: check.from.iter().map(|network| (network.addr(), network.prefix_len())).collect(),
     };
     Some(Arc::new(ResponderClient::new(Options {
-        dir,
+        dir: dir.join(DIRECTORY),
         program: own_program::keeper(),
         settings,
         drain: check.drain,
@@ -40,11 +46,15 @@ pub fn open(configured: &config::Service, dir: &Path, ledger: &Ledger) -> Option
     })))
 }
 
-fn is_serving(ledger: &Ledger) -> bool {
-    match &ledger.change {
-        None => ledger.serving.is_some(),
-        Some(change) => matches!(change.phase.step(), Some(Step::Joining | Step::Soaking)),
-    }
+fn is_serving(ledger: &Ledger, instance: u32) -> bool {
+    let Some(change) = &ledger.change else { return ledger.serving.is_some() };
+    matches!(change.phase.step(), Some(Step::Joining | Step::Soaking))
+        || change.batches.as_ref().is_some_and(|batches| !batches.current.contains(&instance))
+}
+
+/// Stops the responder of the service whose directory is `dir`, if it has one.
+pub(crate) fn retire(dir: &Path) {
+    responder::retire(&dir.join(DIRECTORY));
 }
 
 /// A prober that tells the responder the results of command and gRPC probes.

@@ -192,6 +192,7 @@ fn worlds(
             store: store.clone(),
             supervisor: Arc::new(supervisor.on(*side)),
             prober: instances.prober(Selection::default()),
+            responder: wiring.responder.clone(),
             environment,
             readiness: configured.readiness,
             secrets: secrets.clone(),

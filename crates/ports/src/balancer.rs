@@ -35,7 +35,7 @@ pub trait Balancer: Send + Sync + 'static {
     /// Queries the target's current health.
     async fn health(&self, target: &Target) -> Result<TargetHealth, Fault>;
     /// Like [`Self::health`], but may reuse another caller's response if it is at most `age` old. Also returns the response's age.
-    /// `age` is above zero only on an idle host, where a balancer with costly queries may also repeat its own last good response.
+    /// `age` is above one second only on an idle host, where a balancer with costly queries may also repeat its own last good response.
     async fn health_within(&self, target: &Target, age: Duration) -> Result<(TargetHealth, Duration), Fault> {
         let _ = age;
         Ok((self.health(target).await?, Duration::ZERO))

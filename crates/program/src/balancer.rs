@@ -15,6 +15,8 @@ use crate::{
 
 /// How long an idle host reuses the answer `in-service`. Each call may count against the rate limit of an API.
 const REUSE_FOR: Duration = Duration::from_secs(29);
+/// The highest age of an answer that a host accepts during a change.
+const CHANGE_AGE: Duration = Duration::from_secs(1);
 
 /// Orders the calls of one service. All its balancers share a clone.
 #[derive(Debug, Clone, Default)]
@@ -126,11 +128,12 @@ impl Balancer for ProgramBalancer {
         .await
     }
 
-    /// Only an idle host passes an `age` above zero. A reused answer is reported as new, because the host would
+    /// Only an idle host passes an `age` above [`CHANGE_AGE`]. A reused answer is reported as new, because the host would
     /// otherwise ask again at once.
     async fn health_within(&self, target: &Target, age: Duration) -> Result<(TargetHealth, Duration), Fault> {
         let is_recent = |at: &Instant| at.elapsed() < REUSE_FOR;
-        if !age.is_zero() && self.queue.0.lock().await.in_service.get(&target.address).is_some_and(is_recent)
+        if CHANGE_AGE < age
+            && self.queue.0.lock().await.in_service.get(&target.address).is_some_and(is_recent)
         {
             return Ok((TargetHealth::InService, Duration::ZERO));
         }

@@ -45,14 +45,30 @@ impl Scope {
     }
 }
 
-/// Whether the balancer may change under a running process, because no registration is left behind. A wrong check port or
-/// command blocks every rollout, so its correction cannot wait for one.
-fn is_adjustment(old: Option<&Balancer>, new: Option<&Balancer>) -> bool {
-    matches!(
-        (old, new),
-        (None | Some(Balancer::Check(_)), Some(Balancer::Check(_)))
-            | (Some(Balancer::Program(_)), Some(Balancer::Program(_)))
-    )
+/// The state of a service, as far as it decides which settings may change.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Situation<'a> {
+    pub(crate) scope: Scope,
+    /// The keys with which its process was started.
+    pub(crate) started: &'a Keys,
+    /// Whether a reload has asked for the wanted balancer. Otherwise it is only in the files.
+    pub(crate) is_balancer_reloaded: bool,
+}
+
+/// Whether the balancer may change under a running process. A wrong check port or command blocks every rollout, so its
+/// correction cannot wait for one. The other kinds hold a registration that only a drain removes.
+fn is_adjustment(old: &config::Service, new: Option<&Balancer>, scope: Scope) -> bool {
+    let is_between_changes = scope == Scope::Launch;
+    match (old.balancer.as_ref(), new) {
+        (Some(Balancer::Check(_)), Some(Balancer::Check(_)))
+        | (Some(Balancer::Program(_)), Some(Balancer::Program(_))) => true,
+        (
+            None | Some(Balancer::Check(_) | Balancer::Program(_)),
+            Some(Balancer::Check(_) | Balancer::Program(_)),
+        ) => is_between_changes,
+        (Some(Balancer::Check(_) | Balancer::Program(_)), None) => is_between_changes && old.beside.is_none(),
+        _ => false,
+    }
 }
 
 /// The settings of one service.
@@ -73,9 +89,14 @@ impl Table {
         Some(Self { settings: version.settings.services.get(name)?.clone(), keys: keys.collect() })
     }
 
-    /// This table, with as much of `wanted` as the scope allows.
-    pub(crate) fn towards(&self, wanted: &Self, scope: Scope) -> Self {
+    /// This table, with as much of `wanted` as the situation allows.
+    pub(crate) fn towards(&self, wanted: &Self, situation: Situation<'_>) -> Self {
+        let Situation { scope, started, is_balancer_reloaded } = situation;
         let (old, mut new) = (self.settings.clone(), wanted.settings.clone());
+        let is_adjusted = is_balancer_reloaded && is_adjustment(&old, new.balancer.as_ref(), scope);
+        let needed = |key: &str| {
+            if is_adjusted && key.starts_with("balancer") { Scope::Agent } else { Scope::of(key) }
+        };
         if self.keys.get("address") == wanted.keys.get("address") {
             // Its default follows `agent.listen`, which changes only with a restart.
             new.address.set_ip(old.address.ip());
@@ -84,31 +105,30 @@ impl Table {
             (new.probe, new.readiness) = (old.probe, old.readiness);
         }
         if scope < Scope::Placement {
-            if self.moves_to(wanted) {
-                // The new placement applies only when all instances are stopped, so the next change stops them together.
+            let is_pending = changed(&self.keys, &wanted.keys).any(|key| needed(key) == Scope::Placement);
+            // After an agent restart, the table already has the new values, and only the processes have the old ones.
+            let has_moved =
+                changed(started, &wanted.keys).any(|key| ["port", "address", "socket"].contains(&key));
+            if is_pending || has_moved {
+                // A new placement needs all instances stopped, so the next change stops them together.
                 new.instances_at_once = None;
             }
             (new.address, new.beside, new.instances) = (old.address, old.beside, old.instances);
             new.programs.holds_socket = old.programs.holds_socket;
+            if !is_adjusted {
+                new.balancer = old.balancer;
+            }
         }
-        let is_adjusted = is_adjustment(old.balancer.as_ref(), new.balancer.as_ref());
-        if scope < Scope::Placement && !is_adjusted {
-            new.balancer = old.balancer;
-        }
-        let needed = |key: &str| {
-            if is_adjusted && key.starts_with("balancer") { Scope::Agent } else { Scope::of(key) }
-        };
         let kept = self.keys.iter().filter(|(key, _)| scope < needed(key));
         let taken = wanted.keys.iter().filter(|(key, _)| needed(key) <= scope);
-        Self {
-            settings: new,
-            keys: kept.chain(taken).map(|(key, value)| (key.clone(), value.clone())).collect(),
+        let keys: Keys = kept.chain(taken).map(|(key, value)| (key.clone(), value.clone())).collect();
+        if let Some(Balancer::Check(check)) = &mut new.balancer
+            && !keys.contains_key("balancer.address")
+        {
+            // Its default follows the address in use, not one that is pending.
+            check.listen.set_ip(new.address.ip());
         }
-    }
-
-    /// Whether `wanted` has another address, instance count or balancer.
-    fn moves_to(&self, wanted: &Self) -> bool {
-        changed(&self.keys, &wanted.keys).any(|key| Scope::of(key) == Scope::Placement)
+        Self { settings: new, keys }
     }
 
     /// The keys of `on_disk` that are not yet in effect, given this table and a process that was started with `started`.
@@ -121,3 +141,6 @@ impl Table {
         keys
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -79,6 +79,7 @@ impl Services {
         Ok(async move {
             let mut runners: JoinSet<()> = first.into_iter().map(Runner::run).collect();
             loop {
+                orphans::retire_responders(&self.context.configuration.settings());
                 tokio::select! {
                     Ok(()) = reloads.changed() => (),
                     Some(ended) = runners.join_next() => if let Err(error) = ended && error.is_panic() {

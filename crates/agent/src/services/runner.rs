@@ -22,7 +22,7 @@ use super::{Running, ServiceError, Services};
 use crate::{
     configuration::{
         Keys, Version,
-        service::{Scope, Table},
+        service::{Scope, Situation, Table},
     },
     services::host_termination::Drainable,
 };
@@ -86,6 +86,8 @@ impl Runner {
         let mut reloads = services.context.configuration.reloads();
         reloads.mark_changed();
         let (wanted, next, refused) = (Some(applied.clone()), None, None);
+        let situation = Situation { scope: Scope::Launch, started: &started, is_balancer_reloaded: true };
+        let applied = applied.towards(&applied, situation);
         let settings = ServiceSettings {
             services,
             name,
@@ -253,7 +255,11 @@ impl Reconfigure for ServiceSettings {
             (_, None) => false,
             (Some(wanted), Some(_)) if *wanted == self.applied => false,
             (Some(wanted), Some(scope)) => {
-                let next = Some(self.applied.towards(wanted, scope));
+                let reloaded =
+                    self.reloads.borrow().settings.services.get(&self.name).map(|it| it.balancer.clone());
+                let is_balancer_reloaded = reloaded.as_ref() == Some(&wanted.settings.balancer);
+                let situation = Situation { scope, started: &self.started, is_balancer_reloaded };
+                let next = Some(self.applied.towards(wanted, situation));
                 self.next = next.filter(|next| *next != self.applied && self.refused.as_ref() != Some(next));
                 self.next.is_some()
             }

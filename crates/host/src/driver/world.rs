@@ -11,6 +11,7 @@ use config::Programs;
 use model::host::Side;
 use ports::{Balancer, ProbeSpec, Prober, ReleaseStore, Supervisor, Target, supervisor::Readiness};
 use supervisor::cgroup::{Delegation, NoCgroups};
+use supervisor::responder::ResponderClient;
 
 use super::{preverify::PreVerification, staging_progress::StagingProgress};
 use crate::{
@@ -34,6 +35,8 @@ pub struct World {
     pub supervisor: Arc<dyn Supervisor>,
     /// The prober and its probe. `None` if a running process counts as healthy.
     pub prober: Option<(Arc<dyn Prober>, ProbeSpec)>,
+    /// The check responder, which must learn that an instance is not ready.
+    pub responder: Option<Arc<ResponderClient>>,
     /// The environment variables that do not depend on the release.
     pub environment: BTreeMap<String, String>,
     /// When the service counts as ready.

@@ -144,7 +144,7 @@ async fn only_an_idle_host_reuses_an_answer_and_only_a_good_one() {
     files.1.join(&one).await.unwrap();
     assert_eq!(asks(idle).await, (TargetHealth::InService, true));
     assert_eq!(asks(idle).await, (TargetHealth::InService, false));
-    assert_eq!(asks(Duration::ZERO).await, (TargetHealth::InService, true));
+    assert_eq!(asks(CHANGE_AGE).await, (TargetHealth::InService, true));
     files.1.queue.0.lock().await.in_service.values_mut().for_each(|at| *at -= REUSE_FOR);
     assert_eq!(asks(idle).await, (TargetHealth::InService, true));
     files.1.leave(&one).await.unwrap();

@@ -1,6 +1,6 @@
 //! [`Balancer`] on top of a responder, and the messages for checks that are missing or misconfigured.
 
-use std::{fmt::Display, time::Duration};
+use std::{fmt::Display, net::SocketAddr, time::Duration};
 
 use ports::{Balancer, Fault, FaultKind, Target, TargetHealth};
 
@@ -19,32 +19,37 @@ impl Balancer for ResponderClient {
     }
 
     async fn leave(&self, target: &Target) -> Result<Option<Duration>, Fault> {
-        self.call(&attempt("drain", target), Action::Drain(target.address.port())).await?;
+        let attempted = attempt("drain", target);
+        // A restart or rollback stages nothing, so `check` has not run.
+        if self.options.needs_names
+            && let Some(problem) = self.lacks_names(&self.call(&attempted, Action::Report).await?)
+        {
+            return Err(Fault::new(FaultKind::Permanent, attempted, problem));
+        }
+        self.call(&attempted, Action::Drain(target.address.port())).await?;
         let settings = &self.options.settings;
         Ok(Some(settings.interval * (settings.fall + 2) + self.options.drain))
     }
 
     async fn health(&self, target: &Target) -> Result<TargetHealth, Fault> {
-        let (attempted, address) = (attempt("read the checks of", target), target.address);
+        let (attempted, own) = (attempt("read the checks of", target), target.address.port());
         let report = self.call(&attempted, Action::Report).await?;
-        let Some(progress) = report.targets.get(&address.port()) else { return Ok(TargetHealth::Absent) };
-        let usage = async || {
-            tokio::task::spawn_blocking(move || connections::usage(address)).await.unwrap_or(Usage::Busy)
-        };
-        let is_drained = match progress {
-            Progress::Refused(time) => self.options.drain <= *time || usage().await == Usage::Idle,
-            // Without checks, nothing shows that requests have stopped, unless the process is gone.
-            Progress::Unchecked { admitted: false } => !report.is_new && self.is_gone(address).await,
-            _ => false,
-        };
-        if is_drained {
-            self.call(&attempted, Action::Forget(address.port())).await?;
-            return Ok(TargetHealth::Absent);
-        }
-        Ok(match progress {
-            Progress::Unchecked { .. } => {
-                TargetHealth::Unused { reason: self.unchecked(&report, address.port()) }
+        // If the agent was restarted with another `port`, the process that it is about to stop still has the old one.
+        let moved = report
+            .targets
+            .iter()
+            .filter(|(port, _)| **port != own && !self.options.settings.ports.contains(port));
+        let mut remaining = None;
+        for (port, progress) in report.targets.get_key_value(&own).into_iter().chain(moved) {
+            if !self.is_drained(*port, progress, report.is_new).await {
+                remaining = Some((*port, progress));
+                break;
             }
+            self.call(&attempted, Action::Forget(*port)).await?;
+        }
+        let Some((port, progress)) = remaining else { return Ok(TargetHealth::Absent) };
+        Ok(match progress {
+            Progress::Unchecked { .. } => TargetHealth::Unused { reason: self.unchecked(&report, port) },
             // A responder's restart says nothing about the release, and must not fail its soak.
             Progress::Rising if report.is_new => TargetHealth::Unused { reason: WARMING_UP.to_owned() },
             Progress::Rising => TargetHealth::Initial,
@@ -59,13 +64,9 @@ impl Balancer for ResponderClient {
         let report = self.call(&attempted, Action::Report).await?;
         let Coverage { ports, unnamed, .. } = &report.coverage;
         let missing = self.options.required.iter().find(|port| unnamed.is_empty() && !ports.contains(port));
-        let problem = match missing {
-            Some(port) => self.unchecked(&report, *port),
-            None if self.options.needs_names && !unnamed.is_empty() => {
-                format!("{}, which instances_at_once needs; {SEE_SNIPPET}", name_no_target(&report.coverage))
-            }
-            None => return Ok(()),
-        };
+        let problem =
+            missing.map(|port| self.unchecked(&report, *port)).or_else(|| self.lacks_names(&report));
+        let Some(problem) = problem else { return Ok(()) };
         Err(Fault::new(
             if report.is_new { FaultKind::Transient } else { FaultKind::Permanent },
             attempted,
@@ -86,8 +87,34 @@ impl Balancer for ResponderClient {
 const WARMING_UP: &str = "the check responder has just started, and waits for the balancer's checks";
 
 impl ResponderClient {
+    async fn is_drained(&self, port: u16, progress: &Progress, is_new: bool) -> bool {
+        let address = SocketAddr::new(self.options.settings.service_ip, port);
+        match progress {
+            Progress::Refused(time) if self.options.drain <= *time => true,
+            Progress::Refused(_) => {
+                match tokio::task::spawn_blocking(move || connections::usage(address)).await {
+                    Ok(Usage::Idle) => true,
+                    Ok(Usage::Unknown) => self.is_gone(address).await,
+                    Ok(Usage::Busy) | Err(_) => false,
+                }
+            }
+            // Without checks, nothing shows that requests have stopped. A balancer may have dropped a former port, though.
+            Progress::Unchecked { admitted: false } if !is_new => {
+                !self.options.settings.ports.contains(&port) || self.is_gone(address).await
+            }
+            _ => false,
+        }
+    }
+
+    /// Why instances cannot be drained separately, if they must be.
+    fn lacks_names(&self, report: &Report) -> Option<String> {
+        (self.options.needs_names && !report.coverage.unnamed.is_empty()).then(|| {
+            format!("{}, which instances_at_once needs; {SEE_SNIPPET}", name_no_target(&report.coverage))
+        })
+    }
+
     /// Whether the target refuses connections.
-    async fn is_gone(&self, address: std::net::SocketAddr) -> bool {
+    async fn is_gone(&self, address: SocketAddr) -> bool {
         let connected =
             tokio::time::timeout(self.options.settings.interval, tokio::net::TcpStream::connect(address));
         matches!(connected.await, Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused)

@@ -1,8 +1,10 @@
 //! The agent's end of a responder: starts it, keeps it running and sends it requests.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, DirBuilder, OpenOptions},
     io,
+    net::SocketAddr,
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
     sync::Mutex,
@@ -55,6 +57,8 @@ pub struct ResponderClient {
     pub(super) options: Options,
     starting: tokio::sync::Mutex<()>,
     notices: Mutex<Vec<String>>,
+    /// The current value of [`Settings::serving`].
+    serving: Mutex<BTreeSet<u16>>,
 }
 
 /// Ends the responder in `dir`, if there is one, and forgets its targets.
@@ -70,7 +74,12 @@ impl ResponderClient {
     /// Creates a client. Starts nothing.
     #[must_use]
     pub fn new(options: Options) -> Self {
-        Self { options, starting: tokio::sync::Mutex::default(), notices: Mutex::default() }
+        Self {
+            serving: Mutex::new(options.settings.serving.clone()),
+            options,
+            starting: tokio::sync::Mutex::default(),
+            notices: Mutex::default(),
+        }
     }
 
     /// Starts the responder if there is none, and replaces one with another address or program.
@@ -82,6 +91,17 @@ impl ResponderClient {
         let Options { program, settings, .. } = &self.options;
         let report = self.call(attempted, Action::Report).await?;
         if report.listen != settings.listen {
+            // A mistake in the new address must not end the responder that works. On the same port, that one may be in the way.
+            if let Err(error) = TcpListener::bind(settings.listen).await
+                && (error.kind() != io::ErrorKind::AddrInUse
+                    || report.listen.port() != settings.listen.port())
+            {
+                return Err(Fault::new(
+                    FaultKind::Transient,
+                    attempted,
+                    cannot_listen(settings.listen, &error),
+                ));
+            }
             self.call(attempted, Action::Exit).await?;
             self.wait_for_end().await;
             self.call(attempted, Action::Report).await?;
@@ -141,9 +161,19 @@ impl ResponderClient {
     }
 
     pub(super) async fn call(&self, attempted: &str, action: Action) -> Result<Report, Fault> {
+        let serving = {
+            let mut serving = self.serving.lock().expect("no panic under this lock");
+            match action {
+                Action::Admit(port) => drop(serving.insert(port)),
+                Action::Drain(port) => drop(serving.remove(&port)),
+                _ => (),
+            }
+            serving.clone()
+        };
+        let request = Request { settings: Settings { serving, ..self.options.settings.clone() }, action };
         let exchange = async {
             let mut stream = self.connect_or_start().await?;
-            protocol::send(&mut stream, &Request { settings: self.options.settings.clone(), action }).await?;
+            protocol::send(&mut stream, &request).await?;
             protocol::receive::<Reply>(&mut stream).await
         };
         let no_answer = || io::Error::new(io::ErrorKind::TimedOut, "the check responder does not answer");
@@ -183,13 +213,7 @@ impl ResponderClient {
                     Ok(listener) => child = Some(self.spawn(listener)?),
                     Err(error) if error.kind() == io::ErrorKind::AddrInUse && began.elapsed() < PORT_WAIT => {
                     }
-                    Err(error) => {
-                        let fix = "set another balancer.port or balancer.address";
-                        return Err(io::Error::new(
-                            error.kind(),
-                            format!("listen on {listen}: {error}; {fix}"),
-                        ));
-                    }
+                    Err(error) => return Err(cannot_listen(listen, &error)),
                 }
             }
             sleep(RETRY_PAUSE).await;
@@ -206,6 +230,13 @@ impl ResponderClient {
         let spawned = tokio::process::Command::from(command).spawn();
         spawned.map_err(|error| io::Error::new(error.kind(), format!("run {}: {error}", program.display())))
     }
+}
+
+fn cannot_listen(address: SocketAddr, error: &io::Error) -> io::Error {
+    io::Error::new(
+        error.kind(),
+        format!("listen on {address}: {error}; set another balancer.port or balancer.address"),
+    )
 }
 
 /// Returns when the responder closes an idle connection, which it does only by ending.

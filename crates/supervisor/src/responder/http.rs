@@ -81,9 +81,9 @@ impl Shared {
             let state = self.state();
             (state.settings.clone(), state.admitted(checker.0.port))
         };
-        let probes = ports.iter().map(|port| self.probes.probe(&settings, *port));
+        let probes = ports.iter().map(|(port, probe)| self.probes.probe(&settings, *port, probe.as_ref()));
         let results = futures_util::future::join_all(probes).await;
-        let probed: BTreeMap<_, _> = ports.into_iter().zip(results).collect();
+        let probed: BTreeMap<_, _> = ports.into_keys().zip(results).collect();
         let passes = self.state().answer(checker, &probed);
         // The reason is for `status`: this port is open to the network.
         let (status, body) = if passes {

@@ -21,7 +21,12 @@ pub(super) struct Probes(Mutex<BTreeMap<u16, Latest>>);
 
 impl Probes {
     /// Runs an HTTP probe as configured. For other probes, a connection is all that the responder can test.
-    pub(super) async fn probe(&self, settings: &Settings, port: u16) -> Result<(), String> {
+    pub(super) async fn probe(
+        &self,
+        settings: &Settings,
+        port: u16,
+        probe: Option<&ProbeSpec>,
+    ) -> Result<(), String> {
         let latest = self.0.lock().expect("no panic under this lock").entry(port).or_default().clone();
         let mut latest = latest.lock().await;
         // Reuse also limits the load that clients of the check port can put on the service.
@@ -30,7 +35,7 @@ impl Probes {
             return result.clone();
         }
         let address = SocketAddr::new(settings.service_ip, port);
-        let result = match &settings.probe {
+        let result = match probe {
             Some(ProbeSpec::Http { path, status, headers, timeout }) => {
                 probe::http(path, *status, headers, *timeout, address).await
             }

@@ -116,6 +116,7 @@ fn apply(state: &mut State, action: &Action) -> Reply {
         Action::Probed { port, failure } => state.probed(*port, failure.clone()),
         Action::Report | Action::Replace(_) | Action::Exit => (),
     }
+    state.save();
     Ok(state.report())
 }
 

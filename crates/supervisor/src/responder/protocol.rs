@@ -25,7 +25,7 @@ pub struct Settings {
     pub service_ip: IpAddr,
     /// The ports of all configured instances, on both sides.
     pub ports: BTreeSet<u16>,
-    /// The ports to admit if there is no record yet: they served before the service had a responder.
+    /// The ports to admit if there is no record: the service is older than its responder, or the record was lost.
     pub serving: BTreeSet<u16>,
     /// The service's probe.
     pub probe: Option<ProbeSpec>,

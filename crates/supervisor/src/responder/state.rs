@@ -21,10 +21,13 @@ const TARGETS_FILE: &str = "targets.json";
 /// responder's own probe decides.
 const FAILURE_GRACE: Duration = Duration::from_secs(3);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Admission {
-    Admitted,
+    /// A process keeps the probe that it was admitted with: a new probe may suit only the next release.
+    Admitted {
+        probe: Option<ProbeSpec>,
+    },
     Draining,
 }
 
@@ -38,6 +41,8 @@ pub(super) struct State {
     listen: SocketAddr,
     started: Duration,
     targets: Targets,
+    /// Whether the file lacks a change of `targets`.
+    is_unsaved: bool,
     checkers: Checkers,
     /// The agent's failed probes, by port, with their time.
     failures: BTreeMap<u16, (String, Duration)>,
@@ -58,6 +63,7 @@ impl State {
             listen,
             started,
             targets: Targets::new(),
+            is_unsaved: false,
             checkers,
             failures: BTreeMap::new(),
         };
@@ -67,19 +73,21 @@ impl State {
                 if error.kind() != io::ErrorKind::NotFound {
                     eprintln!("cannot read {TARGETS_FILE}, so the agent's list is used: {error}");
                 }
-                state.targets =
-                    state.settings.serving.iter().map(|port| (*port, Admission::Admitted)).collect();
-                state.store_if_possible();
+                let admitted = Admission::Admitted { probe: state.settings.probe.clone() };
+                state.targets = state.settings.serving.iter().map(|port| (*port, admitted.clone())).collect();
+                state.is_unsaved = true;
             }
         }
         state
     }
 
     pub(super) fn admit(&mut self, port: u16) {
-        if self.targets.insert(port, Admission::Admitted) != Some(Admission::Admitted) {
+        let admitted = Admission::Admitted { probe: self.settings.probe.clone() };
+        let before = self.targets.insert(port, admitted.clone());
+        self.is_unsaved |= before != Some(admitted);
+        if !matches!(before, Some(Admission::Admitted { .. })) {
             self.checkers.restart(port);
             self.failures.remove(&port);
-            self.store_if_possible();
         }
     }
 
@@ -106,21 +114,33 @@ impl State {
     pub(super) fn forget(&mut self, port: u16) {
         if self.targets.get(&port) == Some(&Admission::Draining) {
             self.targets.remove(&port);
-            self.store_if_possible();
+            self.is_unsaved = true;
         }
     }
 
     pub(super) fn probed(&mut self, port: u16, failure: Option<String>) {
-        match failure {
+        let is_same_probe =
+            self.targets.get(&port) == Some(&Admission::Admitted { probe: self.settings.probe.clone() });
+        match failure.filter(|_| is_same_probe) {
             Some(failure) => self.failures.insert(port, (failure, now())),
             None => self.failures.remove(&port),
         };
     }
 
-    /// The admitted ports that a check is about: the named one, or all.
-    pub(super) fn admitted(&self, named: Option<u16>) -> Vec<u16> {
-        let admitted = self.targets.iter().filter(|(_, admission)| **admission == Admission::Admitted);
-        admitted.map(|(port, _)| *port).filter(|port| named.is_none_or(|named| named == *port)).collect()
+    /// The admitted ports that a check is about, each with its probe: the named one, or all.
+    pub(super) fn admitted(&self, named: Option<u16>) -> BTreeMap<u16, Option<ProbeSpec>> {
+        let with_probe = |(port, admission): (&u16, &Admission)| match admission {
+            Admission::Admitted { probe } if named.is_none_or(|named| named == *port) => {
+                Some((*port, probe.clone()))
+            }
+            _ => None,
+        };
+        let mut admitted: BTreeMap<_, _> = self.targets.iter().filter_map(with_probe).collect();
+        // A reboot may have moved the service to other ports without a drain.
+        if admitted.keys().any(|port| self.settings.ports.contains(port)) {
+            admitted.retain(|port, _| self.settings.ports.contains(port));
+        }
+        admitted
     }
 
     /// Decides a check and counts it. `probed` holds the responder's own probes; admissions may have changed while they ran.
@@ -141,7 +161,7 @@ impl State {
         let failure = if ports.is_empty() {
             Some("it is not admitted".to_owned())
         } else {
-            ports.iter().find_map(failure_of)
+            ports.keys().find_map(failure_of)
         };
         let passes = failure.is_none();
         self.checkers.record(&self.settings, checker, failure, now);
@@ -151,7 +171,7 @@ impl State {
     pub(super) fn report(&self) -> Report {
         let (settings, now) = (&self.settings, now());
         let progress = |(port, admission): (&u16, &Admission)| {
-            (*port, self.checkers.progress(settings, *port, *admission == Admission::Admitted, now))
+            (*port, self.checkers.progress(settings, *port, *admission != Admission::Draining, now))
         };
         let warm_up = settings.interval * (settings.rise + settings.silent_intervals());
         Report {
@@ -163,11 +183,9 @@ impl State {
         }
     }
 
-    /// A full disk must not keep a healthy service out of the balancer.
-    fn store_if_possible(&self) {
-        if let Err(error) = self.store(&self.targets) {
-            eprintln!("cannot write {TARGETS_FILE}: {error}");
-        }
+    /// Stores admissions. A full disk must not keep a healthy service out of the balancer, so a failure is only retried.
+    pub(super) fn save(&mut self) {
+        self.is_unsaved = self.is_unsaved && self.store(&self.targets).is_err();
     }
 
     fn store(&self, targets: &Targets) -> io::Result<()> {

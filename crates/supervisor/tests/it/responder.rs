@@ -37,14 +37,17 @@ async fn a_killed_responder_is_restarted_with_its_admissions_and_drains() {
     rig.options.settings.serving = [one.address.port(), two.address.port()].into();
     let client = rig.client();
     client.leave(&two).await.unwrap();
-    let test = async {
+    let test = async |loses_record| {
+        if loses_record {
+            std::fs::remove_file(rig.options.dir.join("targets.json")).unwrap();
+        }
         let killed = rig.pid().await;
         rustix::process::kill_process(killed, rustix::process::Signal::KILL).unwrap();
         eventually("it answers again", async || rig.ask(Some(&one)).await == OK && rig.pid().await != killed)
             .await;
         assert_eq!(rig.ask(Some(&two)).await, OUT);
     };
-    tokio::select! { () = client.keep_running() => (), () = test => () }
+    tokio::select! { () = client.keep_running() => (), () = async { test(false).await; test(true).await } => () }
 }
 
 #[tokio::test]
@@ -79,6 +82,10 @@ async fn it_moves_to_a_new_port_and_ends_when_it_is_retired() {
     rig.client().join(&one).await.unwrap();
     let old = rig.options.settings.listen;
     rig.options.settings.listen.set_port(old.port() + 1);
+    let taken = std::net::TcpListener::bind(rig.options.settings.listen).unwrap();
+    rig.client().start().await.unwrap_err();
+    assert!(std::net::TcpStream::connect(old).is_ok(), "a mistake ends nothing");
+    drop(taken);
     rig.client().start().await.unwrap();
     assert_eq!(rig.ask(Some(&one)).await, OK);
     assert!(std::net::TcpStream::connect(old).is_err());
@@ -138,6 +145,7 @@ async fn checks_that_name_no_target_allow_neither_two_sides_nor_single_instances
     );
     rig.options.needs_names = true;
     refuses(&rig, &rig.client(), "which instances_at_once needs").await;
+    assert_eq!(rig.client().leave(&one).await.unwrap_err().kind, FaultKind::Permanent);
 }
 
 #[tokio::test]
@@ -160,4 +168,32 @@ async fn an_idle_connection_delays_a_drain_only_until_its_limit() {
     let _idle = std::net::TcpStream::connect(one.address).unwrap();
     client.leave(&one).await.unwrap();
     eventually("drained", async || client.health(&one).await.unwrap() == TargetHealth::Absent).await;
+}
+
+#[tokio::test]
+async fn a_new_probe_applies_only_to_targets_that_join_with_it() {
+    let mut rig = Rig::new().await;
+    let [one, two] = rig.targets();
+    rig.client().join(&one).await.unwrap();
+    let Some(ports::ProbeSpec::Http { status, .. }) = &mut rig.options.settings.probe else { unreachable!() };
+    *status = 204;
+    rig.client().join(&two).await.unwrap();
+    rig.client().probed(one.address.port(), Some("the probe fails".into())).await;
+    assert_eq!([rig.ask(Some(&one)).await, rig.ask(Some(&two)).await], [OK, OUT]);
+}
+
+#[tokio::test]
+async fn a_process_at_a_former_port_is_drained_before_it_is_stopped() {
+    let mut rig = Rig::new().await;
+    let [old, new] = rig.targets();
+    let _checker = rig.checker([127, 0, 0, 1], false);
+    rig.client().join(&old).await.unwrap();
+    let request = std::net::TcpStream::connect(old.address).unwrap();
+    rig.options.settings.ports = [new.address.port()].into();
+    let client = rig.client();
+    assert_ne!(client.health(&new).await.unwrap(), TargetHealth::Absent);
+    client.leave(&new).await.unwrap();
+    eventually("it drains", async || client.health(&new).await.unwrap() == TargetHealth::Draining).await;
+    drop(request);
+    eventually("drained", async || client.health(&new).await.unwrap() == TargetHealth::Absent).await;
 }

@@ -154,6 +154,7 @@ impl World {
             let seen = self.keeper(Duration::ZERO, self.supervisor.observe()).await;
             let seen = seen.map_err(|error| Miss::Unasked(Chain(&error).to_string()))?;
             let seen = seen.of(self.site.side);
+            self.report_unready(seen).await;
             let masked = |status: &str| self.mask().excerpt(status);
             if self.selected.is_all() {
                 convert::readiness(&seen.process, masked)?;
@@ -166,6 +167,17 @@ impl World {
         let Some((prober, spec)) = &self.prober else { return Ok(()) };
         self.check_responder()?;
         prober.probe(spec, self.address).await.map_err(|failure| convert::miss(failure, &self.mask()))
+    }
+
+    /// The check responder sees only whether a port is open.
+    async fn report_unready(&self, seen: &Observation) {
+        let Some(responder) = &self.responder else { return };
+        for (number, process) in self.selected.of(seen.processes()) {
+            if let Err(Miss::Service(_)) = convert::readiness(process, str::to_owned) {
+                let port = crate::instances::address_of(self.address, number).port();
+                responder.probed(port, Some("it has not sent READY=1".into())).await;
+            }
+        }
     }
 
     async fn launch(&self, fence: Fence, release: &Release, migrate: bool) -> Result<Observation, Denied> {

@@ -32,6 +32,7 @@ fn world(
         readiness,
         programs: Programs::default(),
         secrets: None,
+        responder: None,
         masks: crate::masking::Masks::default(),
         metadata: None,
         staging: StagingProgress::default(),

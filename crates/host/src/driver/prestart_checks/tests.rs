@@ -37,6 +37,7 @@ async fn world(address: SocketAddr) -> World {
         environment: BTreeMap::new(),
         readiness: Readiness::Up,
         secrets: None,
+        responder: None,
         masks: crate::masking::Masks::default(),
         metadata: None,
         programs: Programs::default(),

@@ -1,0 +1,59 @@
+use super::*;
+
+const CHECK: &str = "balancer = { kind = 'check', port = 8999, interval = '1s', fall = 2, rise = 2 }";
+const PROGRAM: &str = "balancer = { kind = 'program', command = ['/bin/true'] }";
+const LOCAL: &str = "balancer = { kind = 'local', url = 'http://127.0.0.1:1' }";
+
+fn table(lines: &str) -> Table {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("1.toml"), config::EXAMPLE).unwrap();
+    std::fs::write(dir.path().join("2.toml"), format!("[service.api]\ninstances = 3\n{lines}")).unwrap();
+    let Ok(config::Loaded::Whole(settings)) = config::load(dir.path()) else { panic!("invalid: {lines}") };
+    let (version, _) = crate::configuration::Configuration::new(dir.path(), *settings).on_disk();
+    Table::of(&version, &"api".parse().unwrap()).unwrap()
+}
+
+/// The settings that apply to a service that runs with `old`, when the files say `new`.
+fn applied(old: &str, new: &str, is_balancer_reloaded: bool) -> config::Service {
+    let old = table(old);
+    old.towards(&table(new), Situation { scope: Scope::Launch, started: &old.keys, is_balancer_reloaded })
+        .settings
+}
+
+#[test]
+fn a_reload_adds_corrects_and_removes_a_check_or_program_balancer() {
+    let other_port = CHECK.replace("8999", "8998");
+    for (old, new, is_applied) in [
+        ("", CHECK, true),
+        (CHECK, &other_port, true),
+        (CHECK, PROGRAM, true),
+        (CHECK, "", true),
+        (PROGRAM, "", true),
+        (&format!("beside = 9100\n{CHECK}"), "", false),
+        (LOCAL, CHECK, false),
+        (CHECK, LOCAL, false),
+    ] {
+        let [old, new] = [old, new].map(|lines| format!("port = 9000\n{lines}"));
+        let expected = table(if is_applied { &new } else { &old }).settings.balancer;
+        assert_eq!(applied(&old, &new, true).balancer, expected, "{old} to {new}");
+        assert_eq!(applied(&old, &new, false).balancer, table(&old).settings.balancer, "without a reload");
+    }
+}
+
+#[test]
+fn the_responder_stays_with_a_service_whose_new_address_is_pending() {
+    let old = format!("port = 9000\n{CHECK}");
+    assert_eq!(applied(&old, &format!("{old}\naddress = '127.0.0.9'"), true), table(&old).settings);
+}
+
+#[test]
+fn instances_change_together_until_they_run_at_their_new_port() {
+    let [old, new] = [9000, 9001].map(|port| format!("instances_at_once = 1\nport = {port}"));
+    assert_eq!(applied(&old, &new, true).instances_at_once, None);
+    assert_eq!(applied(&old, &format!("{old}\n{CHECK}"), true).instances_at_once, Some(1));
+    let (old, new) = (table(&old), table(&new));
+    for (started, at_once) in [(&old.keys, None), (&new.keys, Some(1))] {
+        let restarted = Situation { scope: Scope::Launch, started, is_balancer_reloaded: true };
+        assert_eq!(new.towards(&new, restarted).settings.instances_at_once, at_once);
+    }
+}
