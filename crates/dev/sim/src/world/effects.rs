@@ -75,17 +75,7 @@ impl World {
             Effect::KeepRunning { ticket, fence, keep } => {
                 self.keep_running(from, spots, ticket, fence, keep);
             }
-            Effect::Probe { ticket } => {
-                let result = if 0 < self.hosts[host].unasked[service] {
-                    Err(Miss::Unasked("ask the service: no such program".to_owned()))
-                } else if spots.iter().all(|spot| self.serves(*spot)) {
-                    Ok(())
-                } else {
-                    Err(Miss::Service("status 503".to_owned()))
-                };
-                let after = self.chance.between(1, 20);
-                self.answer(from, after, Event::Probed { ticket, result });
-            }
+            Effect::Probe { ticket } => self.probe(from, spots, ticket),
             Effect::Migrate { ticket, fence, release } => self.migrate(from, ticket, fence, &release),
             Effect::StopMigration { ticket, fence, .. } => {
                 self.stop_migration(from, ticket, fence);
@@ -104,6 +94,18 @@ impl World {
     fn answer(&mut self, from: Caller, after: u64, event: Event) {
         let Caller { spot: Spot { host, service, .. }, run } = from;
         self.later(after, Happening::ToMachine { host, service, run, event: Box::new(event) });
+    }
+
+    fn probe(&mut self, from: Caller, spots: &[Spot], ticket: Ticket) {
+        let result = if 0 < self.hosts[from.spot.host].unasked[from.spot.service] {
+            Err(Miss::Unasked("ask the service: no such program".to_owned()))
+        } else if spots.iter().all(|spot| self.serves(*spot)) {
+            Ok(())
+        } else {
+            Err(Miss::Service("status 503".to_owned()))
+        };
+        let after = self.chance.between(1, 20);
+        self.answer(from, after, Event::Probed { ticket, result });
     }
 
     fn query_standing(&mut self, from: Caller, spots: &[Spot], ticket: Ticket) {
