@@ -65,7 +65,7 @@ impl User {
         command.args(["sh", "-c", &format!("exec {line}")]).current_dir(&self.home).stdin(Stdio::null());
         let path = format!("{}/.local/bin:/usr/local/bin:/usr/bin:/bin:/usr/sbin", self.home.display());
         command.env_clear().env("HOME", &self.home).env("PATH", path);
-        command.env("DEPLOYINATOR_AGENTS", format!("{}:7100", self.ip));
+        command.env("DEPLOYINATOR_AGENTS", self.home.join(".local/state/deployinator/agent.sock"));
         command
     }
 
