@@ -128,7 +128,7 @@ impl Balancer for ProgramBalancer {
         .await
     }
 
-    /// Only an idle host passes an `age` above [`CHANGE_AGE`]. A reused answer is reported as new, because the host would
+    /// Only an idle host passes an `age` above `CHANGE_AGE`. A reused answer is reported as new, because the host would
     /// otherwise ask again at once.
     async fn health_within(&self, target: &Target, age: Duration) -> Result<(TargetHealth, Duration), Fault> {
         let is_recent = |at: &Instant| at.elapsed() < REUSE_FOR;

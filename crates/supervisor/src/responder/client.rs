@@ -57,7 +57,7 @@ pub struct ResponderClient {
     pub(super) options: Options,
     starting: tokio::sync::Mutex<()>,
     notices: Mutex<Vec<String>>,
-    /// The current value of [`Settings::serving`].
+    /// The current value of `Settings::serving`.
     serving: Mutex<BTreeSet<u16>>,
 }
 
