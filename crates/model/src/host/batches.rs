@@ -2,7 +2,7 @@
 //!
 //! The steps of a change apply to the *current batch*. Where the table of phases would begin the soak, the next batch leaves
 //! instead. The soak comes last and covers all instances. A batch leaves only after the previous one is in service, in either
-//! direction. `monitors` watches the instances outside the batch.
+//! direction. `monitors` watches the instances outside the batch. Once a rollback is stuck, each batch also soaks before the next leaves.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Host,
     ledger::Change,
-    outside::{Exit, Process},
+    outside::{Exit, Process, TargetHealth},
     phase::{Outcome, Phase, Step},
 };
 use crate::{
@@ -68,6 +68,11 @@ impl Change {
     /// Whether an earlier batch was stopped, so that rejoining the balancer does not undo the change.
     pub(super) fn has_touched(&self) -> bool {
         self.batches.as_ref().is_some_and(|batches| !batches.touched.is_empty())
+    }
+
+    /// Whether another batch follows in the present direction.
+    pub(super) fn has_pending(&self) -> bool {
+        self.batches.as_ref().is_some_and(|batches| !batches.pending.is_empty())
     }
 
     /// A drain that is given up after the first batch fails the change, because that batch has to be rolled back.
@@ -134,12 +139,23 @@ impl Host {
     }
 
     /// Moves to the batch that `next` applies to. Returns the phase in which that batch continues.
-    pub(super) fn route(&mut self, change: &Change, next: Phase) -> Phase {
+    pub(super) fn route(&mut self, change: &Change, next: Phase, outcome: &Outcome, now: Timestamp) -> Phase {
         let Some(mut batches) = change.batches.clone() else { return next };
         let (before, after) = (change.phase.step(), next.step());
         let step = match after {
-            _ if change.phase.is_going() && !next.is_going() => self.turn_back(change, &mut batches, after),
-            Some(Step::Soaking) if !batches.pending.is_empty() => {
+            _ if change.phase.is_going() && !next.is_going() => {
+                self.turn_back(change, &mut batches, after, now)
+            }
+            // An old release in a crash loop passes its probe after each restart.
+            Some(Step::Soaking) if change.is_stuck() && change.fallback && change.has_pending() => after,
+            // The batch that `turn_back` spared has failed too.
+            Some(Step::Probing) if change.wanted().is_none() && matches!(outcome, Outcome::Failed(_)) => {
+                Some(Step::Checking)
+            }
+            _ if change.has_pending()
+                && *outcome == Outcome::Done
+                && (Some(Step::Soaking) <= after || before == Some(Step::Soaking)) =>
+            {
                 batches.advance(&self.unhealthy());
                 Some(Step::Leaving)
             }
@@ -149,7 +165,7 @@ impl Host {
                 batches.merge();
                 after
             }
-            _ if before == Some(Step::Soaking) && !self.is_all_down() => {
+            _ if before == Some(Step::Soaking) && batches.is_whole() && !self.is_all_down() => {
                 // A rollback has failed its soak, or a process was lost. The healthy instances stay in service.
                 let unhealthy = self.unhealthy();
                 batches.pending = if unhealthy.is_empty() { [0].into() } else { unhealthy.clone() };
@@ -173,22 +189,70 @@ impl Host {
     }
 
     /// Plans the rollback. The batch that is out goes first, so that no further instance leaves meanwhile.
-    fn turn_back(&self, change: &Change, batches: &mut Batches, step: Option<Step>) -> Option<Step> {
+    fn turn_back(
+        &self,
+        change: &Change,
+        batches: &mut Batches,
+        step: Option<Step>,
+        now: Timestamp,
+    ) -> Option<Step> {
         if self.is_all_down() {
             batches.merge();
             return Some(Step::Leaving);
         }
-        let (unhealthy, down) = (self.unhealthy(), self.down());
+        let (unhealthy, broken) = (self.unhealthy(), self.broken());
         // Without a release to go back to, only the instances that failed are stopped.
         batches.pending =
-            if change.fallback { &batches.touched | &down } else { &batches.touched & &unhealthy };
+            if change.fallback { &batches.touched | &broken } else { &batches.touched & &unhealthy };
         if change.phase.step() == Some(Step::Soaking) {
             batches.advance(&unhealthy);
             return if batches.current.is_empty() { Some(Step::Idle) } else { step };
         }
         batches.pending = &batches.pending - &batches.current;
-        let only_left = batches.current.is_disjoint(&batches.touched) && batches.current.is_disjoint(&down);
-        if only_left { Some(Step::Probing) } else { step }
+        let only_left = batches.current.is_disjoint(&batches.touched);
+        // Without a fallback, an updated batch is spared if the failure is another instance's.
+        let is_spared = !change.fallback
+            && Some(Step::Stopping) < change.phase.step()
+            && self.judge_changed(change, now).is_some();
+        if (only_left || is_spared) && batches.current.is_disjoint(&broken) {
+            Some(Step::Probing)
+        } else {
+            step
+        }
+    }
+
+    /// Fails a spared batch that does not come into service. A stuck change has no deadlines, and the pending instances wait for it.
+    pub(super) fn judge_spared(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+        let batch = self.batch().filter(|_| change.is_stuck() && !change.fallback)?;
+        let deadlines = &self.policy().deadlines;
+        let is_unhealthy = matches!(self.seen.standing, Some(TargetHealth::Unhealthy { .. }));
+        let is_overdue = match change.phase.step()? {
+            Step::Probing => 0 < self.wait.misses && self.over(deadlines.healthy, now),
+            Step::Joining => is_unhealthy && self.over(deadlines.join, now),
+            _ => return None,
+        };
+        let has_failed = is_overdue || !batch.is_disjoint(&self.down());
+        has_failed.then(|| change.failed(Cause::Release, "the batch did not come into service".to_owned()))
+    }
+
+    /// Before a rollback takes its next batch, returns to instances that have failed on the old release. Gives their failure.
+    pub(super) fn pause_rollback(&mut self, outcome: &Outcome, now: Timestamp) -> Option<Outcome> {
+        let change = self.ledger.change.as_ref().filter(|it| it.fallback && it.has_pending())?;
+        let ends_turn = match change.phase {
+            Phase::Reverting { step, .. } => {
+                step == if self.setup.headful { Step::Joining } else { Step::Probing }
+            }
+            Phase::Stuck { step, .. } => step == Step::Soaking,
+            _ => false,
+        };
+        let mut batches = change.batches.clone().filter(|_| ends_turn && *outcome == Outcome::Done)?;
+        let restored = &(&batches.all() - &batches.pending) - &batches.current;
+        let (number, (cause, reason)) =
+            restored.into_iter().find_map(|number| Some((number, self.failure_of(number, now)?)))?;
+        let failed = change.failed(cause, format!("instance {number} failed during the rollback: {reason}"));
+        batches.current = [number].into();
+        self.set_batches(Some(batches));
+        Some(failed)
     }
 
     /// After a reboot no instance serves, so all of them continue together.

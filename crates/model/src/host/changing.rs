@@ -110,11 +110,13 @@ impl Host {
             from: change.from.is_some(),
             fallback: change.fallback,
             touched: change.has_touched(),
+            pending: change.has_pending(),
         }
     }
 
     /// Moves the change to where `outcome` leads.
     pub(super) fn proceed(&mut self, outcome: Outcome, now: Timestamp) {
+        let outcome = self.pause_rollback(&outcome, now).unwrap_or(outcome);
         let Some(change) = self.ledger.change.clone() else { return };
         let outcome = change.escalate(outcome);
         if (change.phase.step(), &outcome) == (Some(Step::Stopping), &Outcome::Done) {
@@ -125,7 +127,7 @@ impl Host {
         }
         match change.phase.after(outcome.clone(), self.terms(&change)) {
             Ok(Next::Phase(phase)) => {
-                let phase = self.route(&change, phase);
+                let phase = self.route(&change, phase, &outcome, now);
                 self.move_to(phase, &change, outcome, now);
             }
             Ok(Next::End(ending)) => self.finish(ending, change, now),

@@ -53,7 +53,9 @@ impl Host {
         if self.must_turn_back(change) {
             return Some(Outcome::TurnBack);
         }
-        self.judge_changed(change, now).or_else(|| self.judge_step(change, now))
+        self.judge_changed(change, now)
+            .or_else(|| self.judge_step(change, now))
+            .or_else(|| self.judge_spared(change, now))
     }
 
     fn judge_step(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
@@ -87,7 +89,7 @@ impl Host {
         asked && (change.fallback || change.from.is_none() || stops_nothing_yet && !change.has_touched())
     }
 
-    fn over(&self, limit: Duration, now: Timestamp) -> bool {
+    pub(super) fn over(&self, limit: Duration, now: Timestamp) -> bool {
         limit <= self.wait.elapsed(now)
     }
 

@@ -1,6 +1,7 @@
-//! Watches each instance outside the current batch, and each instance during the soak or while the host is unhealthy.
+//! Watches each instance outside the current batch, and each instance while it drains, during the soak or while the host is unhealthy.
 //!
-//! A changed instance that fails while a later batch has its turn fails the change. The results also order the batches.
+//! A changed instance that fails while a later batch has its turn fails the change. The results also order the batches,
+//! and pause a rollback.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,7 +14,7 @@ use super::{
     judging::SOAK_MISSES,
     ledger::Change,
     life::Life,
-    outside::TargetHealth,
+    outside::{Process, TargetHealth},
     phase::{Outcome, Step},
     seen::standing_words,
 };
@@ -52,7 +53,9 @@ fn one_more<T>(before: Option<(u32, T)>, last: T) -> (u32, T) {
 impl Host {
     fn watched(&self) -> Instances {
         match (self.batches(), &self.ledger.change) {
-            (Some(batches), _) if self.step() == Some(Step::Soaking) => batches.all(),
+            (Some(batches), _) if self.step() == Some(Step::Soaking) || self.is_batch_draining() => {
+                batches.all()
+            }
             (Some(batches), _) => &batches.all() - &batches.current,
             // The next change begins with the instance that is at fault.
             (None, None) if self.would_batch() && 0 < self.wait.misses + self.wait.not_in_service => {
@@ -60,6 +63,13 @@ impl Host {
             }
             (None, _) => Instances::new(),
         }
+    }
+
+    /// Whether the current batch is on its way out. A rollback has to know whether it can rejoin without a restart.
+    fn is_batch_draining(&self) -> bool {
+        let drains =
+            |change: &Change| change.phase.is_going() && self.step().is_some_and(|it| it < Step::Stopping);
+        self.ledger.change.as_ref().is_some_and(drains)
     }
 
     /// Starts and ends monitors as the batch moves, and makes their calls.
@@ -76,7 +86,9 @@ impl Host {
                 monitor.probe.sent(ticket);
                 self.emit(Effect::Probe { ticket }.only([number].into()));
             }
-            if self.setup.headful && monitor.health.is_due(now) {
+            let is_draining =
+                self.is_batch_draining() && self.batches().is_some_and(|it| it.current.contains(&number));
+            if self.setup.headful && !is_draining && monitor.health.is_due(now) {
                 let ticket = self.ticket();
                 monitor.health.sent(ticket);
                 // An answer that is shared with other callers must still be newer than the previous one.
@@ -134,6 +146,24 @@ impl Host {
     pub(super) fn unhealthy(&self) -> Instances {
         let bad = self.monitors.iter().filter(|(_, it)| it.misses.is_some() || it.bad_readings.is_some());
         bad.map(|(number, _)| *number).chain(self.down()).collect()
+    }
+
+    /// The instances that do not run, or whose last probe failed. Unlike a bad reading of the balancer, that calls for a restart.
+    pub(super) fn broken(&self) -> Instances {
+        let missed = self.monitors.iter().filter(|(_, it)| it.misses.is_some());
+        missed.map(|(number, _)| *number).chain(self.down()).collect()
+    }
+
+    /// Why an instance outside the current batch counts as failed; none if it does not.
+    pub(super) fn failure_of(&self, number: u32, now: Timestamp) -> Option<(Cause, String)> {
+        let (cause, limit, reason) = match self.processes().nth(number as usize)?.1 {
+            Process::Running { .. } => self.failed_checks(self.monitors.get(&number)?, now)?,
+            Process::Exited { exit, .. } => {
+                (exit.blames(), self.policy().deadlines.healthy, self.exit_words_of(number, *exit))
+            }
+            Process::Stopped => return Some((Cause::Surroundings, "its process is gone".to_owned())),
+        };
+        Some((self.wait.frozen.blame(cause, limit, now), reason))
     }
 
     /// The instances that have had their turn, each with the state of its new process.

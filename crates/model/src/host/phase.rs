@@ -133,6 +133,8 @@ pub(super) struct Terms {
     pub(super) fallback: bool,
     /// An earlier batch of instances was stopped.
     pub(super) touched: bool,
+    /// Another batch of instances follows.
+    pub(super) pending: bool,
 }
 
 /// An outcome that the phase cannot have. Nothing was changed.
@@ -191,6 +193,9 @@ impl Phase {
                 (None, Why::Abandoned { reason }) => return Ok(Next::End(Ending::Abandoned(reason.clone()))),
                 (None, Why::Failed | Why::Asked) => return Ok(Next::End(Ending::Reverted)),
             },
+            (Self::Stuck { step: Step::Soaking, failure }, Done) if terms.pending => {
+                stuck(Step::Leaving, failure)
+            }
             (Self::Stuck { step: Step::Soaking, .. }, Done) => return Ok(Next::End(Ending::Reverted)),
             (Self::Stuck { step, failure }, Done) => {
                 stuck(step.next(terms.headful, back).unwrap_or(Step::Idle), failure)

@@ -1,23 +1,34 @@
 //! `instances_at_once`: a change keeps no more instances of a host out of service than that, in either direction, and ends with all of
-//! them on one release. P4 checks the order of the steps for each instance.
+//! them on one release. A rollback takes no further batch while an instance that it has restored is down. P4 checks the order of the
+//! steps for each instance.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::Fence;
+use model::{
+    Fence,
+    host::{Instances, Step},
+};
 
 use super::Verdict;
 use crate::{
-    HostNo, ServiceNo,
+    At, HostNo, ServiceNo,
     world::{Spot, World},
 };
+
+/// The time that an agent gets to learn of a process's exit, in milliseconds.
+const NOTICE: u64 = 1_000;
 
 /// The state of the check.
 #[derive(Default)]
 pub(crate) struct Batches {
     /// The instances that a change took out of service, until they are back.
     out: BTreeMap<Spot, Fence>,
-    /// Hosts whose instances may change together, until their next change ends.
+    /// Hosts whose instances may change together, until the change ends or, between changes, an instance serves again.
     exempt: BTreeSet<(HostNo, ServiceNo)>,
+    /// The instances without a process, and since when.
+    down: BTreeMap<Spot, At>,
+    /// The pending instances of each rollback, as last stored.
+    pending: BTreeMap<(HostNo, ServiceNo), Instances>,
 }
 
 impl Batches {
@@ -29,11 +40,49 @@ impl Batches {
         let change = world.ledger(spot).change.as_ref();
         let stops_all = change.is_some_and(|it| it.park || it.goal.is_none() || it.from.is_none());
         let all_down = world.instances(spot).all(|one| world.keeper(one).process().is_none());
-        // A stale answer can show an instance in service that has only just left.
-        let is_misled =
-            0 < world.balancers[spot.service].stale && change.is_some_and(|it| !it.phase.is_going());
-        if stops_all || all_down || is_misled {
+        if stops_all || all_down {
             self.exempt.insert((spot.host, spot.service));
+        } else if change.is_none() && world.instances(spot).any(|one| world.is_spot_in_service(one)) {
+            self.exempt.remove(&(spot.host, spot.service));
+        }
+        if world.keeper(spot).process().is_some() {
+            self.down.remove(&spot);
+        } else {
+            self.down.entry(spot).or_insert(world.at);
+        }
+    }
+
+    /// The balancer reports an instance in service. One that rejoins without a restart counts as back even if the answer predates its
+    /// drain: the guide states that limit.
+    pub(crate) fn found_in_service(&mut self, world: &World, spot: Spot) {
+        let Some(change) = &world.ledger(spot).change else { return };
+        let rejoins = change.phase.step() == Some(Step::Joining)
+            && world.keeper(spot).process().is_some_and(|process| process.fence != change.fence);
+        if rejoins {
+            self.out.remove(&spot);
+        }
+    }
+
+    /// A host has stored its ledger.
+    pub(crate) fn stored(&mut self, world: &World, front: Spot) -> Verdict {
+        self.look(world, front);
+        let key = (front.host, front.service);
+        let before = self.pending.remove(&key).unwrap_or_default();
+        let rollback = world.ledger(front).change.as_ref().filter(|it| it.fallback && !it.phase.is_going());
+        let Some(batches) = rollback.and_then(|it| it.batches.as_ref()) else { return Ok(()) };
+        self.pending.insert(key, batches.pending.clone());
+        let mut dead = None;
+        let mut takes_one = false;
+        for (number, one) in (0..).zip(world.instances(front)) {
+            if batches.current.contains(&number) {
+                takes_one |= before.contains(&number) && world.is_spot_in_service(one);
+            } else if !batches.pending.contains(&number) {
+                dead = dead.or(self.down.get(&one).filter(|since| *since + NOTICE < world.at).map(|_| one));
+            }
+        }
+        match dead.filter(|_| takes_one) {
+            Some(one) => Err(("batches", format!("the rollback takes another batch while {one} is down"))),
+            None => Ok(()),
         }
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use model::{
     Fence, Release,
-    host::{Denied, Effect, Event, FaultKind, FaultSeen, Miss, Observation, Ticket},
+    host::{Denied, Effect, Event, FaultKind, FaultSeen, Miss, Observation, TargetHealth, Ticket},
 };
 
 use super::{Happening, Runs, Spot, World};
@@ -120,6 +120,12 @@ impl World {
         } else {
             (back, Ok(self.says_of(spots)))
         };
+        if matches!(result, Ok(TargetHealth::InService)) {
+            self.watch(|invariants, world| {
+                spots.iter().for_each(|spot| invariants.batches.found_in_service(world, *spot));
+                Ok(())
+            });
+        }
         self.answer(from, after, Event::StandingRead { ticket, age: Duration::ZERO, result });
     }
 

@@ -129,10 +129,7 @@ impl World {
                 if let Some(fence) = ends {
                     self.watch(|invariants, world| invariants.ends(world, host, service, fence));
                 }
-                self.watch(|invariants, world| {
-                    invariants.batches.look(world, world.front(host, service));
-                    Ok(())
-                });
+                self.watch(|invariants, world| invariants.batches.stored(world, world.front(host, service)));
                 if begins {
                     self.amid(host, service, Work::Change);
                 }

@@ -19,8 +19,15 @@ const STEPS: [Step; 8] = [
     Step::Soaking,
 ];
 
-const TERMS: Terms =
-    Terms { headful: true, park: false, goal: true, from: true, fallback: true, touched: false };
+const TERMS: Terms = Terms {
+    headful: true,
+    park: false,
+    goal: true,
+    from: true,
+    fallback: true,
+    touched: false,
+    pending: false,
+};
 
 fn failure() -> Failure {
     Failure { phase: PhaseKind::Probing, cause: Cause::Release, reason: "no".into(), tail: "".into() }

@@ -1,5 +1,6 @@
 //! Changes with `instances_at_once`.
 
+mod failures;
 mod rig;
 
 use rig::Rig;

@@ -22,6 +22,8 @@ pub(super) struct Instance {
     started: Timestamp,
     /// The releases that fail their probe here.
     pub(super) sick: Vec<&'static str>,
+    /// The present process fails its probes.
+    pub(super) hangs: bool,
     /// The end of its drain; none while it is registered.
     drained: Option<Timestamp>,
     pub(super) drain: Duration,
@@ -56,6 +58,7 @@ impl Rig {
             fence: Some(fence(1)),
             started: Timestamp(0),
             sick: Vec::new(),
+            hangs: false,
             drained: None,
             drain: secs(3),
             kept: true,
@@ -141,6 +144,7 @@ impl Rig {
 
     pub(super) fn set_process(&mut self, number: usize, process: Process) {
         (self.instances[number].process, self.instances[number].started) = (process, self.now);
+        self.instances[number].hangs = false;
         self.changes += 1;
         self.events.push_back(Event::ProcessChanged(self.observe()));
     }
@@ -160,7 +164,7 @@ impl Rig {
     fn is_healthy(&self, number: usize) -> bool {
         let one = &self.instances[number];
         let is_well = |(_, id): (Fence, &ReleaseId)| !one.sick.contains(&id.as_str());
-        one.process.started().is_some_and(is_well) && one.started + WARM_UP <= self.now
+        one.process.started().is_some_and(is_well) && !one.hangs && one.started + WARM_UP <= self.now
     }
 
     fn health(&self, number: usize) -> TargetHealth {
