@@ -1,4 +1,4 @@
-//! Watches each instance outside the current batch, and each instance while it drains, during the soak or while the host is unhealthy.
+//! Watches each instance outside the current batch, and each instance during the soak or while the host is unhealthy.
 //!
 //! A changed instance that fails while a later batch has its turn fails the change. The results also order the batches,
 //! and pause a rollback.
@@ -65,7 +65,7 @@ impl Host {
         }
     }
 
-    /// Whether the current batch is on its way out. A rollback has to know whether it can rejoin without a restart.
+    /// Whether the current batch is on its way out. It keeps its last results, which tell a rollback whether it needs a restart.
     fn is_batch_draining(&self) -> bool {
         let drains =
             |change: &Change| change.phase.is_going() && self.step().is_some_and(|it| it < Step::Stopping);
@@ -79,6 +79,10 @@ impl Host {
         monitors.retain(|number, _| watched.contains(number));
         for number in watched {
             let monitor = monitors.entry(number).or_default();
+            if self.is_batch_draining() && self.batches().is_some_and(|it| it.current.contains(&number)) {
+                (monitor.probe, monitor.health) = (Call::default(), Call::default());
+                continue;
+            }
             monitor.probe.plan(now);
             monitor.health.plan(now);
             if self.setup.probe && monitor.probe.is_due(now) {
@@ -86,9 +90,7 @@ impl Host {
                 monitor.probe.sent(ticket);
                 self.emit(Effect::Probe { ticket }.only([number].into()));
             }
-            let is_draining =
-                self.is_batch_draining() && self.batches().is_some_and(|it| it.current.contains(&number));
-            if self.setup.headful && !is_draining && monitor.health.is_due(now) {
+            if self.setup.headful && monitor.health.is_due(now) {
                 let ticket = self.ticket();
                 monitor.health.sent(ticket);
                 // An answer that is shared with other callers must still be newer than the previous one.
