@@ -1,5 +1,7 @@
 //! An archive on a web server. Its digest is known, so a change on the network is noticed even without TLS.
 
+use std::time::Duration;
+
 use ports::{
     Fault, FaultKind,
     origin::{Body, Bytes, Head, Opened, Resume},
@@ -7,6 +9,9 @@ use ports::{
 use web::{Limits, Response};
 
 use crate::http::Http;
+
+/// A mirror may first fetch or scan the whole file.
+const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The bytes of an archive.
 #[derive(Debug)]
@@ -23,11 +28,12 @@ impl Http {
     pub async fn open(&self, resume: Option<&Resume>) -> Result<Opened<Arriving>, Fault> {
         let mut request = self.request();
         if let Some(resume) = resume {
-            // If the archive was replaced, the server sends all of it with a new tag, which the reader notices.
+            // With another tag the server sends all of it, because its ranges might belong to another file.
             let condition = resume.tag.as_deref().map(|tag| ("if-range", tag));
             request = request.header("range", &resume.range()).headers(condition);
         }
-        let limits = Limits { first_byte: Some(self.timeout), ..Limits::default() };
+        let limits =
+            Limits { connect: Some(self.timeout), first_byte: Some(FIRST_BYTE_TIMEOUT), ..Limits::default() };
         let response = self.client.send(request, limits).await.map_err(|error| self.request_fault(error))?;
         let head = Head::read(response.status().as_u16(), |name| response.header(name));
         let head = head.map_err(|(kind, cause)| self.fault(kind, cause))?;
@@ -82,9 +88,10 @@ mod tests {
     async fn the_rest_is_asked_for_as_long_as_it_is_the_same() {
         let (http, served) = serve("HTTP/1.1 200 OK\r\netag: \"1\"\r\ncontent-length: 4\r\n\r\nab").await;
         let opened = http.open(None).await.unwrap();
-        assert_eq!(opened.head, Head { from: 0, length: Some(4), tag: Some("\"1\"".into()) });
+        assert_eq!(opened.head, Head { from: 0, length: Some(4), tag: Some("\"1\"".into()), encoding: None });
         assert_eq!(read(opened.body).await.unwrap_err().kind, FaultKind::Transient, "it was cut off");
-        assert!(!served.await.unwrap().contains("range"));
+        let asked = served.await.unwrap();
+        assert!(!asked.contains("range") && asked.contains("accept-encoding: identity\r\n"), "{asked}");
         let rest = "HTTP/1.1 206 Partial\r\ncontent-range: bytes 2-3/4\r\ncontent-length: 2\r\n\r\ncd";
         let (http, served) = serve(rest).await;
         let opened = http.open(Some(&Resume { from: 2, tag: Some("\"1\"".into()) })).await.unwrap();
@@ -92,6 +99,22 @@ mod tests {
         assert_eq!(read(opened.body).await.unwrap(), b"cd");
         let asked = served.await.unwrap();
         assert!(asked.contains("range: bytes=2-\r\n") && asked.contains("if-range: \"1\"\r\n"), "{asked}");
+    }
+
+    #[tokio::test]
+    async fn the_first_byte_may_take_longer_than_the_connection() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut http =
+            Http::plain(&Web { authority: listener.local_addr().unwrap().to_string(), path: "/a".into() });
+        http.timeout = Duration::from_secs(1);
+        let slow = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            tokio::time::sleep(http.timeout * 3 / 2).await;
+            stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nab").await.unwrap();
+            stream
+        };
+        let (opened, _stream) = tokio::join!(http.open(None), slow);
+        assert_eq!(read(opened.unwrap().body).await.unwrap(), b"ab");
     }
 
     #[tokio::test]

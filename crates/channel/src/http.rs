@@ -11,7 +11,7 @@ use web::{Client, Limits, Request, Url};
 
 use crate::redirects::{Redirects, is_plaintext};
 
-/// The time to the last byte of a pointer, or to the first byte of an archive.
+/// The time to the last byte of a pointer, or to connect for an archive.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same, with time for the handshake.
 const HTTPS_TIMEOUT: Duration = Duration::from_secs(6);
@@ -60,7 +60,10 @@ impl Http {
     }
 
     pub(crate) fn request(&self) -> Request {
-        Request::get(&self.url).headers(self.headers.0.iter().map(|(name, value)| (&**name, &**value)))
+        // Without this header, a server may compress as it likes.
+        Request::get(&self.url)
+            .header("accept-encoding", "identity")
+            .headers(self.headers.0.iter().map(|(name, value)| (&**name, &**value)))
     }
 
     pub(crate) fn attempted(&self) -> String {

@@ -1,10 +1,12 @@
-//! Releases that come as an archive, `.tar.zst`, from a bucket or a web server.
+//! Releases that come as one file from a bucket or a web server: a `.tar.zst`, a `.tar.gz` or a single executable.
 //!
 //! The digest in its name, or beside its address, proves that it arrived as it was made. What the release is called is up to its content, as
 //! with a directory: the same content is the same release, however it was packed.
 
+mod arriving;
 mod download;
 mod fetches;
+mod format;
 mod pack;
 mod store;
 #[cfg(test)]

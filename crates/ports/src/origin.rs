@@ -23,6 +23,8 @@ pub struct Head {
     pub length: Option<u64>,
     /// The version tag that distinguishes archives at the same address, if the server provides one.
     pub tag: Option<String>,
+    /// The `Content-Encoding`. It is never decoded, because servers also give it to files that are stored compressed.
+    pub encoding: Option<String>,
 }
 
 /// An archive that is being read.
@@ -52,12 +54,12 @@ pub trait Body: Send + 'static {
 /// Reads archives.
 #[async_trait]
 pub trait Origin: Send + Sync + 'static {
-    /// Opens the archive at `address`, from `resume` if given. Returns or fails within seconds.
+    /// Opens the archive at `address`, from `resume` if given. Returns or fails within a minute.
     async fn open(&self, address: &Address, resume: Option<&Resume>) -> Result<Opened, Fault>;
 }
 
 /// The error for an archive that changed during its download.
-const REPLACED: &str = "it was replaced during the download: push the current archive";
+pub const REPLACED: &str = "it was replaced during the download: push the current archive";
 
 impl Resume {
     /// The value of the HTTP `Range` header that requests the rest.
@@ -78,16 +80,23 @@ impl Head {
     ) -> Result<Self, (FaultKind, String)> {
         let number = |text: &str| text.trim().parse::<u64>().ok();
         let tag = header("etag").or_else(|| header("last-modified")).map(str::to_owned);
+        let encoding =
+            header("content-encoding").filter(|encoding| *encoding != "identity").map(str::to_owned);
         let (kind, message) = match status {
             200 => {
-                return Ok(Self { from: 0, length: header("content-length").and_then(number), tag });
+                return Ok(Self {
+                    from: 0,
+                    length: header("content-length").and_then(number),
+                    tag,
+                    encoding,
+                });
             }
             206 => {
                 let range = header("content-range").and_then(|range| range.trim().strip_prefix("bytes "));
                 let parts = range.and_then(|range| range.split_once('/'));
                 let from = parts.and_then(|(part, _)| number(part.split_once('-')?.0));
                 if let (Some(from), Some((_, length))) = (from, parts) {
-                    return Ok(Self { from, length: number(length), tag });
+                    return Ok(Self { from, length: number(length), tag, encoding });
                 }
                 (FaultKind::Transient, "it answered 206 without a valid Content-Range header".to_owned())
             }
@@ -113,13 +122,14 @@ impl Head {
         Err((kind, message))
     }
 
-    /// Checks that this response continues the interrupted download.
+    /// Checks that this response can continue a download that began with `first`, after `read` bytes. Mirrors of one file
+    /// have different tags, so another tag is left to the digest.
     ///
     /// # Errors
     /// The archive has been replaced.
-    pub fn continues(&self, before: &Resume) -> Result<(), &'static str> {
-        let differs = matches!((&self.tag, &before.tag), (Some(now), Some(before)) if now != before);
-        if differs || before.from < self.from { Err(REPLACED) } else { Ok(()) }
+    pub fn continues(&self, first: &Self, read: u64) -> Result<(), &'static str> {
+        let is_resized = self.length.zip(first.length).is_some_and(|(now, before)| now != before);
+        if is_resized || read < self.from { Err(REPLACED) } else { Ok(()) }
     }
 }
 
@@ -134,10 +144,11 @@ mod tests {
     #[test]
     fn an_answer_says_where_it_begins_and_how_long_the_whole_is() {
         let whole = head(200, &[("content-length", "10"), ("etag", "\"a\"")]).unwrap();
-        assert_eq!(whole, Head { from: 0, length: Some(10), tag: Some("\"a\"".into()) });
+        assert_eq!(whole, Head { from: 0, length: Some(10), tag: Some("\"a\"".into()), encoding: None });
+        assert_eq!(head(200, &[("content-encoding", "br")]).unwrap().encoding.as_deref(), Some("br"));
         assert_eq!(head(200, &[]).unwrap(), Head::default());
         let part = head(206, &[("content-range", "bytes 4-9/10"), ("content-length", "6")]).unwrap();
-        assert_eq!(part, Head { from: 4, length: Some(10), tag: None });
+        assert_eq!(part, Head { from: 4, length: Some(10), ..Head::default() });
         assert_eq!(head(206, &[("content-range", "bytes 4-9/*")]).unwrap().length, None);
         assert_eq!(head(206, &[]).unwrap_err().0, FaultKind::Transient);
     }
@@ -159,17 +170,16 @@ mod tests {
 
     #[test]
     fn what_was_replaced_is_not_read_on() {
-        let before = Resume { from: 5, tag: Some("\"a\"".into()) };
-        let now = |from, tag: Option<&str>| Head { from, length: None, tag: tag.map(str::to_owned) };
-        assert_eq!(before.range(), "bytes=5-");
+        let head = |from, length, tag: &str| Head { from, length, tag: Some(tag.to_owned()), encoding: None };
+        assert_eq!(Resume { from: 5, tag: None }.range(), "bytes=5-");
         for (now, continues) in [
-            (now(5, Some("\"a\"")), true),
-            (now(0, Some("\"a\"")), true),
-            (now(5, None), true),
-            (now(5, Some("\"b\"")), false),
-            (now(6, Some("\"a\"")), false),
+            (head(5, Some(9), "a"), true),
+            (head(0, Some(9), "b"), true),
+            (head(5, None, "a"), true),
+            (head(0, Some(8), "b"), false),
+            (head(6, Some(9), "a"), false),
         ] {
-            assert_eq!(now.continues(&before).is_ok(), continues, "{now:?}");
+            assert_eq!(now.continues(&head(0, Some(9), "a"), 5).is_ok(), continues, "{now:?}");
         }
     }
 }

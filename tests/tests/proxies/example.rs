@@ -31,7 +31,7 @@ struct Host {
     _agent: Child,
     nginx: Proxy,
     user: User,
-    archives: Files,
+    programs: Files,
     channel: Web,
     /// Supplies the folder and the address, and ends all processes. Its own agent is not started.
     stage: Stage,
@@ -103,7 +103,7 @@ impl Host {
         let mut agent =
             tokio::process::Command::from(user.shell("deployinatord run --config ~/.config/deployinator"));
         let agent = agent.stdout(log.try_clone()?).stderr(log).kill_on_drop(true).spawn()?;
-        let host = Self { _agent: agent, nginx, user, archives: Files::start().await?, channel, stage };
+        let host = Self { _agent: agent, nginx, user, programs: Files::start().await?, channel, stage };
 
         fs::write(host.user.home.join("policy.toml"), "soak = \"500ms\"\n")?;
         let is_set = async || {
@@ -123,18 +123,18 @@ impl Host {
         }
         let release = self.stage.release(&recipe)?;
         // The user may have no access to the build's folder.
-        let serve = Path::new(&release).join("bin/serve");
+        let (serve, program) =
+            (Path::new(&release).join("bin/serve"), self.stage.dir().join(format!("web-{name}")));
         let built = Programs::find()?.service.display().to_string();
         fs::write(
-            &serve,
-            fs::read_to_string(&serve)?.replace(&built, &format!("{home}/.local/bin/demo-service")),
+            &program,
+            fs::read_to_string(serve)?.replace(&built, &format!("{home}/.local/bin/demo-service")),
         )?;
 
-        let archive =
-            tests::done(&self.stage, &[], &format!("pack {release} -o {}", self.stage.dir().display()))
-                .await?;
+        let sum = tokio::process::Command::new("sha256sum").arg(&program).output().await?.stdout;
+        let sha256 = String::from_utf8_lossy(sum.get(..64).context("a SHA-256")?);
         let before = self.rollout_count().await.context("read the history")?;
-        self.channel.say(&self.archives.put(archive.trim_end().as_ref())?);
+        self.channel.say(&format!("{}#sha256={sha256}", self.programs.put(&program)?));
         within("the rollout has begun", async || self.rollout_count().await.filter(|now| before < *now))
             .await?;
         let (code, output) = self.user.run("deployinator watch web").await?;

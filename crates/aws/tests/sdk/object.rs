@@ -73,7 +73,10 @@ async fn an_archive_is_read_to_its_end_and_one_that_was_replaced_is_known() {
     let long = vec![b'a'; LIMIT_BYTES * 3];
     let tag = stage.control.put_object("releases", "web.tar.zst", long.clone()).await.unwrap();
     let Opened { head, mut body } = object.open(None).await.unwrap();
-    assert_eq!(head, Head { from: 0, length: Some(long.len() as u64), tag: Some(tag.clone()) });
+    assert_eq!(
+        head,
+        Head { from: 0, length: Some(long.len() as u64), tag: Some(tag.clone()), encoding: None }
+    );
     let mut read = Vec::new();
     while let Some(bytes) = body.next().await.unwrap() {
         read.extend(bytes);

@@ -10,8 +10,8 @@ use super::{OneOrAll, Which};
 
 #[derive(Debug, Args)]
 pub(crate) struct Push {
-    /// The release: a directory with bin/serve and optionally bin/migrate, an archive at s3://BUCKET/KEY or
-    /// https://HOST/PATH, or a Nix store path or a link to one, such as ./result. Use - to read a path or the output of
+    /// The release: a directory with bin/serve and optionally bin/migrate, a .tar.zst, .tar.gz or single executable at
+    /// s3://BUCKET/KEY or https://HOST/PATH, or a Nix store path or a link to one, such as ./result. Use - to read a path or the output of
     /// `nix build --json` from standard input.
     pub(crate) source: PathBuf,
     /// SHA-256 of the archive, if its file name does not contain it.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ports::{
     Fault, FaultKind, Origin,
     fault::Chain,
-    origin::{Body, Bytes, Head, Resume},
+    origin::{Body, Bytes, Head, REPLACED, Resume},
 };
 use sha2::{Digest as _, Sha256};
 use tokio::{
@@ -38,6 +38,8 @@ pub(super) struct Download<'a> {
     known: u64,
     /// When something new came last.
     came: Instant,
+    /// Whether a later response had another tag: it came from another mirror, or the archive was replaced.
+    is_retagged: bool,
 }
 
 impl<'a> Download<'a> {
@@ -51,6 +53,7 @@ impl<'a> Download<'a> {
             read: 0,
             known: 0,
             came: Instant::now(),
+            is_retagged: false,
         })
     }
 
@@ -86,6 +89,17 @@ impl<'a> Download<'a> {
             hex(&found),
             hex(&self.archive.sha256)
         )))
+    }
+
+    /// Adds to a complaint about the content what the server did to it.
+    pub(super) fn explain(&self, trouble: Trouble) -> Trouble {
+        match (trouble, &self.head.encoding) {
+            (Trouble::Unfit(_), _) if self.is_retagged => Trouble::Unfit(REPLACED.to_owned()),
+            (Trouble::Unfit(problem), Some(encoding)) => Trouble::Unfit(format!(
+                "{problem}. The server sent it with Content-Encoding {encoding:?}: if the server compresses it, turn that off for this file"
+            )),
+            (trouble, _) => trouble,
+        }
     }
 
     /// The next bytes, from another connection if this one was cut; nothing after the last.
@@ -130,8 +144,9 @@ impl<'a> Download<'a> {
             sleep(PAUSE).await;
             match self.origin.open(&self.archive.address, Some(&resume)).await {
                 Ok(opened) => {
-                    let continues = opened.head.continues(&resume);
+                    let continues = opened.head.continues(&self.head, self.read);
                     continues.map_err(|words| self.fault(FaultKind::Permanent, words.to_owned()))?;
+                    self.is_retagged |= opened.head.tag.is_some() && opened.head.tag != self.head.tag;
                     (self.body, self.known) = (opened.body, self.read - opened.head.from);
                     return Ok(());
                 }

@@ -30,6 +30,8 @@ use crate::{Store, shelf::Shelf, trouble::Trouble};
 
 /// Parts of an archive that may have arrived and not be unpacked yet.
 const QUEUE: usize = 32;
+/// The longest wait for the server of an archive that this host already has.
+const PRESENCE_TIMEOUT: Duration = Duration::from_secs(7);
 /// Time between two checks whether another fetch may begin.
 const ROOM_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -115,8 +117,11 @@ impl Archives {
 
     /// Whether an archive that this host need not fetch is there for the others, and for those to come.
     async fn check_there(&self, archive: &Archive, known: &Known) -> Result<(), Trouble> {
-        let head = self.origin.open(&archive.address, None).await?.head;
-        match head.length {
+        // The push cannot wait for a slow server. Hosts that need the archive report their own failures.
+        let Ok(opened) = timeout(PRESENCE_TIMEOUT, self.origin.open(&archive.address, None)).await else {
+            return Ok(());
+        };
+        match opened?.head.length {
             Some(length) if length != known.bytes => Err(Trouble::Unfit(format!(
                 "it has {length} bytes, expected {}: the upload is incomplete, or it is a different archive",
                 known.bytes
@@ -150,14 +155,15 @@ async fn fetched(
     let unpacked = unpacking.await.unwrap_or_else(|ended| {
         Err(Trouble::io("unpack", archive.address.to_string())(io::Error::other(ended)))
     });
-    match fed {
+    let fetched = match fed {
         Ok(()) => unpacked.map(|unpacked| Fetched { bytes: download.read(), ..unpacked }),
         Err(trouble) => {
             // What was unpacked is removed, which takes a while.
             let _ = spawn_blocking(move || drop(unpacked)).await;
             Err(trouble)
         }
-    }
+    };
+    fetched.map_err(|trouble| download.explain(trouble))
 }
 
 /// Why an archive is no release, or why nobody knows.

@@ -30,6 +30,7 @@ use super::*;
 use crate::{Limits, Store, limits::Disk};
 
 mod bad;
+mod formats;
 mod limits;
 mod packing;
 
@@ -51,6 +52,10 @@ struct Lying {
     no_length: bool,
     /// After the next connection, this lies at every address.
     then: Option<Bytes>,
+    /// Each response has another tag.
+    has_mirrors: bool,
+    /// Its `Content-Encoding`.
+    encoding: Option<String>,
     /// From which byte on it was asked, each time.
     asked: Vec<u64>,
 }
@@ -100,12 +105,16 @@ impl Origin for Place {
         if let Some(then) = lying.then.take() {
             lying.archives.values_mut().for_each(|archive| *archive = then.clone());
         }
-        let tag = Some(hex(&Sha256::digest(&whole).into()));
+        let tag = Some(if lying.has_mirrors {
+            lying.asked.len().to_string()
+        } else {
+            hex(&Sha256::digest(&whole).into())
+        });
         let length = Some(whole.len() as u64).filter(|_| !lying.no_length);
         let rest = whole.slice(usize::try_from(from).unwrap()..);
         let cut = lying.cuts.pop_front().filter(|cut| *cut < rest.len());
         let body = Sent(rest.slice(..cut.unwrap_or(rest.len())), cut.is_some(), self.clone());
-        Ok(Opened { head: Head { from, length, tag }, body }.boxed())
+        Ok(Opened { head: Head { from, length, tag, encoding: lying.encoding.clone() }, body }.boxed())
     }
 }
 

@@ -77,12 +77,12 @@ impl<'a> Tree<'a> {
         fs::create_dir(&target).map_err(Trouble::io("create", target))
     }
 
-    /// A file of `length` bytes.
+    /// A file, which must have `length` bytes if that is given.
     pub(super) fn file(
         &mut self,
         path: &Path,
         mode: u32,
-        length: u64,
+        length: Option<u64>,
         mut from: impl Read,
     ) -> Result<(), Trouble> {
         self.make_way(path)?;
@@ -101,7 +101,7 @@ impl<'a> Tree<'a> {
             hash.update(&self.buffer[..count]);
             file.write_all(&self.buffer[..count]).map_err(Trouble::io("write", &target))?;
         }
-        if bytes != length {
+        if length.is_some_and(|length| length != bytes) {
             return Err(Trouble::Unfit(format!("it is truncated in {}", path.display())));
         }
         self.finish(path, &file, mode, bytes, hash.finalize().into())
@@ -241,7 +241,7 @@ pub(super) fn below(path: &Path) -> Result<PathBuf, Trouble> {
 pub(super) fn broken(error: &std::io::Error) -> Trouble {
     Trouble::Unfit(match error.kind() {
         ErrorKind::UnexpectedEof => "it is truncated".to_owned(),
-        _ => format!("it is damaged or not a .tar.zst ({error})"),
+        _ => format!("it is damaged or not a .tar.zst, a .tar.gz or a Linux executable ({error})"),
     })
 }
 

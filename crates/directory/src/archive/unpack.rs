@@ -2,16 +2,19 @@
 
 use std::{
     cell::Cell,
-    io::{self, BufRead, ErrorKind, Read},
+    io::{self, ErrorKind, Read},
     path::Path,
     rc::Rc,
 };
 
 use ports::origin::Bytes;
 use tokio::sync::mpsc::Receiver;
-use zstd::{Decoder, zstd_safe::get_frame_content_size};
 
-use super::tree::{Bounds, Tree, below, broken};
+use super::{
+    arriving::Arriving,
+    format::{self, Content},
+    tree::{Bounds, Tree, below, broken},
+};
 use crate::{limits::shown, listing::Listing, shelf::Shelf, trouble::Trouble};
 
 /// An archive that unpacks to more than so many times its size is made to fill disks.
@@ -31,28 +34,33 @@ pub(super) fn unpack(
     to: &Path,
 ) -> Result<(Listing, bool), Trouble> {
     let arrived = Rc::new(Cell::new(0));
-    let mut arriving = Arriving { from: arriving, now: Bytes::new(), arrived: arrived.clone() };
+    let content = format::detect(Arriving::new(arriving, arrived.clone())).map_err(|error| broken(&error))?;
     let bounds = Archived { shelf, length, arrived };
-    // Whoever compresses a file of known length writes it at the beginning; a pipe has none.
-    let begin = arriving.fill_buf().map_err(|error| broken(&error))?;
-    let unpacked = get_frame_content_size(begin).ok().flatten().unwrap_or_default();
+    let unpacked = if let Content::Tar { bytes: Some(bytes), .. } = content { bytes } else { 0 };
     if let Some(problem) = shelf.limits.problem(0, unpacked) {
         return Err(Trouble::Unfit(problem));
     }
     bounds.check_room(unpacked.max(length.unwrap_or_default()))?;
-    let names_left = Rc::new(Cell::new(NAMES_BYTES));
-    let decoder = Decoder::with_buffer(arriving).map_err(|error| broken(&error))?;
-    let mut archive = tar::Archive::new(Gate { from: decoder, left: names_left.clone() });
     let mut tree = Tree::new(to, &bounds)?;
+    match content {
+        Content::Tar { stream, .. } => untar(&mut tree, stream)?,
+        Content::Executable(program) => tree.file(Path::new("bin/serve"), 0o755, None, program)?,
+    }
+    tree.end()
+}
+
+fn untar(tree: &mut Tree<'_>, stream: impl Read) -> Result<(), Trouble> {
+    let names_left = Rc::new(Cell::new(NAMES_BYTES));
+    let mut archive = tar::Archive::new(Gate { from: stream, left: names_left.clone() });
     for entry in archive.entries().map_err(|error| broken(&error))? {
         let mut entry = entry.map_err(|error| broken(&error))?;
         names_left.set(u64::MAX);
-        take(&mut tree, &mut entry).map_err(blame_names)?;
+        take(tree, &mut entry).map_err(blame_names)?;
         names_left.set(NAMES_BYTES);
     }
     // To its end, where the sum of its content is.
     io::copy(&mut archive.into_inner(), &mut io::sink()).map_err(|error| broken(&error))?;
-    tree.end()
+    Ok(())
 }
 
 /// No host could create such a name, so another attempt is of no use.
@@ -85,7 +93,7 @@ fn take(tree: &mut Tree<'_>, entry: &mut tar::Entry<'_, impl Read>) -> Result<()
         return Err(Trouble::Unfit("the archive's root entry is not a directory".into()));
     }
     if is_file && !has_lost_holes(entry) {
-        return tree.file(&path, mode, entry.size(), entry);
+        return tree.file(&path, mode, Some(entry.size()), entry);
     }
     match target {
         Some(target) if kind.is_symlink() => return tree.link(&path, &target),
@@ -137,36 +145,6 @@ impl Bounds for Archived<'_> {
 
     fn check_room(&self, bytes: u64) -> Result<(), Trouble> {
         self.shelf.make_room(0, bytes)
-    }
-}
-
-/// What has arrived, to be read where that may block. It ends when nobody sends any more.
-struct Arriving {
-    from: Receiver<Bytes>,
-    now: Bytes,
-    arrived: Rc<Cell<u64>>,
-}
-
-impl BufRead for Arriving {
-    fn fill_buf(&mut self) -> io::Result<&[u8]> {
-        while self.now.is_empty() {
-            let Some(next) = self.from.blocking_recv() else { break };
-            self.arrived.set(self.arrived.get() + next.len() as u64);
-            self.now = next;
-        }
-        Ok(&self.now)
-    }
-
-    fn consume(&mut self, count: usize) {
-        drop(self.now.split_to(count));
-    }
-}
-
-impl Read for Arriving {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let count = self.fill_buf()?.read(into)?;
-        self.consume(count);
-        Ok(count)
     }
 }
 

@@ -1,0 +1,58 @@
+//! Tells the format of a download from its first bytes, because addresses need not have an extension.
+
+use std::io::{self, Read};
+
+use flate2::bufread::GzDecoder;
+
+use super::arriving::Arriving;
+
+const GZIP: [u8; 2] = [0x1f, 0x8b];
+/// The longest header of a zstd frame.
+const HEADER_BYTES: usize = 18;
+
+/// The content of a download. Each reader consumes all of it, which its digest needs.
+pub(super) enum Content {
+    /// A tar stream.
+    Tar {
+        stream: Box<dyn Read>,
+        /// Its length, if the compressor recorded it at the start.
+        bytes: Option<u64>,
+    },
+    /// A program or a script.
+    Executable(Arriving),
+}
+
+pub(super) fn detect(mut arriving: Arriving) -> io::Result<Content> {
+    Ok(match arriving.peek(HEADER_BYTES) {
+        [0x7f, b'E', b'L', b'F', ..] | [b'#', b'!', ..] => Content::Executable(arriving),
+        start if start.starts_with(&GZIP) => {
+            Content::Tar { stream: Box::new(Gunzip(Some(GzDecoder::new(arriving)))), bytes: None }
+        }
+        start => {
+            let bytes = zstd::zstd_safe::get_frame_content_size(start).ok().flatten();
+            Content::Tar { stream: Box::new(zstd::Decoder::with_buffer(arriving)?), bytes }
+        }
+    })
+}
+
+/// Reads all members of a gzip file, and ignores what follows them, as `gzip` does: bsdtar pads its output with zeros.
+struct Gunzip(Option<GzDecoder<Arriving>>);
+
+impl Read for Gunzip {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        while let Some(mut member) = self.0.take() {
+            let read = member.read(into);
+            if !matches!(read, Ok(0)) || into.is_empty() {
+                self.0 = Some(member);
+                return read;
+            }
+            let mut rest = member.into_inner();
+            if rest.peek(GZIP.len()).starts_with(&GZIP) {
+                self.0 = Some(GzDecoder::new(rest));
+            } else {
+                io::copy(&mut rest, &mut io::sink())?;
+            }
+        }
+        Ok(0)
+    }
+}
