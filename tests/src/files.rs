@@ -159,7 +159,8 @@ impl Files {
             let tag = format!("\"{:x}\"", hasher.finish());
             let asked = header("range")
                 .and_then(|range| range.strip_prefix("bytes=")?.strip_suffix('-')?.parse().ok());
-            let from = asked.filter(|from| *from < file.len() && condition.as_ref() == Some(&tag));
+            let from = asked
+                .filter(|from| *from < file.len() && condition.as_ref().is_none_or(|wanted| *wanted == tag));
             let mut rest = file[from.unwrap_or_default()..].to_vec();
             let status = match from {
                 Some(from) => {

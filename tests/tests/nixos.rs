@@ -51,11 +51,9 @@ impl Bench {
         let agent = Programs::find()?.agent;
         fs::create_dir(nixery.path("programs"))?;
         std::os::unix::fs::symlink(agent.parent().context("a folder")?, nixery.path("programs/bin"))?;
-        fs::create_dir_all(nixery.path("programs/lib/systemd"))?;
-        std::os::unix::fs::symlink(
-            format!("{ROOT}/packaging/systemd"),
-            nixery.path("programs/lib/systemd/system"),
-        )?;
+        let units = nixery.path("programs/lib/systemd/system");
+        fs::create_dir_all(&units)?;
+        tests::copy_system_units(Path::new(&units))?;
         let mut libraries = vec![format!("{ROOT}/nixos/tests/lib.nix")];
         libraries.extend(env::var("NIXPKGS_LIB"));
         Ok(Self { nixery, libraries })

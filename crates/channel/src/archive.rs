@@ -28,9 +28,8 @@ impl Http {
     pub async fn open(&self, resume: Option<&Resume>) -> Result<Opened<Arriving>, Fault> {
         let mut request = self.request();
         if let Some(resume) = resume {
-            // With another tag the server sends all of it, because its ranges might belong to another file.
-            let condition = resume.tag.as_deref().map(|tag| ("if-range", tag));
-            request = request.header("range", &resume.range()).headers(condition);
+            // No `If-Range`: a mirror with another tag would start over. Length and digest show a replacement.
+            request = request.header("range", &resume.range());
         }
         let limits =
             Limits { connect: Some(self.timeout), first_byte: Some(FIRST_BYTE_TIMEOUT), ..Limits::default() };
@@ -85,7 +84,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_rest_is_asked_for_as_long_as_it_is_the_same() {
+    async fn the_rest_is_asked_for_whatever_its_tag() {
         let (http, served) = serve("HTTP/1.1 200 OK\r\netag: \"1\"\r\ncontent-length: 4\r\n\r\nab").await;
         let opened = http.open(None).await.unwrap();
         assert_eq!(opened.head, Head { from: 0, length: Some(4), tag: Some("\"1\"".into()), encoding: None });
@@ -98,7 +97,7 @@ mod tests {
         assert_eq!((opened.head.from, opened.head.length), (2, Some(4)));
         assert_eq!(read(opened.body).await.unwrap(), b"cd");
         let asked = served.await.unwrap();
-        assert!(asked.contains("range: bytes=2-\r\n") && asked.contains("if-range: \"1\"\r\n"), "{asked}");
+        assert!(asked.contains("range: bytes=2-\r\n") && !asked.contains("if-range"), "{asked}");
     }
 
     #[tokio::test]

@@ -57,6 +57,11 @@ pub(crate) fn retire(dir: &Path) {
     responder::retire(&dir.join(DIRECTORY));
 }
 
+/// Whether only the agent can run this probe.
+pub(crate) fn is_reported(spec: &ProbeSpec) -> bool {
+    matches!(spec, ProbeSpec::Command { .. } | ProbeSpec::Grpc { .. })
+}
+
 /// A prober that tells the responder the results of command and gRPC probes.
 pub(crate) struct Reporting<P> {
     pub(crate) prober: P,
@@ -67,8 +72,7 @@ pub(crate) struct Reporting<P> {
 impl<P: Prober> Prober for Reporting<P> {
     async fn probe(&self, spec: &ProbeSpec, address: SocketAddr) -> Result<(), ProbeFailure> {
         let result = self.prober.probe(spec, address).await;
-        if let (Some(responder), ProbeSpec::Command { .. } | ProbeSpec::Grpc { .. }) = (&self.responder, spec)
-        {
+        if let Some(responder) = self.responder.as_ref().filter(|_| is_reported(spec)) {
             match &result {
                 Ok(()) => responder.probed(address.port(), None).await,
                 // The probe's output may contain secrets, and only the agent masks them.

@@ -50,7 +50,7 @@ impl Client {
     /// Follows up to `max` redirects per request.
     ///
     /// A redirect fails if it leads from https to http, leads to a link-local address, or would send the request's body
-    /// to another origin. From the first change of origin on, only the headers `Range` and `If-Range` are sent.
+    /// to another origin. From the first change of origin on, only the headers `Range` and `Accept-Encoding` are sent.
     /// `If-None-Match` is sent to the first URL only.
     ///
     /// A proxy resolves names again by itself, so it must protect its own metadata service.

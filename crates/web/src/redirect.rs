@@ -7,8 +7,8 @@ use http::{HeaderName, Method, StatusCode, header};
 
 use crate::{Error, Url, request::Parts};
 
-/// Headers that hold no credential, and that a resumed download needs at its final URL.
-const ALWAYS_SENT: [HeaderName; 2] = [header::RANGE, header::IF_RANGE];
+/// Headers that hold no credential, and that a download needs at its final URL.
+const ALWAYS_SENT: [HeaderName; 2] = [header::RANGE, header::ACCEPT_ENCODING];
 
 /// A caller's rules for redirects, in addition to the client's own.
 pub trait RedirectPolicy: Debug + Send + Sync {

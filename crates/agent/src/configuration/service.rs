@@ -58,15 +58,14 @@ pub(crate) struct Situation<'a> {
 /// Whether the balancer may change under a running process. A wrong check port or command blocks every rollout, so its
 /// correction cannot wait for one. The other kinds hold a registration that only a drain removes.
 fn is_adjustment(old: &config::Service, new: Option<&Balancer>, scope: Scope) -> bool {
-    let is_between_changes = scope == Scope::Launch;
+    // With `beside`, the old release may still drain between changes.
+    let may_switch = scope == Scope::Launch && old.beside.is_none();
     match (old.balancer.as_ref(), new) {
         (Some(Balancer::Check(_)), Some(Balancer::Check(_)))
         | (Some(Balancer::Program(_)), Some(Balancer::Program(_))) => true,
-        (
-            None | Some(Balancer::Check(_) | Balancer::Program(_)),
-            Some(Balancer::Check(_) | Balancer::Program(_)),
-        ) => is_between_changes,
-        (Some(Balancer::Check(_) | Balancer::Program(_)), None) => is_between_changes && old.beside.is_none(),
+        // Not from `Check` to `Program`: the responder would end, and only a change registers the target.
+        (None | Some(Balancer::Program(_)), Some(Balancer::Check(_) | Balancer::Program(_)))
+        | (Some(Balancer::Check(_) | Balancer::Program(_)), None) => may_switch,
         _ => false,
     }
 }

@@ -40,6 +40,8 @@ pub(super) struct Download<'a> {
     came: Instant,
     /// Whether a later response had another tag: it came from another mirror, or the archive was replaced.
     is_retagged: bool,
+    /// Whether the digest matched.
+    is_verified: bool,
 }
 
 impl<'a> Download<'a> {
@@ -54,6 +56,7 @@ impl<'a> Download<'a> {
             known: 0,
             came: Instant::now(),
             is_retagged: false,
+            is_verified: false,
         })
     }
 
@@ -80,8 +83,9 @@ impl<'a> Download<'a> {
                 return Ok(());
             }
         }
-        let found = hash.finalize().into();
-        if found == self.archive.sha256 {
+        let found: super::Digest = hash.finalize().into();
+        self.is_verified = found == self.archive.sha256;
+        if self.is_verified {
             return Ok(());
         }
         Err(Trouble::Unfit(format!(
@@ -94,6 +98,7 @@ impl<'a> Download<'a> {
     /// Adds to a complaint about the content what the server did to it.
     pub(super) fn explain(&self, trouble: Trouble) -> Trouble {
         match (trouble, &self.head.encoding) {
+            (trouble, _) if self.is_verified => trouble,
             (Trouble::Unfit(_), _) if self.is_retagged => Trouble::Unfit(REPLACED.to_owned()),
             (Trouble::Unfit(problem), Some(encoding)) => Trouble::Unfit(format!(
                 "{problem}. The server sent it with Content-Encoding {encoding:?}: if the server compresses it, turn that off for this file"

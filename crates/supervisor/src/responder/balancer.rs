@@ -19,14 +19,7 @@ impl Balancer for ResponderClient {
     }
 
     async fn leave(&self, target: &Target) -> Result<Option<Duration>, Fault> {
-        let attempted = attempt("drain", target);
-        // A restart or rollback stages nothing, so `check` has not run.
-        if self.options.needs_names
-            && let Some(problem) = self.lacks_names(&self.call(&attempted, Action::Report).await?)
-        {
-            return Err(Fault::new(FaultKind::Permanent, attempted, problem));
-        }
-        self.call(&attempted, Action::Drain(target.address.port())).await?;
+        self.call(&attempt("drain", target), Action::Drain(target.address.port())).await?;
         let settings = &self.options.settings;
         Ok(Some(settings.interval * (settings.fall + 2) + self.options.drain))
     }
@@ -41,13 +34,20 @@ impl Balancer for ResponderClient {
             .filter(|(port, _)| **port != own && !self.options.settings.ports.contains(port));
         let mut remaining = None;
         for (port, progress) in report.targets.get_key_value(&own).into_iter().chain(moved) {
-            if !self.is_drained(*port, progress, report.is_new).await {
+            if !self.is_drained(*port, progress, &report).await {
                 remaining = Some((*port, progress));
                 break;
             }
             self.call(&attempted, Action::Forget(*port)).await?;
         }
         let Some((port, progress)) = remaining else { return Ok(TargetHealth::Absent) };
+        // A restart stages nothing, so `check` has not refused it. Checks pass for as long as another instance is admitted.
+        let is_partial = report.targets.values().any(|other| *other == Progress::InService);
+        if let Some(reason) =
+            self.lacks_names(&report).filter(|_| *progress == Progress::Falling && is_partial)
+        {
+            return Ok(TargetHealth::Unused { reason });
+        }
         Ok(match progress {
             Progress::Unchecked { .. } => TargetHealth::Unused { reason: self.unchecked(&report, port) },
             // A responder's restart says nothing about the release, and must not fail its soak.
@@ -87,22 +87,21 @@ impl Balancer for ResponderClient {
 const WARMING_UP: &str = "the check responder has just started, and waits for the balancer's checks";
 
 impl ResponderClient {
-    async fn is_drained(&self, port: u16, progress: &Progress, is_new: bool) -> bool {
+    async fn is_drained(&self, port: u16, progress: &Progress, report: &Report) -> bool {
         let address = SocketAddr::new(self.options.settings.service_ip, port);
-        match progress {
-            Progress::Refused(time) if self.options.drain <= *time => true,
-            Progress::Refused(_) => {
-                match tokio::task::spawn_blocking(move || connections::usage(address)).await {
-                    Ok(Usage::Idle) => true,
-                    Ok(Usage::Unknown) => self.is_gone(address).await,
-                    Ok(Usage::Busy) | Err(_) => false,
-                }
+        let gets_no_requests = match progress {
+            Progress::Refused(time) if self.options.drain <= *time => return true,
+            Progress::Refused(_) => true,
+            // Without checks nothing shows that requests have stopped, unless the balancer has moved on from a former port.
+            Progress::Unchecked { admitted: false } if !report.is_new => {
+                !self.options.settings.ports.contains(&port) && !report.coverage.ports.is_empty()
             }
-            // Without checks, nothing shows that requests have stopped. A balancer may have dropped a former port, though.
-            Progress::Unchecked { admitted: false } if !is_new => {
-                !self.options.settings.ports.contains(&port) || self.is_gone(address).await
-            }
-            _ => false,
+            _ => return false,
+        };
+        match tokio::task::spawn_blocking(move || connections::usage(address)).await {
+            Ok(Usage::Idle) => gets_no_requests,
+            Ok(Usage::Unknown) => self.is_gone(address).await,
+            Ok(Usage::Busy) | Err(_) => false,
         }
     }
 

@@ -91,10 +91,11 @@ impl ResponderClient {
         let Options { program, settings, .. } = &self.options;
         let report = self.call(attempted, Action::Report).await?;
         if report.listen != settings.listen {
-            // A mistake in the new address must not end the responder that works. On the same port, that one may be in the way.
+            // A mistake in the new address must not end the responder that works. A wildcard on the same port conflicts with that one.
+            let is_in_the_way = report.listen.port() == settings.listen.port()
+                && [report.listen, settings.listen].iter().any(|it| it.ip().is_unspecified());
             if let Err(error) = TcpListener::bind(settings.listen).await
-                && (error.kind() != io::ErrorKind::AddrInUse
-                    || report.listen.port() != settings.listen.port())
+                && (error.kind() != io::ErrorKind::AddrInUse || !is_in_the_way)
             {
                 return Err(Fault::new(
                     FaultKind::Transient,

@@ -145,7 +145,17 @@ async fn checks_that_name_no_target_allow_neither_two_sides_nor_single_instances
     );
     rig.options.needs_names = true;
     refuses(&rig, &rig.client(), "which instances_at_once needs").await;
-    assert_eq!(rig.client().leave(&one).await.unwrap_err().kind, FaultKind::Permanent);
+    let (client, [_, two]) = (rig.client(), rig.targets());
+    for target in [&one, &two] {
+        client.join(target).await.unwrap();
+    }
+    client.leave(&one).await.unwrap();
+    let is_explained =
+        |health| matches!(health, TargetHealth::Unused { reason } if reason.contains("instances_at_once"));
+    eventually("a single drain waits", async || is_explained(client.health(&one).await.unwrap())).await;
+    client.leave(&two).await.unwrap();
+    eventually("all drain together", async || client.health(&one).await.unwrap() == TargetHealth::Absent)
+        .await;
 }
 
 #[tokio::test]

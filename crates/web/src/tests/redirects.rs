@@ -57,12 +57,15 @@ async fn a_range_follows_every_redirect_and_a_known_tag_follows_none() {
         .await;
     let request = Request::get(&first.url("http://files.test", "/a")).headers([
         ("range", "bytes=2-"),
-        ("if-range", "1"),
+        ("accept-encoding", "identity"),
         ("if-none-match", "1"),
     ]);
     fetch(&fixture.client().follow_redirects(2), request).await.unwrap();
     for sent in [&first.requests()[1], &other.requests()[0]] {
-        assert!(sent.contains("range: bytes=2-\r\n") && sent.contains("if-range: 1\r\n"), "{sent}");
+        assert!(
+            sent.contains("range: bytes=2-\r\n") && sent.contains("accept-encoding: identity\r\n"),
+            "{sent}"
+        );
         assert!(!sent.contains("if-none-match"), "{sent}");
     }
 }

@@ -26,7 +26,8 @@ fn a_reload_adds_corrects_and_removes_a_check_or_program_balancer() {
     for (old, new, is_applied) in [
         ("", CHECK, true),
         (CHECK, &other_port, true),
-        (CHECK, PROGRAM, true),
+        (PROGRAM, CHECK, true),
+        (CHECK, PROGRAM, false),
         (CHECK, "", true),
         (PROGRAM, "", true),
         (&format!("beside = 9100\n{CHECK}"), "", false),

@@ -97,6 +97,7 @@ async fn an_encoding_is_named_only_if_the_content_is_wrong() {
     let around = Around::new();
     around.place.lock().encoding = Some("gzip".into());
     around.resolve(&around.place.put(gzip(&tar_of(&around.release())))).await;
+    assert!(!around.refusal(&around.place.put(gzip(b"no tar"))).await.contains("Content-Encoding"));
     let archive = packed(&around.release());
     let source = around.place.put(archive.clone());
     around.place.lock().archives.insert(source.clone(), gzip(&archive).into());

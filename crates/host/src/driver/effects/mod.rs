@@ -154,7 +154,7 @@ impl World {
             let seen = self.keeper(Duration::ZERO, self.supervisor.observe()).await;
             let seen = seen.map_err(|error| Miss::Unasked(Chain(&error).to_string()))?;
             let seen = seen.of(self.site.side);
-            self.report_unready(seen).await;
+            self.report_readiness(seen).await;
             let masked = |status: &str| self.mask().excerpt(status);
             if self.selected.is_all() {
                 convert::readiness(&seen.process, masked)?;
@@ -170,12 +170,15 @@ impl World {
     }
 
     /// The check responder sees only whether a port is open.
-    async fn report_unready(&self, seen: &Observation) {
+    async fn report_readiness(&self, seen: &Observation) {
         let Some(responder) = &self.responder else { return };
+        let probe_reports = self.prober.as_ref().is_some_and(|(_, spec)| crate::responder::is_reported(spec));
         for (number, process) in self.selected.of(seen.processes()) {
-            if let Err(Miss::Service(_)) = convert::readiness(process, str::to_owned) {
-                let port = crate::instances::address_of(self.address, number).port();
-                responder.probed(port, Some("it has not sent READY=1".into())).await;
+            let port = crate::instances::address_of(self.address, number).port();
+            match convert::readiness(process, str::to_owned) {
+                Err(Miss::Service(_)) => responder.probed(port, Some("it has not sent READY=1".into())).await,
+                Ok(()) if !probe_reports => responder.probed(port, None).await,
+                Ok(()) | Err(_) => (),
             }
         }
     }
