@@ -44,7 +44,12 @@ impl Fleets {
         self.folder.join("keys").join(fleet.replace('/', "_"))
     }
 
-    fn at(base: &Path) -> Self {
+    /// The folder in which `setup` keeps a fleet's CA and its list of hosts.
+    pub(crate) fn setup_folder(&self, fleet: &str) -> PathBuf {
+        self.folder.join("setup").join(fleet)
+    }
+
+    pub(crate) fn at(base: &Path) -> Self {
         Self { folder: base.join("deployinator") }
     }
 

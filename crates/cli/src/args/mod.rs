@@ -15,13 +15,14 @@ mod private;
 mod rollouts;
 #[cfg(test)]
 mod runbooks;
+mod setup;
 mod sign;
 mod which;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 pub(crate) use self::{
-    ban::*, ca::*, fleets::*, logs::*, meant::explain, operators::*, rollouts::*, sign::*, which::*,
+    ban::*, ca::*, fleets::*, logs::*, meant::explain, operators::*, rollouts::*, setup::*, sign::*, which::*,
 };
 
 /// Roll out releases to a fleet of Linux hosts.
@@ -116,6 +117,8 @@ pub(crate) enum Color {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// Install a fleet over SSH, or add hosts to it.
+    Setup(Setup),
     /// Deploy a release to a service.
     #[command(alias = "deploy")]
     Push(Push),

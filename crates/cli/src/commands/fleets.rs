@@ -163,12 +163,12 @@ fn typed_folder(common: &Common) -> String {
     common.tls.iter().map(|shown| format!(" --tls {shown}")).chain(keys).collect()
 }
 
-fn kept() -> Result<Fleets, Failure> {
+pub(super) fn kept() -> Result<Fleets, Failure> {
     let next = "set HOME, or name agents with `--agent ADDRESS`";
     let text = "no configuration folder to store fleets in";
     Fleets::of_user().ok_or_else(|| Failure::new(Exit::Usage, text, Some(next)))
 }
 
-fn misread(why: String) -> Failure {
+pub(super) fn misread(why: String) -> Failure {
     Failure::new(Exit::Usage, why, Some("name agents as `--agent h1,h2` or `--agent 10.0.0.1:7100`"))
 }

@@ -24,6 +24,7 @@ mod recovery;
 mod rollouts;
 mod scripts;
 mod service;
+mod setup;
 mod shell;
 mod sign;
 mod source;
@@ -59,6 +60,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
     let asks_nobody = matches!(
         command,
         Command::Pack(_)
+            | Command::Setup(_)
             | Command::Fleets(_)
             | Command::Ca(_)
             | Command::Explain(_)
@@ -70,6 +72,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
     let mut context = Context { client, printer: Printer::new(common.output, common.color), json };
     let context = &mut context;
     match command {
+        Command::Setup(args) => setup::run(&mut context.printer, &args, &common).await,
         Command::Push(args) => rollouts::push(context, args).await,
         Command::Pack(args) => pack::pack(context, &args),
         Command::Sign(args) => sign::sign(context, args).await,

@@ -1,0 +1,130 @@
+//! Arguments of `setup`.
+
+use std::{fmt, net::IpAddr, path::PathBuf, str::FromStr, time::Duration};
+
+use clap::Args;
+use model::{HostId, ServiceName};
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Args)]
+#[command(after_help = AFTER_HELP)]
+pub(crate) struct Setup {
+    /// Hosts, as you pass them to ssh: USER@HOST, an alias, or ssh://USER@HOST:PORT. The user must be root or have
+    /// passwordless sudo.
+    #[arg(value_name = "HOST", required = true)]
+    pub(crate) hosts: Vec<Destination>,
+    /// Service to configure on these hosts. Required for a new fleet.
+    #[arg(long, value_name = "SERVICE")]
+    pub(crate) service: Option<ServiceName>,
+    /// Port that the service listens on. Omit it for a worker.
+    #[arg(long, requires = "service", value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) port: Option<u16>,
+    /// Path of the service's HTTP health check. Default: check that the port accepts connections.
+    #[arg(long, value_name = "PATH", requires = "port")]
+    pub(crate) probe: Option<String>,
+    /// Account that runs the service; it is created if missing. Default: the service's name.
+    #[arg(long, value_name = "ACCOUNT", requires = "service")]
+    pub(crate) user: Option<String>,
+    /// IP addresses for the agents to listen on, one for each HOST, in order. Default: the address on which each
+    /// host receives the SSH connection.
+    #[arg(long = "address", value_name = "IP", value_delimiter = ',')]
+    pub(crate) addresses: Vec<IpAddr>,
+    /// Port for new agents to listen on.
+    #[arg(long, value_name = "PORT", default_value_t = api::DEFAULT_PORT, value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) agent_port: u16,
+    /// Folder with the Linux builds of deployinatord, deployinatord-keeper and deployinator. Default: the folder of
+    /// this program.
+    #[arg(long, value_name = "FOLDER")]
+    pub(crate) programs: Option<PathBuf>,
+    /// SSH configuration file to use instead of ~/.ssh/config.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) ssh_config: Option<PathBuf>,
+    /// How long to wait for all hosts to join the cluster.
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = humantime::parse_duration)]
+    pub(crate) timeout: Duration,
+    /// Check the hosts and show the plan, without changing anything.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+}
+
+const AFTER_HELP: &str = "\
+Example:
+  deployinator setup root@h1 root@h2 root@h3 --service web --port 8080 --probe /healthz
+
+The hosts join the fleet named by --fleet, or the default fleet, or a new fleet named prod.
+Run it again to add hosts or to resume. Files that you have edited are kept.";
+
+/// An SSH destination that is safe to pass to `ssh`, which may expand it in a `ProxyCommand`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub(crate) struct Destination {
+    text: String,
+    /// The name that a new host gets in the fleet.
+    pub(crate) name: HostId,
+}
+
+impl FromStr for Destination {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let uri = text.strip_prefix("ssh://");
+        let login = uri.unwrap_or(text);
+        let host = login.rsplit('@').next().unwrap_or(login);
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.@:[]".contains(c);
+        if !login.chars().all(is_allowed) || login.starts_with(['-', '@']) || host.starts_with('-') {
+            return Err("must be HOST, USER@HOST or ssh://USER@HOST:PORT".into());
+        }
+        if uri.is_none() && host.matches(':').count() == 1 {
+            return Err(format!("to name a port, write ssh://{text}"));
+        }
+        let name = host.replace(['[', ']'], "").replace(':', "-").to_ascii_lowercase();
+        let name = name.parse().map_err(|error| format!("{error}; use an alias from ~/.ssh/config"))?;
+        Ok(Self { text: text.to_owned(), name })
+    }
+}
+
+impl TryFrom<String> for Destination {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        text.parse()
+    }
+}
+
+impl From<Destination> for String {
+    fn from(destination: Destination) -> Self {
+        destination.text
+    }
+}
+
+impl fmt::Display for Destination {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_is_named_after_its_destination() {
+        for (text, name) in [
+            ("h1", "h1"),
+            ("ann@corp@Web1.example.com", "web1.example.com"),
+            ("root@10.0.0.1", "10.0.0.1"),
+            ("root@fd00::1", "fd00--1"),
+            ("ssh://root@gateway:2201", "gateway-2201"),
+        ] {
+            assert_eq!(text.parse::<Destination>().unwrap().name.as_str(), name);
+        }
+    }
+
+    #[test]
+    fn options_and_shell_syntax_are_not_destinations() {
+        for text in ["", "root@", "@h1", "-v", "root@-v", "ssh://-v@h1", "h1;id", "$(id)@h1", "a b", "h1:22"]
+        {
+            assert!(text.parse::<Destination>().is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! Reasons to refuse a host, or to warn about it, before anything is changed.
+
+use std::{collections::BTreeSet, net::SocketAddr};
+
+use api::Exit;
+use config::{Service, Settings};
+use model::ServiceName;
+
+use super::{CONFIG_DIR, ConfigFiles, HOST_FILE, Host, Inventory, Planner, Program};
+use crate::failure::Failure;
+
+const FIRST_LOGIN_UID: u32 = 1000;
+const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
+const CHOOSE_ADDRESSES: &str =
+    "name the addresses at which the hosts reach each other, in order: `--address IP,IP`";
+
+pub(super) fn refusal(host: &Host, cause: &str, next: &str) -> Failure {
+    Failure::new(Exit::Rejected, format!("{}: {cause}", host.ssh), Some(next))
+}
+
+pub(super) fn platform(host: &Host, programs: &[Program]) -> Result<(), Failure> {
+    let facts = &host.facts;
+    if facts.system != "Linux" {
+        return Err(refusal(host, &format!("it runs {}", facts.system), "use a Linux host"));
+    }
+    if !facts.has_systemd {
+        let next =
+            "use a host with systemd, or install by hand and start `deployinatord run` from its init system";
+        return Err(refusal(host, "it does not run systemd", next));
+    }
+    if facts.is_read_only {
+        return Err(refusal(
+            host,
+            "/etc/systemd/system is read-only",
+            "make it writable; on NixOS, use the NixOS module",
+        ));
+    }
+    let processor = &facts.processor;
+    let other = programs.iter().filter_map(|program| program.processor).find(|built| built != processor);
+    if let Some(built) = other.filter(|_| host.needs_programs()) {
+        let cause = format!("its processor is {processor}, but the programs are built for {built}");
+        let next = format!(
+            "install the package for {processor} on it first, or name a folder with builds for it: `--programs FOLDER`"
+        );
+        return Err(refusal(host, &cause, &next));
+    }
+    Ok(())
+}
+
+pub(super) fn membership(host: &Host, planner: &Planner<'_>) -> Result<(), Failure> {
+    let (facts, fleet, name) = (&host.facts, planner.fleet, host.name());
+    let is_ours = facts.ca.as_ref().zip(planner.ca).is_some_and(|(trusted, ours)| trusted.contains(ours));
+    if !is_ours && (facts.ca.is_some() || facts.has_state || facts.is_running || !host.is_new()) {
+        let cause = format!("it has an agent's configuration or state, but not the CA of fleet {fleet}");
+        let next = format!(
+            "select its fleet with `--fleet NAME`; or to reuse the host, stop its services and its agent, and delete \
+             {CONFIG_DIR} and /var/lib/deployinator"
+        );
+        return Err(refusal(host, &cause, &next));
+    }
+    if host.is_new() && planner.is_member(host) {
+        let cause = format!("it is not set up, but fleet {fleet} already has a host named {name}");
+        let next =
+            format!("if this machine replaces it: `deployinator hosts remove {name} --reason replaced`");
+        return Err(refusal(host, &cause, &next));
+    }
+    let has_lost_state = !facts.has_state && facts.files.value(&["agent", "state_dir"]).is_none();
+    if (host.is_new() || has_lost_state) && planner.record.formed && planner.members.is_none() {
+        let cause = format!("it cannot join fleet {fleet}, whose cluster does not answer");
+        let next = "find the cause: `deployinator cluster show`; or create a separate fleet: `--fleet NAME`";
+        return Err(Failure { exit: Exit::Unavailable, ..refusal(host, &cause, next) });
+    }
+    Ok(())
+}
+
+/// The address at which other agents reach this one.
+pub(super) fn address(host: &Host, port: u16) -> Result<SocketAddr, Failure> {
+    let facts = &host.facts;
+    if !host.is_new() {
+        let Some(address) = facts.files.address() else {
+            return Err(invalid(host, &facts.files.settings().err().unwrap_or_default()));
+        };
+        if host.requested_address.is_some_and(|requested| requested != address.ip()) {
+            let next =
+                format!("to move it, edit agent.listen in {CONFIG_DIR}/{HOST_FILE} and stop its agent first");
+            return Err(refusal(host, &format!("its agent is already configured for {address}"), &next));
+        }
+        return Ok(address);
+    }
+    let Some(ip) = host.requested_address.or(facts.ssh_address.filter(|ip| !ip.is_loopback())) else {
+        return Err(refusal(
+            host,
+            "SSH reaches it at an address that other hosts cannot use",
+            CHOOSE_ADDRESSES,
+        ));
+    };
+    if !facts.addresses.is_empty() && !facts.addresses.contains(&ip) {
+        return Err(refusal(host, &format!("none of its interfaces has the address {ip}"), CHOOSE_ADDRESSES));
+    }
+    if facts.ports_in_use.contains(&port) {
+        return Err(refusal(
+            host,
+            &format!("port {port} is in use"),
+            "free it, or choose another: `--agent-port PORT`",
+        ));
+    }
+    Ok(SocketAddr::new(ip, port))
+}
+
+pub(super) fn inventory(inventory: &Inventory) -> Result<(), Failure> {
+    for (index, (name, address)) in inventory.iter().enumerate() {
+        for (other, other_address) in &inventory[..index] {
+            let (cause, next) = if name == other {
+                (format!("{name} is listed twice"), "list each host once")
+            } else if address == other_address {
+                let next = "list each host once; if they are different machines, pass `--address IP,IP`";
+                (format!("{other} and {name} have the same address, {address}"), next)
+            } else if address.is_ipv4() != other_address.is_ipv4() {
+                (
+                    format!("{other} ({other_address}) and {name} ({address}) use different IP versions"),
+                    CHOOSE_ADDRESSES,
+                )
+            } else {
+                continue;
+            };
+            return Err(Failure::new(Exit::Rejected, cause, Some(next)));
+        }
+    }
+    Ok(())
+}
+
+/// Validates the planned configuration of one of `hosts` hosts.
+pub(super) fn settings(
+    host: &Host,
+    files: &ConfigFiles,
+    address: SocketAddr,
+    hosts: usize,
+) -> Result<Settings, Failure> {
+    let settings = files.settings().map_err(|problems| invalid(host, &problems))?;
+    let Settings { agent, cluster, .. } = &settings;
+    if host.is_new()
+        && (agent.host != host.name() || agent.advertise != address || cluster.bootstrap_expect != hosts)
+    {
+        let cause = "one of your files would override its name, its address or cluster.bootstrap_expect";
+        let next =
+            format!("keep the name and address in {HOST_FILE}, and remove your cluster.bootstrap_expect");
+        return Err(refusal(host, cause, &next));
+    }
+    Ok(settings)
+}
+
+fn invalid(host: &Host, problems: &str) -> Failure {
+    refusal(
+        host,
+        &format!("invalid configuration: {problems}"),
+        &format!("correct the option, or the file in {CONFIG_DIR}"),
+    )
+}
+
+fn added_services<'a>(
+    host: &Host,
+    settings: &'a Settings,
+) -> impl Iterator<Item = (&'a ServiceName, &'a Service)> {
+    let is_added =
+        |name: &ServiceName| host.is_new() || host.facts.files.value(&["service", name.as_str()]).is_none();
+    settings.services.iter().filter(move |(name, _)| is_added(name))
+}
+
+pub(super) fn missing_accounts(host: &Host, settings: &Settings) -> Result<BTreeSet<String>, Failure> {
+    let facts = &host.facts;
+    let users = added_services(host, settings).filter_map(|(_, service)| service.programs.user.clone());
+    let missing: BTreeSet<_> =
+        users.filter(|user| !facts.accounts.contains_key(user) && user.parse::<u32>().is_err()).collect();
+    for user in &missing {
+        let is_portable = user.len() <= 32
+            && user.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
+            && user.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+        let cause = if !is_portable {
+            "the name is not valid for an account"
+        } else if facts.groups.contains(user) {
+            // Joining it could grant privileges, as with `docker` or `admin`.
+            "a group of that name exists"
+        } else if !facts.has_useradd {
+            "useradd is not installed"
+        } else {
+            continue;
+        };
+        let next = "create it yourself, or choose another: `--user ACCOUNT`";
+        return Err(refusal(host, &format!("cannot create the account {user:?}: {cause}"), next));
+    }
+    Ok(missing)
+}
+
+pub(super) fn warnings(host: &Host, settings: &Settings, inventory: &Inventory) -> Vec<String> {
+    let (facts, mut warnings) = (&host.facts, Vec::new());
+    let own_version = env!("CARGO_PKG_VERSION");
+    if let Some(version) = facts.version.as_ref().filter(|text| text.split(' ').nth(1) != Some(own_version)) {
+        warnings.push(format!(
+            "it keeps {version}, while this CLI is {own_version}; setup does not upgrade agents"
+        ));
+    }
+    if let config::Inventory::Static { hosts } = &settings.inventory {
+        for (name, address) in inventory.iter().filter(|(name, _)| hosts.iter().all(|it| it.host != *name)) {
+            warnings.push(format!("your edited inventory is kept; add {{ host = \"{name}\", address = \"{address}\" }} to inventory.hosts"));
+        }
+    }
+    for (name, service) in added_services(host, settings) {
+        let programs = &service.programs;
+        let user = programs.user.as_deref().unwrap_or("root");
+        let uid = facts.accounts.get(user).copied().or(user.parse().ok());
+        if uid.is_some_and(|uid| !(1..FIRST_LOGIN_UID).contains(&uid)) {
+            warnings.push(format!(
+                "{name} runs as the existing account {user}, so its deployers get that account's rights"
+            ));
+        }
+        let Some(port) = service.port() else { continue };
+        if facts.ports_in_use.contains(&port) {
+            warnings.push(format!("port {port} is in use; free it before you push {name}"));
+        }
+        if (1..FIRST_UNPRIVILEGED_PORT).contains(&port) && uid != Some(0) && !programs.holds_socket {
+            warnings.push(format!("by default, {user} cannot listen on port {port}; set socket = \"held\", or lower net.ipv4.ip_unprivileged_port_start"));
+        }
+    }
+    warnings
+}

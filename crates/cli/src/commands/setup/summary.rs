@@ -1,0 +1,116 @@
+//! The text of the plan and of the result.
+
+use std::collections::BTreeSet;
+
+use model::ServiceName;
+
+use super::{
+    files::{CONFIG_DIR, UNIT_DIR, service_file},
+    local::{CERTIFICATE_DAYS, LocalState},
+    plan::{HostPlan, Refresh},
+};
+use crate::render::Done;
+
+pub(super) fn dry_run(local: &LocalState, plans: &[HostPlan]) -> Done {
+    let mut done = Done { services: services(plans), ..Done::plain("setup --dry-run") }
+        .says(format!("plan for fleet {}", local.fleet));
+    if !local.ca_folder().exists() {
+        done = done
+            .says("this machine:")
+            .says(format!(
+                "  create a CA, and a certificate for the admin {}, in {}",
+                local.record.admin,
+                local.folder.display()
+            ))
+            .says(format!("  save the fleet as {}", local.fleet));
+    }
+    for plan in plans {
+        let agent = &plan.settings.agent;
+        done = done.says(format!("{} ({}, agent at {}):", agent.host, plan.host.ssh, agent.advertise));
+        done.says.extend(steps(plan).iter().map(|step| format!("  {step}")));
+    }
+    done.says("nothing was changed (dry run)").next("run the same command without --dry-run")
+}
+
+fn steps(plan: &HostPlan) -> Vec<String> {
+    let mut steps = Vec::new();
+    if plan.host.needs_programs() {
+        steps.push("install the programs in /usr/local/bin".to_owned());
+    }
+    steps.extend(plan.accounts.iter().map(|account| format!("create the account {account}")));
+    steps.extend(plan.units.iter().map(|(name, _)| format!("write {UNIT_DIR}/{name}")));
+    if plan.host.is_new() {
+        steps.push(format!("install its key and certificate in {CONFIG_DIR}/tls"));
+    }
+    steps.extend(plan.copied_from.iter().map(|host| format!("use the configuration of {host}")));
+    steps.extend(plan.files.iter().map(|(name, _)| format!("write {CONFIG_DIR}/{name}")));
+    let last = match plan.refresh {
+        Some(Refresh::Reload) => "reload the agent",
+        Some(Refresh::Restart) => "restart the agent; services keep running",
+        None if plan.host.facts.is_running => "leave the agent running",
+        None => "enable and start the agent",
+    };
+    steps.push(last.to_owned());
+    steps
+}
+
+pub(super) fn installing(plan: &HostPlan) -> String {
+    let files: Vec<&str> = plan.files.iter().map(|(name, _)| name.as_str()).collect();
+    let action = match &plan.copied_from {
+        Some(host) => format!("installing, with the configuration of {host}"),
+        None if plan.host.is_new() => "installing".to_owned(),
+        None if files.is_empty() => "keeping its configuration".to_owned(),
+        None => format!("writing {}", files.join(", ")),
+    };
+    format!("{}: {action}", plan.host.name())
+}
+
+pub(super) fn activating(plan: &HostPlan) -> Option<String> {
+    let action = match plan.refresh {
+        Some(Refresh::Reload) => "reloading the agent",
+        Some(Refresh::Restart) => "restarting the agent; services keep running",
+        None if plan.host.facts.is_running => return None,
+        None => "starting the agent",
+    };
+    Some(format!("{}: {action}", plan.host.name()))
+}
+
+pub(super) fn ready(local: &LocalState, plans: &[HostPlan], service: Option<&ServiceName>) -> Done {
+    let hosts: Vec<&str> = plans.iter().map(|plan| plan.settings.agent.host.as_str()).collect();
+    let services = services(plans);
+    let mut done = Done::plain("setup").says(format!("fleet {} is ready: {}", local.fleet, hosts.join(", ")));
+    if plans.iter().any(|plan| plan.host.is_new()) {
+        done = done.says(format!("the new certificates are valid for {CERTIFICATE_DAYS} days"));
+    }
+    done =
+        done.says(format!("back up {}, and keep it secret: it has the fleet's CA", local.folder.display()));
+    for name in &services {
+        let mut configured = plans.iter().filter_map(|plan| plan.settings.services.get(name));
+        if configured.any(|it| it.port().is_some() && it.balancer.is_none() && !it.programs.holds_socket) {
+            let single_host =
+                if plans.len() == 1 { ", and with only one host also beside = PORT" } else { "" };
+            done = done
+                .says(format!("requests to {name} can fail while a host restarts it"))
+                .says(format!(
+                    "to drop none, enable one line in {CONFIG_DIR}/{} on each host:",
+                    service_file(name)
+                ))
+                .says(format!(
+                    "  behind a load balancer: balancer = {{ kind = \"check\", ... }}{single_host}"
+                ))
+                .says("  without one, if the service supports socket activation: socket = \"held\"");
+        }
+    }
+    let next = match service.or(services.first()).filter(|_| 1 < services.len()) {
+        Some(name) => {
+            format!("deploy a folder with bin/serve: `deployinator push ./dist --service {name} --wait`")
+        }
+        None => "deploy a folder with bin/serve: `deployinator push ./dist --wait`".to_owned(),
+    };
+    Done { services, ..done }.next(next)
+}
+
+fn services(plans: &[HostPlan]) -> Vec<ServiceName> {
+    let names: BTreeSet<_> = plans.iter().flat_map(|plan| plan.settings.services.keys()).collect();
+    names.into_iter().cloned().collect()
+}
