@@ -332,15 +332,20 @@ impl Lab {
 
     /// The ends of the agents' logs, for whoever looks at a failure.
     pub(crate) fn logs(&self) -> String {
-        let mut text = String::new();
-        for host in &self.hosts {
-            let log = fs::read_to_string(host.log()).unwrap_or_default();
-            let lines: Vec<&str> = log.lines().collect();
-            let last = lines[lines.len().saturating_sub(40)..].join("\n");
-            text.push_str(&format!("--- h{}\n{last}\n", host.number));
-        }
-        text
+        log_tails(&self.hosts)
     }
+}
+
+/// The last lines of each host's log.
+pub(crate) fn log_tails(hosts: &[Machine]) -> String {
+    let mut text = String::new();
+    for host in hosts {
+        let log = fs::read_to_string(host.log()).unwrap_or_default();
+        let lines: Vec<&str> = log.lines().collect();
+        let last = lines[lines.len().saturating_sub(40)..].join("\n");
+        text.push_str(&format!("--- h{}\n{last}\n", host.number));
+    }
+    text
 }
 
 /// The id of the instance that a host is.

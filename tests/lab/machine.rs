@@ -34,6 +34,8 @@ pub(crate) struct Make {
     pub(crate) systemd: Option<Programs>,
     /// With this, and a real systemd, it has nothing of ours but userdata.
     pub(crate) first_boot: Option<FirstBoot>,
+    /// With a real systemd: none of our programs is installed.
+    pub(crate) bare: bool,
 }
 
 /// A host. Dropping it is pulling its plug.

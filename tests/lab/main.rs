@@ -17,6 +17,7 @@
 //!   no other scenario proves anything. Scenarios of which that is not enough have a control of their own.
 //! - **A real systemd** is the first process of a host where a scenario asks for it, in a container without an image.
 //! - **Userdata** sets hosts up that have nothing of ours: Terraform fills it in, and Debian's cloud-init runs it.
+//! - **A real sshd** runs on the hosts that `deployinator setup` installs. These scenarios have no AWS.
 //!
 //! It needs root, and a kernel with `macvtap` and with `nft` for bridges. Absent on purpose: virtual machines, which
 //! would take minutes and test little more here.
@@ -32,3 +33,4 @@ mod machine;
 mod net;
 mod scenarios;
 mod traffic;
+mod workstation;

@@ -128,6 +128,10 @@ impl Machine {
         words.push(format!("--bind-ro={}", built.display()));
         if let Some(first) = &self.make.first_boot {
             words.extend(first.prepare(&self.disk)?);
+        } else if self.make.bare {
+            let local = self.disk.join("local");
+            fs::create_dir_all(local.join("bin")).context("make a disk")?;
+            words.push(format!("--bind={}:/usr/local", local.display()));
         } else {
             for program in [&programs.agent, &keeper, &programs.cli] {
                 let file = program.file_name().context("a program")?.display();

@@ -15,6 +15,7 @@ mod real_systemd;
 mod replaced_hosts;
 mod runner;
 mod scale_in;
+mod setup;
 mod shared_budget;
 mod strangers;
 mod two_services;

@@ -16,6 +16,10 @@ pub(crate) const PYTHON_WORKS: &str = "import ensurepip, sys, venv; sys.exit(sys
 /// Sets up the lab's hosts. On this machine it is to do nothing: where this file is, it does not begin at a boot.
 const CLOUD_INIT: &str = "cloud-init";
 const NO_CLOUD_INIT: &str = "/etc/cloud/cloud-init.disabled";
+/// Only the lab's hosts run sshd. With this file, the system's service and socket never start, not even during installation.
+const SSH_SERVER: &str = "openssh-server";
+const SSHD: &str = "/usr/sbin/sshd";
+const NO_SSHD: &str = "/etc/ssh/sshd_not_to_be_run";
 /// Packages that enable and start a system service of the same name. Tests run their own copies.
 const SERVERS: [&str; 2] = ["haproxy", "nginx"];
 
@@ -92,7 +96,7 @@ const PARTS: [Part; 8] = [
     },
     Part {
         name: "lab",
-        about: "Nix, HAProxy, cloud-init, the command line of AWS, and what makes hosts and networks of namespaces (`cargo lab`)",
+        about: "Nix, HAProxy, cloud-init, OpenSSH, sudo, the command line of AWS, and what makes hosts and networks of namespaces (`cargo lab`)",
         packages: &[
             "nix-bin",
             "haproxy",
@@ -106,6 +110,8 @@ const PARTS: [Part; 8] = [
             "awscli",
             "jq",
             "shellcheck",
+            SSH_SERVER,
+            "sudo",
         ],
         programs: &[
             "nix",
@@ -124,6 +130,8 @@ const PARTS: [Part; 8] = [
             // There: the lab's hosts have no other folder of it.
             "/usr/bin/aws",
             "/usr/bin/jq",
+            "/usr/bin/sudo",
+            SSHD,
         ],
         works: &[],
     },
@@ -204,11 +212,14 @@ pub(crate) fn missing<'p>(programs: &[&'p str]) -> Vec<&'p str> {
 
 /// Installs packages, and leaves none of their services running. A server that was already installed is not touched.
 fn install(packages: &[&str]) -> Result<()> {
-    if packages.contains(&CLOUD_INIT) && !missing(&[CLOUD_INIT]).is_empty() {
-        let file = Path::new(NO_CLOUD_INIT);
-        println!("  writes {NO_CLOUD_INIT}, so that cloud-init leaves this machine as it is");
+    for (package, program, marker) in [(CLOUD_INIT, CLOUD_INIT, NO_CLOUD_INIT), (SSH_SERVER, SSHD, NO_SSHD)] {
+        if !packages.contains(&package) || missing(&[program]).is_empty() {
+            continue;
+        }
+        let file = Path::new(marker);
+        println!("  writes {marker}, so that {package} does not start on this machine");
         let written = fs::create_dir_all(file.parent().unwrap_or(file)).and_then(|()| fs::write(file, ""));
-        written.with_context(|| format!("write {NO_CLOUD_INIT}"))?;
+        written.with_context(|| format!("write {marker}"))?;
     }
     let is_new = |name: &&str| packages.contains(name) && !Path::new("/etc/init.d").join(name).exists();
     let servers: Vec<&str> = SERVERS.into_iter().filter(is_new).collect();

@@ -1,0 +1,208 @@
+//! `deployinator setup` on hosts that have a real sshd and systemd, and nothing of ours.
+
+use std::{fs, os::unix::fs::PermissionsExt as _, time::Instant};
+
+use anyhow::{Result, ensure};
+use demo::failure::panics;
+use serde_json::Value;
+use tests::within;
+
+use crate::{fleet::log_tails, net, workstation::Workstation};
+
+const WEB: &str = "--service web --port 8080 --probe /healthz";
+const WEB_FILE: &str = "/etc/deployinator/40-service-web.toml";
+const LOCAL_STATE: &str = ".config/deployinator/setup/prod";
+const PAGE: &str = "only the client had this";
+/// Prints everything that `setup` could change on a host.
+const SNAPSHOT: &str = "find /usr/local/bin /etc/deployinator /etc/systemd/system -mindepth 1 -printf '%p %i %T@\\n'; \
+                        cat /etc/passwd; systemctl show -p MainPID deployinatord";
+
+async fn play(hosts: usize, scenario: impl AsyncFnOnce(&mut Workstation) -> Result<()>) -> Result<()> {
+    let mut user = Workstation::new()?;
+    for _ in 0..hosts {
+        let host = user.boot("env").await?;
+        user.trust(host)?;
+    }
+    let outcome = scenario(&mut user).await;
+    if outcome.is_err() {
+        eprintln!("{}", log_tails(&user.hosts));
+    }
+    let panics: Vec<_> = user.hosts.iter().flat_map(|it| panics(&it.log(), &it.disk.join("state"))).collect();
+    ensure!(panics.is_empty(), "{}", panics.join("\n"));
+    outcome
+}
+
+fn snapshot(user: &Workstation) -> Result<Vec<String>> {
+    (0..user.hosts.len()).map(|host| user.shell(host, SNAPSHOT)).collect()
+}
+
+fn contains(text: &str, parts: &[&str]) -> Result<()> {
+    ensure!(parts.iter().all(|part| text.contains(part)), "expected {parts:?} in: {text}");
+    Ok(())
+}
+
+fn page(user: &Workstation, host: usize) -> Result<String> {
+    net::run(&[
+        "curl",
+        "-fsS",
+        "--noproxy",
+        "*",
+        "-m",
+        "10",
+        &format!("http://{}:8080/", user.hosts[host].address),
+    ])
+}
+
+/// The id of the cluster that a host is in.
+fn cluster_of(user: &Workstation, host: usize) -> Result<Value> {
+    let shown: Value = serde_json::from_str(&user.shell(host, "deployinator cluster show --output json")?)?;
+    Ok(shown["cluster"].clone())
+}
+
+async fn push(user: &Workstation) -> Result<()> {
+    let dist = user.home.join("dist");
+    fs::create_dir_all(dist.join("bin"))?;
+    fs::write(dist.join("healthz"), "ok")?;
+    fs::write(dist.join("index.html"), PAGE)?;
+    fs::write(dist.join("bin/serve"), "#!/bin/sh\nexec /usr/bin/python3 -m http.server \"$PORT\"\n")?;
+    fs::set_permissions(dist.join("bin/serve"), fs::Permissions::from_mode(0o755))?;
+    user.shell(0, &format!("test ! -e '{}'", dist.display()))?;
+    user.cli("push ./dist --wait", 0).await?;
+    Ok(fs::remove_dir_all(dist)?)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s20_bare_hosts_serve_a_local_folder_after_setup_and_push() -> Result<()> {
+    play(4, async |user: &mut Workstation| {
+        let command = format!("root@h1 root@h2 h3 {WEB}");
+        let bare = snapshot(user)?;
+        let plan = user.setup(&format!("{command} --dry-run"), 0).await?;
+        contains(&plan, &["create a CA", "create the account web", WEB_FILE])?;
+        ensure!(snapshot(user)? == bare && !user.home.join(".config").exists(), "the dry run made changes");
+
+        let started = Instant::now();
+        let output = user.setup(&command, 0).await?;
+        println!("figures: setup of three hosts: {:.1} s", started.elapsed().as_secs_f64());
+        contains(&output, &["deployinator push ./dist --wait", "balancer", "socket = \"held\""])?;
+        ensure!(!output.contains("warning"), "the configuration has warnings");
+        push(user).await?;
+        for host in 0..3 {
+            ensure!(page(user, host)? == PAGE);
+            let files = user.shell(host, "cd /etc/deployinator/tls; stat -c '%n %a' *")?;
+            ensure!(files == "ca.crt 600\ntls.crt 600\ntls.key 600\n", "{files}");
+            user.shell(host, "systemctl is-enabled deployinatord")?;
+            ensure!(
+                !user.shell(host, "find /proc -maxdepth 1 -user web || true")?.is_empty(),
+                "nothing runs as web"
+            );
+        }
+
+        let installed = snapshot(user)?;
+        user.setup(&command, 0).await?;
+        ensure!(snapshot(user)? == installed, "a repeated run made changes");
+        add_host_after_edits(user).await
+    })
+    .await
+}
+
+async fn add_host_after_edits(user: &Workstation) -> Result<()> {
+    const EDIT: &str = "log_limit_bytes = 100000";
+    for host in 0..3 {
+        user.shell(host, &format!("echo '{EDIT}' >> {WEB_FILE}"))?;
+    }
+    user.shell(1, "echo '# mine' | tee -a /etc/deployinator/30-inventory.toml /etc/systemd/system/deployinatord.service")?;
+    let (edited, service) = (user.shell(1, SNAPSHOT)?, user.hosts[0].pids_of("http.server")?);
+
+    contains(&user.setup("root@h4", 0).await?, &["h1, h2, h3, h4", "h2: your edited inventory is kept"])?;
+    ensure!(user.shell(1, SNAPSHOT)? == edited, "an edit was overwritten");
+    ensure!(user.hosts[0].pids_of("http.server")? == service, "the service was restarted");
+    for host in [0, 3] {
+        contains(&user.shell(host, "cat /etc/deployinator/*.toml")?, &[EDIT, "\"h4\""])?;
+    }
+    ensure!(cluster_of(user, 3)? == cluster_of(user, 0)?);
+    within("the new host serves the release", async || page(user, 3).ok().filter(|page| page == PAGE))
+        .await
+        .map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s21_setup_refuses_an_unsuitable_host_before_it_changes_any() -> Result<()> {
+    play(1, async |user: &mut Workstation| {
+        // h2 has an unknown key, h3 reports a 32-bit processor, and h9 does not exist.
+        let unknown = user.boot("env").await?;
+        let other_processor = user.boot("linux32").await?;
+        user.trust(other_processor)?;
+        write_programs_for_a_newer_glibc(user)?;
+        user.shell(unknown, "mount -t tmpfs -o size=1m tmpfs /usr/local/bin")?;
+        let (user, bare) = (&*user, snapshot(user)?);
+        let refused = async |arguments: &str, code, parts: &[&str]| {
+            let output = user.setup(&format!("root@h1 {arguments} {WEB}"), code).await?;
+            ensure!(snapshot(user)? == bare, "{arguments}: a host was changed");
+            contains(&output, &[parts, &["no host was changed"]].concat())
+        };
+        refused("root@h9 root@h2", 69, &["root@h9: log in", "Host key verification failed", "fingerprint"])
+            .await?;
+        refused("root@h3", 5, &["root@h3: its processor is", "--programs"]).await?;
+        refused("lab-bob@h3", 5, &["passwordless sudo"]).await?;
+        refused("lab-nobody@h3", 69, &["Permission denied", "ssh-copy-id"]).await?;
+        refused(&format!("root@{}", net::address(1)), 5, &["the same address"]).await?;
+        refused("--programs newer", 5, &["GLIBC_9", "--programs"]).await?;
+        user.trust(unknown)?;
+        refused("root@h2", 5, &["No space left", "free space"]).await
+    })
+    .await
+}
+
+fn write_programs_for_a_newer_glibc(user: &Workstation) -> Result<()> {
+    let mut program = fs::read("/usr/bin/true")?;
+    while let Some(at) = program.windows(7).position(|bytes| bytes == b"GLIBC_2") {
+        program[at + 6] = b'9';
+    }
+    let folder = user.home.join("newer");
+    fs::create_dir(&folder)?;
+    for name in ["deployinatord", "deployinatord-keeper", "deployinator"] {
+        fs::write(folder.join(name), &program)?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s22_setup_resumes_and_never_forms_a_second_cluster() -> Result<()> {
+    play(3, async |user: &mut Workstation| {
+        // A file in place of the folder stops the installation halfway.
+        user.shell(0, "touch /etc/deployinator/tls")?;
+        contains(&user.setup(&format!("h1 {WEB}"), 1).await?, &["again to resume"])?;
+        user.shell(0, "rm /etc/deployinator/tls")?;
+        user.setup(&format!("h1 {WEB}"), 0).await?;
+        let cluster = cluster_of(user, 0)?;
+
+        contains(&user.setup(&format!("h1 {WEB} --fleet other"), 5).await?, &["not the CA of fleet other"])?;
+        user.shell(0, "systemctl stop deployinatord")?;
+        contains(&user.setup("h2 h3", 69).await?, &["cluster does not answer"])?;
+        user.setup("h1", 0).await?;
+
+        // The new hosts are a majority, and reach only each other.
+        user.net.cut_off(1, &[2, 3])?;
+        contains(&user.setup("h2 h3 --timeout 5s", 75).await?, &["h2 has not joined", "port 7100"])?;
+        user.net.heal()?;
+        // All certificates are issued, so the key may be offline.
+        fs::remove_file(user.home.join(LOCAL_STATE).join("ca/ca.key"))?;
+        let done: Value = serde_json::from_str(&user.setup("h2 h3 --output json", 0).await?)?;
+        ensure!(done["item"] == "done" && done["verb"] == "setup", "{done}");
+        for host in 0..3 {
+            ensure!(cluster_of(user, host)? == cluster, "there are two clusters");
+        }
+        contains(&user.setup("h1 h2 --service worker", 0).await?, &["--service worker --wait"])?;
+
+        within("all hosts vote", async || {
+            let shown = user.cli("cluster show", 0).await.ok()?;
+            shown.contains("3 voters").then_some(())
+        })
+        .await?;
+        user.hosts[2].switch_off();
+        contains(&user.setup("h1", 69).await?, &["hosts remove h3"])?;
+        user.cli("hosts remove h3 --reason lost --yes", 0).await?;
+        contains(&user.setup("h1", 0).await?, &["is ready: h1, h2\n"])
+    })
+    .await
+}

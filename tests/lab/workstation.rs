@@ -1,0 +1,119 @@
+//! A user's machine with an SSH key, and hosts that have only systemd and sshd.
+
+use std::{
+    fs,
+    io::Write as _,
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
+};
+
+use anyhow::{Context, Result, ensure};
+use demo::programs::Programs;
+use tokio::{net::TcpStream, process::Command, time::timeout};
+
+use crate::{
+    machine::{Machine, Make},
+    net::{self, Net},
+};
+
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Runs in the host's disk folder. `lab-ann` has passwordless sudo, and `lab-bob` has none.
+const PREPARE_HOST: &str = r#"
+useradd --password '*' --home-dir / lab-ann
+useradd --password '*' --home-dir / lab-bob
+usermod --password '*' root
+echo 'lab-ann ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers.d/lab
+echo "127.0.1.1 $(hostname)" >> /etc/hosts
+install -m 644 ../home/id.pub /etc/ssh/lab_keys
+mount -t tmpfs tmpfs ../home
+mkdir -p /run/sshd
+cat > sshd_config <<END
+HostKey $PWD/host_key
+AuthorizedKeysFile /etc/ssh/lab_keys
+AuthenticationMethods publickey
+StrictModes no
+END
+"#;
+
+pub(crate) struct Workstation {
+    pub(crate) hosts: Vec<Machine>,
+    pub(crate) net: Net,
+    /// The user's home directory, which no host can see.
+    pub(crate) home: PathBuf,
+    programs: Programs,
+    dir: tempfile::TempDir,
+}
+
+impl Workstation {
+    /// Creates the user's key, and the SSH aliases `h1` to `h9`.
+    pub(crate) fn new() -> Result<Self> {
+        let net = Net::new()?;
+        let dir = tempfile::Builder::new().prefix("deployinator-lab-").tempdir()?;
+        let home = dir.path().join("home");
+        fs::create_dir(&home)?;
+        generate_key(&home.join("id"))?;
+        let mut config = format!(
+            "IdentityFile {0}/id\nIdentitiesOnly yes\nUserKnownHostsFile {0}/known_hosts\nGlobalKnownHostsFile none\n",
+            home.display()
+        );
+        config.extend((1..=9).map(|n| format!("Host h{n}\nHostName {}\nUser lab-ann\n", net::address(n))));
+        fs::write(home.join("ssh_config"), config)?;
+        Ok(Self { hosts: Vec::new(), net, home, programs: Programs::find()?, dir })
+    }
+
+    /// Boots the next host, and returns its index. Its sshd is started through the command `wrapper`.
+    pub(crate) async fn boot(&mut self, wrapper: &str) -> Result<usize> {
+        let index = self.hosts.len();
+        let make = Make { systemd: Some(self.programs.clone()), bare: true, ..Make::default() };
+        let mut host = Machine::new(&self.net, u8::try_from(index + 1)?, self.dir.path(), make)?;
+        generate_key(&host.disk.join("host_key"))?;
+        host.switch_on()?;
+        let (disk, address) = (host.disk.display().to_string(), host.address);
+        self.hosts.push(host);
+        let sshd =
+            format!("systemd-run --unit lab-sshd {wrapper} /usr/sbin/sshd -D -e -f '{disk}/sshd_config'");
+        self.shell(index, &format!("cd '{disk}'{PREPARE_HOST}{sshd}"))?;
+        tests::within("sshd listens", async || TcpStream::connect((address, 22)).await.ok()).await?;
+        Ok(index)
+    }
+
+    /// Adds a host's key to the user's known hosts.
+    pub(crate) fn trust(&self, index: usize) -> Result<()> {
+        let host = &self.hosts[index];
+        let key = fs::read_to_string(host.disk.join("host_key.pub"))?;
+        let mut known = fs::File::options().create(true).append(true).open(self.home.join("known_hosts"))?;
+        Ok(write!(known, "{} {key}", host.address)?)
+    }
+
+    /// Runs a script as root on a host, and returns its output.
+    pub(crate) fn shell(&self, index: usize, script: &str) -> Result<String> {
+        let mut command = self.hosts[index].command(Path::new("sh"))?;
+        let output =
+            command.env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin").args(["-ec", script]).output()?;
+        ensure!(output.status.success(), "h{}: {script}: {output:?}", index + 1);
+        Ok(String::from_utf8(output.stdout)?)
+    }
+
+    /// Runs the CLI, checks its exit code, and returns all of its output.
+    pub(crate) async fn cli(&self, arguments: &str, code: i32) -> Result<String> {
+        let mut command = Command::new(&self.programs.cli);
+        command.args(arguments.split(' ')).current_dir(&self.home).stdin(Stdio::null()).kill_on_drop(true);
+        command.env_clear().env("PATH", "/usr/bin").env("HOME", &self.home).env("USER", "ann");
+        let output = timeout(COMMAND_TIMEOUT, command.output()).await.context(arguments.to_owned())??;
+        let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+        println!("$ deployinator {arguments}\n{text}");
+        ensure!(output.status.code() == Some(code), "{arguments}: {} instead of {code}", output.status);
+        Ok(text)
+    }
+
+    /// Runs `setup`. OpenSSH ignores `HOME`, so it needs the path of its configuration.
+    pub(crate) async fn setup(&self, arguments: &str, code: i32) -> Result<String> {
+        self.cli(&format!("setup {arguments} --ssh-config ssh_config"), code).await
+    }
+}
+
+fn generate_key(file: &Path) -> Result<()> {
+    net::run(&["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", &file.display().to_string()]).map(drop)
+}
