@@ -130,6 +130,17 @@ impl Run<'_> {
                 Failure { next: Some(next), ..failure }
             })
         }))?);
+        // The user may have stopped it on purpose.
+        if let Some(host) =
+            hosts[names.len()..].iter().find(|host| !host.facts.is_running && self.is_member(&host.name()))
+        {
+            let text = format!("{}: its agent is stopped", host.ssh);
+            return Err(Failure::new(
+                Exit::Rejected,
+                text,
+                Some("start it, or name this host too and setup will start it"),
+            ));
+        }
         hosts.sort_by_cached_key(|host| {
             let name = host.name();
             (host.is_new(), recorded.iter().position(|it| it.name == name).unwrap_or(usize::MAX))

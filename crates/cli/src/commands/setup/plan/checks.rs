@@ -35,6 +35,14 @@ pub(super) fn platform(host: &Host, programs: &[Program]) -> Result<(), Failure>
             "make it writable; on NixOS, use the NixOS module",
         ));
     }
+    // They would reject the configuration that setup writes.
+    if let Some(version) = facts.version.as_ref().filter(|it| it.contains(" 0.1.") || it.contains(" 0.2.")) {
+        return Err(refusal(
+            host,
+            &format!("it has {version}"),
+            "install 0.3.0 or later there, or uninstall it",
+        ));
+    }
     let processor = &facts.processor;
     let other = programs.iter().filter_map(|program| program.processor).find(|built| built != processor);
     if let Some(built) = other.filter(|_| host.needs_programs()) {

@@ -210,6 +210,7 @@ fn an_unsuitable_host_is_refused() {
     check(|facts| facts.system = "FreeBSD".into(), "h2: it runs FreeBSD");
     check(|facts| facts.processor = "aarch64".into(), "is aarch64, but the programs are built for x86_64");
     check(|facts| facts.has_systemd = false, "does not run systemd");
+    check(|facts| facts.version = Some("deployinatord 0.2.0".into()), "it has deployinatord 0.2.0");
     check(|facts| facts.is_read_only = true, "read-only");
     check(|facts| facts.has_useradd = false, "useradd");
     check(|facts| facts.groups = vec!["web".into()], "a group of that name");
@@ -234,6 +235,6 @@ fn invalid_options_are_refused() {
 fn installed_programs_are_kept_whatever_the_processor() {
     let mut fleet = Fleet::default().with_new(1);
     fleet.hosts[0].facts.processor = "aarch64".into();
-    fleet.hosts[0].facts.version = Some("deployinatord 0.2.0".into());
+    fleet.hosts[0].facts.version = Some("deployinatord 9.0.0".into());
     assert!(fleet.plan(WEB).unwrap()[0].warnings[0].contains("does not upgrade"));
 }
