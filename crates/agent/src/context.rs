@@ -24,6 +24,7 @@ use crate::{
         recovery::successor::Successor,
     },
     configuration::Configuration,
+    distribution::Distribution,
     grpc::listener::stream_limits::StreamLimits,
     leader::Leadership,
     startup::state_dir::StateDir,
@@ -74,6 +75,7 @@ pub(crate) struct Context {
 /// The parts of the agent that exist once it is in a cluster.
 pub(crate) struct Membership {
     pub(crate) link: Link,
+    pub(crate) distribution: Arc<Distribution>,
     /// Serves incoming Raft messages.
     pub(crate) peer: PeerService<Fleet>,
     /// Whether the fleet has accepted this host's enrolment.

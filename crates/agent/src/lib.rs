@@ -25,6 +25,7 @@ mod adapters;
 mod cluster;
 mod configuration;
 mod context;
+mod distribution;
 mod grpc;
 mod leader;
 mod services;

@@ -84,6 +84,9 @@ table! {
     // call            who may   who answers    again     reason  seconds
     Push               Deployer  Leader         Freely    false   120
     Fetch              Deployer  Asked          Question  false   5
+    PlanUpload         Deployer  Asked          Freely    false   120
+    Upload             Deployer  Asked          Freely    false   30
+    CountCopies        Viewer    Asked          Question  false   15
     PreviewPush        Deployer  Leader         Question  false   120
     Rollback           Deployer  Leader         Never     false   5
     Restart            Deployer  Leader         Never     false   5

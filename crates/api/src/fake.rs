@@ -213,6 +213,18 @@ impl v1::deployinator_server::Deployinator for Playing {
         Ok(Response::new(v1::FetchResponse { fetched }))
     }
 
+    async fn plan_upload(&self, _: Request<v1::PlanUploadRequest>) -> Answer<v1::PlanUploadResponse> {
+        Ok(Response::new(v1::PlanUploadResponse { in_place: true, ..Default::default() }))
+    }
+
+    async fn upload(&self, _: Request<v1::UploadRequest>) -> Answer<v1::UploadResponse> {
+        Err(unscripted())
+    }
+
+    async fn count_copies(&self, _: Request<v1::CountCopiesRequest>) -> Answer<v1::CountCopiesResponse> {
+        Err(unscripted())
+    }
+
     async fn preview_push(&self, _: Request<v1::PreviewPushRequest>) -> Answer<v1::PreviewPushResponse> {
         let answer = self.script().preview.clone().unwrap_or_else(|| Err(unscripted()));
         answer.map(Response::new)

@@ -18,8 +18,8 @@ use tonic::{
 use crate::{Call, Invalid, warrant::first_message};
 
 const REQUEST_BYTES: usize = 256 << 10;
-/// A request for logs lists a place for each program of each host.
-const LOGS_BYTES: usize = 4 << 20;
+/// A request for logs lists a place for each program of each host. Uploads list a closure, or carry a chunk.
+const LARGE_REQUEST_BYTES: usize = 4 << 20;
 /// Above the number of hosts and places that a request for logs may have.
 const FIELDS: usize = 40_000;
 
@@ -79,7 +79,8 @@ where
 }
 
 async fn checked(call: Call, body: Body) -> Result<Body, Status> {
-    let limit = if call == Call::Logs { LOGS_BYTES } else { REQUEST_BYTES };
+    let is_large = matches!(call, Call::Logs | Call::PlanUpload | Call::Upload);
+    let limit = if is_large { LARGE_REQUEST_BYTES } else { REQUEST_BYTES };
     let body = http_body_util::Limited::new(body, limit).collect().await.map_err(|error| {
         if error.is::<LengthLimitError>() {
             return Invalid::new("request", format!("must be at most {limit} bytes long")).into();

@@ -69,9 +69,9 @@ pub(crate) fn sources(value: &Value) -> Result<Vec<String>, String> {
             .any(|kind| source.strip_prefix(kind).is_some_and(|rest| !rest.is_empty()));
         (source.starts_with('/') || is_address) && !source.contains(['?', '#']) && !source.contains("..")
     };
-    match sources.iter().find(|source| !is_prefix(source)) {
+    match sources.iter().find(|source| !is_prefix(source) && *source != crate::UPLOAD_SOURCE) {
         Some(wrong) => Err(format!(
-            "{wrong:?} must be an absolute directory, or an s3://, https:// or http:// address, without `..` or a query"
+            "{wrong:?} must be \"upload\", an absolute directory, or an s3://, https:// or http:// address, without `..` or a query"
         )),
         None if sources.is_empty() => Err("must not be empty; omit it to allow all sources".into()),
         None => Ok(sources),

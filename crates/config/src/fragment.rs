@@ -186,9 +186,6 @@ fn store(mut section: Section<'_>) -> StoreFragment {
 /// Addresses of caches, as Nix knows them.
 fn caches(value: &Value) -> Result<Vec<String>, String> {
     let caches = values::texts(value)?;
-    if caches.is_empty() {
-        return Err("must list at least one cache; omit it to use the caches in nix.conf".into());
-    }
     match caches.iter().find(|cache| cache.contains(char::is_whitespace)) {
         Some(cache) => Err(format!("{cache:?} is not a URL; list each cache as a separate string")),
         None => Ok(caches),

@@ -45,7 +45,7 @@ pub use reference::{EXAMPLE, POLICY_EXAMPLE, reference};
 pub use settings::{
     AddressKind, Agent, Balancer, Channel, CheckBalancer, Cluster, DEFAULTS, Defaults, Ec2, Inventory,
     LogFormat, NixStore, Program, Programs, Service, Settings, Signatures, Store, TargetGroup, Timers, Tls,
-    Transport,
+    Transport, UPLOAD_SOURCE,
 };
 
 /// Makes settings of `sources`, which are (file name, text) pairs in the order of merging: a later one wins key

@@ -366,3 +366,6 @@ pub const DEFAULTS: Defaults = Defaults {
     program_timeout: Duration::from_secs(10),
     drain: Duration::from_secs(30),
 };
+
+/// The entry of `service.NAME.sources` that allows uploads.
+pub const UPLOAD_SOURCE: &str = "upload";

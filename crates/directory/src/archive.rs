@@ -8,6 +8,7 @@ mod download;
 mod fetches;
 mod format;
 mod pack;
+mod parcel;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -18,6 +19,7 @@ use ports::channel::Address;
 
 pub use self::{
     pack::{Packed, pack},
+    parcel::LocalRelease,
     store::Archives,
 };
 

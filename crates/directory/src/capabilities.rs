@@ -45,10 +45,15 @@ pub(crate) fn check(root: &Path, entries: &[Entry]) -> Result<(), Trouble> {
 /// Finds fault with a release that has any. `way_out` says why, and what to do.
 pub(crate) fn none(root: &Path, entries: &[Entry], way_out: &str) -> Result<(), Trouble> {
     for entry in entries.iter().filter(|entry| matches!(entry.kind, Kind::File { executable: true, .. })) {
-        if of(&root.join(&entry.path))?.is_some() {
-            let path = entry.path.display();
-            return Err(Trouble::Unfit(format!("{path} has file capabilities, {way_out}")));
-        }
+        refuse(&root.join(&entry.path), &entry.path, way_out)?;
     }
     Ok(())
+}
+
+/// Fails if `file` has capabilities. `name` is its path in the release.
+pub(crate) fn refuse(file: &Path, name: &Path, way_out: &str) -> Result<(), Trouble> {
+    match of(file)? {
+        Some(_) => Err(Trouble::Unfit(format!("{} has file capabilities, {way_out}", name.display()))),
+        None => Ok(()),
+    }
 }

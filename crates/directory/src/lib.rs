@@ -11,7 +11,7 @@
 //! A release has at most 100,000 entries and 8 GiB, and 64 MiB must stay free beside it. `bin/serve` must be a file,
 //! not a link; where other links may lead is in `links`, who may read private files and which times files have in `uses`.
 //!
-//! Absent on purpose: fetching from other hosts (a directory that is pushed must be there on each of them); owners, times, extended
+//! Absent on purpose: owners, times, extended
 //! attributes and permissions other than "executable", which are not content; and a cache of hashes, which would miss a
 //! file that was changed. Hard links instead of copies would change with their source. Flags and mounts that keep even
 //! root from writing would surprise whoever removes a state directory, and older agents.
@@ -43,7 +43,7 @@ use ports::{
     store::{NotARelease, Progress},
 };
 
-pub use archive::{Archive, Archives, Packed, pack};
+pub use archive::{Archive, Archives, LocalRelease, Packed, pack};
 pub use limits::Limits;
 pub use listing::digest;
 

@@ -97,6 +97,11 @@ impl Listing {
         text
     }
 
+    /// The regular files.
+    pub(crate) fn files(&self) -> impl Iterator<Item = &Listed> {
+        self.0.iter().filter(|listed| matches!(listed.mark, Mark::File | Mark::Program))
+    }
+
     /// The first 160 bits, which is more than enough to tell any two apart.
     pub(crate) fn id(&self) -> ReleaseId {
         id_of(&self.text())

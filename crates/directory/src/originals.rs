@@ -52,7 +52,8 @@ impl Originals {
         self.folder.join("lists").join(release.as_str())
     }
 
-    fn file(&self, content: &FileHash) -> PathBuf {
+    /// The path of the copy with this content, which may not exist.
+    pub(crate) fn file(&self, content: &FileHash) -> PathBuf {
         let name: String = content.iter().map(|byte| format!("{byte:02x}")).collect();
         self.folder.join("files").join(name)
     }

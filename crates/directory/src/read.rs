@@ -126,9 +126,21 @@ fn is_executable(found: &Metadata) -> bool {
 
 /// The list of what lies below `root`, which was scanned as `entries`.
 pub(crate) fn list(root: &Path, entries: &[Entry]) -> Result<Listing, Trouble> {
+    list_counting(root, entries, drop)
+}
+
+/// Like [`list`], and calls `count` with the size of each chunk that it reads.
+pub(crate) fn list_counting(
+    root: &Path,
+    entries: &[Entry],
+    mut count: impl FnMut(u64),
+) -> Result<Listing, Trouble> {
     let listed = entries.iter().map(|entry| {
         let content = match entry.kind {
-            Kind::File { .. } => file(root, entry, |_| Ok(()))?,
+            Kind::File { .. } => file(root, entry, |chunk| {
+                count(chunk.len() as u64);
+                Ok(())
+            })?,
             Kind::Directory | Kind::Link { .. } => [0; 32],
         };
         Ok(Listed::new(entry, content))
@@ -194,7 +206,7 @@ pub(crate) fn file(
 }
 
 /// Opens without following a link and without waiting for a pipe's other end: it may have become either.
-fn open(path: &Path) -> Result<(File, Metadata), Trouble> {
+pub(crate) fn open(path: &Path) -> Result<(File, Metadata), Trouble> {
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;
     let opened = OpenOptions::new().read(true).custom_flags(flags.bits().cast_signed()).open(path);
     let file = opened.map_err(|error| {

@@ -37,7 +37,7 @@ pub(crate) struct Shelf {
     keep: usize,
     pub(crate) limits: Limits,
     order: Order,
-    originals: Originals,
+    pub(crate) originals: Originals,
     /// What stands here and was found to be changed: it counts as not staged, until it is staged again.
     changed: Mutex<BTreeSet<ReleaseId>>,
     /// What was found to be changed, and is put back before it is run again.
@@ -114,6 +114,14 @@ impl Shelf {
             self.worn().insert(id.clone());
         }
         Ok(place)
+    }
+
+    /// The listing of a staged release.
+    pub(crate) fn listing(&self, id: &ReleaseId) -> Result<Listing, Trouble> {
+        if !self.is_folder(id) {
+            return Err(Trouble::NotStaged(self.place(id)));
+        }
+        self.originals.listing(id)?.map_or_else(|| self.recognise(id), Ok)
     }
 
     /// Finds out what belongs to a release that an older agent has staged, which kept no list. It made everything

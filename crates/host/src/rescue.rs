@@ -42,8 +42,12 @@ async fn rescue_one(
     {
         error!(%service, error = %Chain(&fault), "the balancer's health checks are not answered");
     }
-    let wiring =
-        Wiring { balancer: None, responder: None, assignments: watch::channel(Default::default()).1 };
+    let wiring = Wiring {
+        balancer: None,
+        responder: None,
+        peers: None,
+        assignments: watch::channel(Default::default()).1,
+    };
     // No guard: a host needs no signatures for the release that it serves.
     let (worlds, _) = wiring::build(host_context, (service, configured), (&dir, &ledger), None, &wiring)
         .map_err(|it| message(&it))?;

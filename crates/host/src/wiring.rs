@@ -12,7 +12,7 @@ use model::{
     fleet::Assignment,
     host::{Ledger, Setup, Side},
 };
-use ports::{Balancer, ProbeSpec, Prober, SecretSource, Target, supervisor::Readiness};
+use ports::{Balancer, ProbeSpec, Prober, SecretSource, Target, parcels::PeerSource, supervisor::Readiness};
 use supervisor::{
     KeeperClient,
     cgroup::{Delegation, NoCgroups},
@@ -60,6 +60,8 @@ pub struct Wiring<'a> {
     pub balancer: Option<MakeBalancer<'a>>,
     /// The service's check responder, if it has one.
     pub responder: Option<Arc<ResponderClient>>,
+    /// Other hosts, as a source of releases.
+    pub peers: Option<Arc<dyn PeerSource>>,
     /// This host's assignment.
     pub assignments: watch::Receiver<Arc<Assignment>>,
 }
@@ -168,7 +170,13 @@ fn worlds(
     masks.with(&environment_files);
     let programs = config::Programs { environment_files, ..configured.programs.clone() };
     let metadata = MetadataRule::of(service, &programs, &first.dir).map(Arc::new);
-    let store = host_context.store.used_by(service, configured, ledger, wiring.assignments.clone());
+    let store = host_context.store.used_by(
+        service,
+        configured,
+        ledger,
+        wiring.assignments.clone(),
+        wiring.peers.clone(),
+    );
     let store = Arc::new(Guarded { store, guard });
     let keepers = |SideSettings { configured, dir, count, .. }: &SideSettings| {
         let keeper =

@@ -20,6 +20,7 @@ pub mod policy;
 pub mod release;
 mod role;
 pub mod signature;
+pub mod spread;
 pub mod text;
 pub mod time;
 

@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::InvalidId;
 
+const UPLOAD_SCHEME: &str = "upload://";
+
 /// Name of a release, derived from its content: two with the same id are the same bytes.
 /// It names a file in the state directory, so it holds no separator.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -17,6 +19,18 @@ impl ReleaseId {
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+
+    /// The source that a push names after it has uploaded this release.
+    #[must_use]
+    pub fn upload_source(&self) -> String {
+        format!("{UPLOAD_SCHEME}{self}")
+    }
+
+    /// The inverse of [`Self::upload_source`].
+    #[must_use]
+    pub fn from_upload_source(source: &str) -> Option<Self> {
+        source.strip_prefix(UPLOAD_SCHEME)?.parse().ok()
     }
 }
 
@@ -75,8 +89,16 @@ pub struct StageProgress {
 pub struct Release {
     /// What it is.
     pub id: ReleaseId,
-    /// Where a host fetches it from: a directory, a store path, or the address of an archive. Only the store reads it.
+    /// Where a host fetches it from: a directory, a store path, the address of an archive, or `upload://ID`. Only the store reads it.
     pub source: String,
     /// Whether it brings `bin/migrate`.
     pub migrates: bool,
+}
+
+impl Release {
+    /// Whether it was uploaded, and so exists only on the fleet's hosts.
+    #[must_use]
+    pub fn is_uploaded(&self) -> bool {
+        self.source.starts_with(UPLOAD_SCHEME)
+    }
 }

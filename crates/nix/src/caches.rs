@@ -88,18 +88,13 @@ impl Inner {
 
     /// What one cache says of the path, now: not what it said an hour ago.
     async fn ask(&self, cache: &str, path: &StorePath) -> Result<Option<Info>, Trouble> {
-        let ask = |format: &[&str]| {
-            let ask = Ask::nix(QUESTION).args(["path-info", "--json"]).args(format);
+        let answer = self.nix.path_info(QUESTION, |ask| {
             let ask = ask.args(["--store", cache, path.as_str()]);
             let ask = ask.option("narinfo-cache-positive-ttl", "0").option("narinfo-cache-negative-ttl", "0");
             let ask = ask.option("connect-timeout", "5").option("stalled-download-timeout", "10");
-            self.nix.answer(ask.option("download-attempts", "1"))
-        };
-        // Newer ones want to be told the format, and older ones know only this one.
-        let answer = match ask(&["--json-format", "1"]).await {
-            Err(Trouble::Nix { source, .. }) if says(&source, "unrecognised flag") => ask(&[]).await,
-            answered => answered,
-        };
+            ask.option("download-attempts", "1")
+        });
+        let answer = answer.await;
         let json = match answer {
             // Newer ones that were asked about one path only end with an error where it is not there.
             Err(Trouble::Nix { source, .. }) if is_not_there(&source, path) => return Ok(None),
@@ -172,7 +167,7 @@ impl Inner {
         let ask = Ask::nix(UNPACKING).args(["store", "ls", "--json", "-R", "--store", cache, &place_text]);
         let ask = ask.option("connect-timeout", "5").option("stalled-download-timeout", "15");
         let json = match self.nix.answer(ask.option("download-attempts", "2")).await {
-            Err(Trouble::Nix { source, .. }) if says(&source, "does not exist") => {
+            Err(Trouble::Nix { source, .. }) if source.says("does not exist") => {
                 return Ok(Programs::Missing);
             }
             Err(Trouble::Nix { source, .. }) if place.listing(cache).is_some() => {
@@ -195,16 +190,12 @@ fn read_listing(said: &str, aside: &Path, place: &Place) -> Result<Programs, Str
     listing::programs_at(place, BufReader::new(file.take(LISTING_BYTES)))
 }
 
-fn unreadable(doing: &str, why: String) -> Trouble {
+pub(crate) fn unreadable(doing: &str, why: String) -> Trouble {
     Trouble::nix(doing)(Failed::Unreadable(why))
 }
 
 fn is_not_there(failed: &Failed, path: &StorePath) -> bool {
     failed.said().iter().any(|line| line.contains(path.as_str()) && line.contains("is not valid"))
-}
-
-fn says(failed: &Failed, words: &str) -> bool {
-    failed.said().iter().any(|line| line.contains(words))
 }
 
 #[cfg(test)]

@@ -62,6 +62,11 @@ impl Failed {
         }
     }
 
+    /// Whether its error output contains these words.
+    pub(crate) fn says(&self, words: &str) -> bool {
+        self.said().iter().any(|line| line.contains(words))
+    }
+
     /// The line that tells most: the last error that is more than the name of what failed, or else the last line.
     fn complaint(&self) -> String {
         let Self::Ended { how, said } = self else { return String::new() };
@@ -132,6 +137,31 @@ impl Nix {
     /// The same, where its complaints are of interest only when it fails.
     pub(crate) async fn answer(&self, ask: Ask) -> Result<String, Trouble> {
         self.run(ask, |line| Some(line.to_owned())).await
+    }
+
+    /// Returns a blocking command that prints the NAR of the store path that is passed to it.
+    pub(crate) async fn dumper(&self) -> Result<impl Fn(&str) -> std::process::Command + use<>, Trouble> {
+        let program = self.known.get_or_try_init(|| self.find()).await?.join("nix-store");
+        let nix = Self::new(self.options.clone());
+        Ok(move |path: &str| {
+            nix.command(&program, &Ask::store(Duration::MAX).args(["--dump", path])).into_std()
+        })
+    }
+
+    /// Runs `nix path-info --json`, with the arguments that `with` adds.
+    pub(crate) async fn path_info(
+        &self,
+        limit: Duration,
+        with: impl Fn(Ask) -> Ask,
+    ) -> Result<String, Trouble> {
+        let ask = || Ask::nix(limit).args(["path-info", "--json"]);
+        // Newer versions want to be told the format, and older ones know only this one.
+        match self.answer(with(ask().args(["--json-format", "1"]))).await {
+            Err(Trouble::Nix { source, .. }) if source.says("unrecognised flag") => {
+                self.answer(with(ask())).await
+            }
+            answered => answered,
+        }
     }
 
     async fn run_in(

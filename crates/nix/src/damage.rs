@@ -37,13 +37,13 @@ impl Inner {
         Ok(damaged)
     }
 
-    /// Fetches again what is damaged.
-    pub(crate) async fn mend(&self, paths: &[String]) -> Result<(), Trouble> {
+    /// Fetches again what is damaged, from `caches` if they are given.
+    pub(crate) async fn mend(&self, paths: &[String], caches: Option<&[String]>) -> Result<(), Trouble> {
         let damaged = self.damaged(paths).await?;
         for path in &damaged {
             tracing::warn!(%path, "a store path was modified outside Nix; fetching it again");
             let ask = Ask::store(FETCH).args(["--realise", "--repair", path.as_str()]);
-            if let Err(Trouble::Nix { source, .. }) = self.nix.answer(self.fetching(ask)).await {
+            if let Err(Trouble::Nix { source, .. }) = self.nix.answer(self.fetching_from(ask, caches)).await {
                 if source.said().iter().any(|line| line.contains("repairing is not allowed")) {
                     return Err(Trouble::MayNotRepair { path: path.clone() });
                 }

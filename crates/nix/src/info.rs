@@ -17,6 +17,14 @@ pub(crate) struct Info {
 /// What `nix path-info --json` says of each path that it was asked about, in its format 1: until 2.18 a list, then a map. A path that is not there
 /// is told as such.
 pub(crate) fn path_infos(json: &str) -> Result<BTreeMap<String, Option<Info>>, String> {
+    by_path(json, info)
+}
+
+/// Like [`path_infos`], with another reader for each path's object.
+pub(crate) fn by_path<T>(
+    json: &str,
+    info: fn(&Value) -> Result<T, String>,
+) -> Result<BTreeMap<String, T>, String> {
     let value: Value = serde_json::from_str(json).map_err(|error| error.to_string())?;
     match value {
         Value::Array(items) => items
@@ -109,7 +117,7 @@ impl Settings {
 }
 
 /// The name in front of a key, or of a signature.
-fn name_of(key: &str) -> &str {
+pub(crate) fn name_of(key: &str) -> &str {
     key.split_once(':').map_or(key, |(name, _)| name)
 }
 

@@ -32,6 +32,7 @@ mod damage;
 mod hashes;
 mod info;
 mod listing;
+mod parcel;
 mod path;
 mod progress;
 mod roots;
@@ -56,6 +57,7 @@ use ports::{
 use tokio::{sync::Mutex, time::timeout};
 
 pub use command::obstacle;
+pub use parcel::LocalClosure;
 
 use crate::{
     command::{Ask, Nix},

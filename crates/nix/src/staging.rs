@@ -1,6 +1,10 @@
 //! Stages, verifies and collects.
 
-use std::{collections::BTreeSet, path::PathBuf, time::Duration};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use model::{Release, ReleaseId, StageProgress};
 use ports::store::Progress;
@@ -32,7 +36,9 @@ impl Inner {
         }
         let _turn = self.turn.lock().await;
         let plan = self.plan(&path).await?;
-        self.check_space(&plan)?;
+        if !plan.fetched.is_empty() {
+            self.check_space(&self.options.store_dir, plan.unpacked_bytes)?;
+        }
         if let Err(trouble) = self.fetch(&release.id, &path, &plan, progress).await {
             return Err(self.explain(&path, &plan, trouble).await);
         }
@@ -40,7 +46,7 @@ impl Inner {
         let fetched: BTreeSet<&str> = plan.fetched.iter().map(String::as_str).collect();
         let closure = self.closure(std::slice::from_ref(&path)).await?;
         let old: Vec<String> = closure.into_iter().filter(|path| !fetched.contains(path.as_str())).collect();
-        self.mend(&old).await?;
+        self.mend(&old, None).await?;
         let migrates = content::migrates(&path)?;
         if migrates != release.migrates {
             return Err(Trouble::OtherStory { path: path.as_str().to_owned(), migrates });
@@ -48,16 +54,21 @@ impl Inner {
         self.roots.note_staged(&release.id)
     }
 
-    /// What has to be fetched.
-    async fn plan(&self, path: &StorePath) -> Result<Plan, Trouble> {
-        let ask = Ask::store(SURVEY).args(["--realise", "--dry-run", path.as_str()]);
+    /// Runs `nix-store --realise --dry-run` with these arguments. It may print a plan even if it fails.
+    pub(crate) async fn dry_run(&self, args: &[&str]) -> (Plan, Result<String, Trouble>) {
+        let ask = Ask::store(SURVEY).args(["--realise", "--dry-run"]).args(args);
         let mut said = Vec::new();
         let ran = self.nix.run(self.fetching(ask).option("stalled-download-timeout", "10"), |line| {
             said.push(line.to_owned());
             Some(line.to_owned())
         });
         let ran = ran.await;
-        let plan = Plan::read(&said);
+        (Plan::read(&said), ran)
+    }
+
+    /// What has to be fetched.
+    async fn plan(&self, path: &StorePath) -> Result<Plan, Trouble> {
+        let (plan, ran) = self.dry_run(&[path.as_str()]).await;
         match (plan.unknown.first(), ran) {
             (Some(missing), _) => {
                 let missing = StorePath::parse(&self.options.store_dir, missing).unwrap_or(path.clone());
@@ -73,24 +84,17 @@ impl Inner {
         }
     }
 
-    fn check_space(&self, plan: &Plan) -> Result<(), Trouble> {
-        if plan.fetched.is_empty() {
-            return Ok(());
-        }
-        let store = self.options.store_dir.ancestors().find(|dir| dir.exists());
-        let store = store.unwrap_or(&self.options.store_dir);
+    pub(crate) fn check_space(&self, dir: &Path, bytes: u64) -> Result<(), Trouble> {
+        let store = dir.ancestors().find(|dir| dir.exists()).unwrap_or(dir);
         let disk = rustix::fs::statvfs(store)
             .map_err(|error| Trouble::io("check the free space of", store)(error.into()))?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-        let needed = plan.unpacked_bytes.saturating_add(self.options.reserve_bytes);
+        let needed = bytes.saturating_add(self.options.reserve_bytes);
         if needed <= free {
             return Ok(());
         }
         let (needed, free) = (words::bytes(needed), words::bytes(free));
-        Err(Trouble::no_space(
-            &self.options.store_dir,
-            format!("needs {needed} of free space, {free} is left"),
-        ))
+        Err(Trouble::no_space(dir, format!("needs {needed} of free space, {free} is left")))
     }
 
     /// Fetches what is missing and pins the path, in one step of Nix: no garbage collector comes between. Where Nix tripped over itself,
@@ -108,11 +112,7 @@ impl Inner {
             let mut meter = Meter::new(plan.fetched.len() as u64, plan.unpacked_bytes);
             progress.report(meter.now());
             let ask = Ask::store(FETCH).args(["--realise", path.as_str(), "--add-root"]).args([&link]);
-            let ask = self.fetching(ask).args(["--log-format", "internal-json"]);
-            let ask = match &caches {
-                Some(caches) => ask.option("substituters", caches.join(" ")),
-                None => ask,
-            };
+            let ask = self.fetching_from(ask, caches.as_deref()).args(["--log-format", "internal-json"]);
             let ran = self.nix.run(ask, |line| match meter.hear(line) {
                 Heard::Text(text) => Some(text),
                 Heard::Further(so_far) => {
@@ -156,6 +156,14 @@ impl Inner {
         ask.option("download-attempts", "2").option("fallback", "true").option("max-jobs", "0")
     }
 
+    /// Like [`Self::fetching`], with `caches` instead of the configured ones if they are given.
+    pub(crate) fn fetching_from(&self, ask: Ask, caches: Option<&[String]>) -> Ask {
+        match caches {
+            Some(caches) => self.fetching(ask).option("substituters", caches.join(" ")),
+            None => self.fetching(ask),
+        }
+    }
+
     /// Finds the class of a failed attempt by asking the caches; what nobody can explain is told as Nix told it.
     async fn explain(&self, path: &StorePath, plan: &Plan, trouble: Trouble) -> Trouble {
         let Trouble::Nix { source, .. } = &trouble else { return trouble };
@@ -176,7 +184,7 @@ impl Inner {
             // A signature by the right name, and not by the right key.
             Ok(_) if said.iter().any(|line| line.contains("not signed by any of the keys")) => {
                 let path = suspect.as_ref().unwrap_or(path).as_str().to_owned();
-                let signatures = vec!["another key of a name that is trusted".to_owned()];
+                let signatures = vec!["a different key with the same name as a trusted key".to_owned()];
                 Trouble::NotSigned { path, signatures, keys: settings.key_names() }
             }
             // Newer ones end with an error that says less.
@@ -279,7 +287,7 @@ impl Inner {
         Ok(only)
     }
 
-    async fn closure_of(&self, ids: &[ReleaseId]) -> Result<BTreeSet<String>, Trouble> {
+    pub(crate) async fn closure_of(&self, ids: &[ReleaseId]) -> Result<BTreeSet<String>, Trouble> {
         let paths = ids.iter().filter(|id| self.roots.link(id).exists());
         let paths: Vec<StorePath> =
             paths.filter_map(|id| StorePath::of(&self.options.store_dir, id).ok()).collect();

@@ -72,6 +72,11 @@ pub(crate) enum Trouble {
         "the Nix daemon ignores store.substituters and store.trusted_public_keys from the agent's user: add that user to trusted-users in the daemon's nix.conf, or configure caches and keys there ({said})"
     )]
     NotATrustedUser { said: String },
+    /// The daemon does not read the folder with the received store paths.
+    #[error(
+        "the Nix daemon does not accept store paths from the agent's user: in the daemon's nix.conf, add that user to trusted-users, or {cache} to trusted-substituters"
+    )]
+    MayNotImport { cache: String },
     /// The daemon repairs only for whom it is configured for.
     #[error(
         "{path} is damaged, and the Nix daemon does not allow the agent's user to repair it: add that user to trusted-users in the daemon's nix.conf, or run `nix-store --repair-path {path}` as root"
@@ -156,6 +161,7 @@ impl Trouble {
             | Self::NoCaches { .. }
             | Self::NotSigned { .. }
             | Self::NotATrustedUser { .. }
+            | Self::MayNotImport { .. }
             | Self::MayNotRepair { .. }
             | Self::Damaged { .. }
             | Self::NotStaged(_)

@@ -28,6 +28,12 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Flow-control window of a dedicated connection. It bounds the data in flight to a stalled reader.
 const WINDOW_BYTES: u32 = 64 << 10;
 
+/// Flow-control window of a transfer: 500 MB/s at a round trip of 1 ms. It also limits what a transfer can queue in the network ahead of
+/// Raft's messages.
+const BULK_WINDOW_BYTES: u32 = 512 << 10;
+/// The answer to a ping waits behind a window of data.
+const BULK_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Size of the HPACK table that the peer may use. Each response has a new date header, which would fill the default 4
 /// kB, and the leader keeps about twice that per host.
 const HEADER_TABLE_BYTES: u32 = 256;
@@ -84,6 +90,17 @@ impl Connections {
             with_defaults(endpoint)
                 .initial_stream_window_size(WINDOW_BYTES)
                 .initial_connection_window_size(WINDOW_BYTES)
+        })
+    }
+
+    /// A dedicated connection for the transfer of a release.
+    pub(crate) fn bulk(&self, address: SocketAddr, host: HostId) -> Channel {
+        self.connect(address, Some(host), |endpoint| {
+            with_defaults(endpoint)
+                .connect_timeout(3 * CONNECT_TIMEOUT)
+                .keep_alive_timeout(BULK_KEEPALIVE_TIMEOUT)
+                .initial_stream_window_size(BULK_WINDOW_BYTES)
+                .initial_connection_window_size(BULK_WINDOW_BYTES)
         })
     }
 

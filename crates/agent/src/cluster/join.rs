@@ -24,6 +24,7 @@ use crate::{
         status_reports,
     },
     context::{AgentHandle, Context, Membership},
+    distribution::{Distribution, spares},
     host_of, leader, node_id,
     services::{RunningServices, ServiceError, Services, host_termination},
     trust::keys,
@@ -84,7 +85,12 @@ async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<M
     let mut tasks = JoinSet::new();
     let moved = Arc::new(Notify::new());
     let (roster, running) = watch::channel(RunningServices::new());
+    let distribution = Distribution::new(context.clone(), link.clone());
+    tasks.spawn(
+        runner.run("spare releases".into(), |task| spares::run(task, distribution.clone(), assigned.clone())),
+    );
     let services = Services {
+        distribution: distribution.clone(),
         context: context.clone(),
         link: link.clone(),
         assignments: assigned.clone(),
@@ -113,12 +119,14 @@ async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<M
         )
     }));
     tasks.spawn(runner.run("raft watchdog".into(), |_| watch_node(node.clone(), context.failed.clone())));
-    tasks.spawn(runner.run("leadership".into(), |_| leader::run(context.clone(), link.clone())));
+    tasks.spawn(
+        runner.run("leadership".into(), |_| leader::run(context.clone(), link.clone(), distribution.clone())),
+    );
     if let Some(trust) = &context.trust {
         tasks.spawn(runner.run("keys".into(), |_| keys::keep(trust.clone(), link.clone())));
     }
     let predecessors = context.predecessors.clone();
-    Ok(Membership { peer: node.peer(), link, enrolled, predecessors, tasks: Mutex::new(tasks) })
+    Ok(Membership { peer: node.peer(), link, distribution, enrolled, predecessors, tasks: Mutex::new(tasks) })
 }
 
 async fn open_node(context: &Context, cluster: &ClusterId) -> Result<Node<Fleet>, JoinError> {

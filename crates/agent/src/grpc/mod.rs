@@ -9,7 +9,10 @@ pub(crate) mod public;
 use std::net::SocketAddr;
 
 use api::limits::Limited;
-use api::v1::{agent_server::AgentServer, deployinator_server::DeployinatorServer, peer_server::PeerServer};
+use api::v1::{
+    agent_server::AgentServer, deployinator_server::DeployinatorServer, peer_server::PeerServer,
+    transfer_server::TransferServer,
+};
 use tokio::net::{TcpListener, UnixListener};
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, codegen::http::Extensions, service::interceptor::InterceptedService, transport::Server};
@@ -75,6 +78,7 @@ pub(crate) async fn serve(
     let agents = AgentServer::new(internal::service::InternalService::new(backend.clone()))
         .max_decoding_message_size(api::MESSAGE_LIMIT_BYTES)
         .max_encoding_message_size(api::MESSAGE_LIMIT_BYTES);
+    let transfers = TransferServer::new(internal::transfer::TransferService(backend.handle.clone()));
     let public = DeployinatorServer::new(public::dispatch::Dispatcher::new(backend))
         .max_decoding_message_size(api::MESSAGE_LIMIT_BYTES)
         .max_encoding_message_size(api::MESSAGE_LIMIT_BYTES);
@@ -86,6 +90,7 @@ pub(crate) async fn serve(
         .add_service(alpha_reflection.max_decoding_message_size(UNAUTHENTICATED_LIMIT_BYTES))
         .add_service(InterceptedService::new(peer, auth::principal::require_agent))
         .add_service(InterceptedService::new(agents, auth::principal::require_agent))
+        .add_service(InterceptedService::new(transfers, auth::principal::require_agent))
         .add_service(InterceptedService::new(
             Limited::new(public, audit_oversized),
             auth::principal::require_authenticated,

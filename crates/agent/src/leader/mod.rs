@@ -32,6 +32,7 @@ pub(crate) use self::release_channels::{TASK_PREFIX as CHANNEL_TASK_PREFIX, foll
 use crate::{
     cluster::{link::Link, recovery::announce::Announcement, throttle::Throttle},
     context::Context,
+    distribution::Distribution,
     tasks::Task,
 };
 use host::clock;
@@ -109,7 +110,7 @@ impl Leadership {
         self.lock().as_ref().map(|state| state.setups.present(fleet)).unwrap_or_default()
     }
 
-    fn is_silent(&self, host: &HostId) -> bool {
+    pub(crate) fn is_silent(&self, host: &HostId) -> bool {
         self.lock().as_ref().is_some_and(|state| state.sightings.is_silent(host, clock::now()))
     }
 
@@ -166,7 +167,7 @@ impl Leadership {
 }
 
 /// Runs the leader's tasks whenever this node is the leader, until the agent stops.
-pub(crate) async fn run(context: Arc<Context>, link: Link) {
+pub(crate) async fn run(context: Arc<Context>, link: Link, distribution: Arc<Distribution>) {
     let Context { leadership, inventory, stop, tasks, .. } = &*context;
     let silent_after = context.settings.timers.silent_after;
     let mut status = link.node().status();
@@ -194,7 +195,7 @@ pub(crate) async fn run(context: Arc<Context>, link: Link) {
             () = tasks.repeat(voters::Voters::new(link.clone(), inventory.clone(), leadership.clone())) => (),
             Some(()) = OptionFuture::from(sweep) => (),
             () = tasks.repeat(Announcement { context: context.clone(), link: link.clone() }) => (),
-            () = tasks.run("channels".into(), |_| release_channels::run(&link, leadership, &context)) => (),
+            () = tasks.run("channels".into(), |_| release_channels::run(&link, leadership, &context, &distribution)) => (),
         }
         *leadership.lock() = None;
         link.set_successors(Successors::default());

@@ -27,6 +27,7 @@ use crate::{
     },
     context::Context,
     declaration,
+    distribution::Distribution,
     services::host_termination::Drainable,
     startup::state_dir::StateError,
 };
@@ -64,6 +65,7 @@ pub(crate) type RunningServices = BTreeMap<ServiceName, Running>;
 pub(crate) struct Services {
     pub(crate) context: Arc<Context>,
     pub(crate) link: Link,
+    pub(crate) distribution: Arc<Distribution>,
     pub(crate) assignments: watch::Receiver<Arc<Assignment>>,
     /// Notified when the leader should get a status report immediately.
     pub(crate) moved: Arc<Notify>,

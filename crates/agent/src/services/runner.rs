@@ -162,6 +162,7 @@ impl ServiceSettings {
         let wiring = Wiring {
             balancer: Some(&balancer),
             responder: responder.clone(),
+            peers: Some(self.services.distribution.clone()),
             assignments: assignments.clone(),
         };
         let (worlds, setup) = wiring::build(

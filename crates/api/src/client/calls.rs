@@ -44,7 +44,7 @@ impl Attempted {
 }
 
 /// Where rollouts are looked for.
-fn history_of(service: &str) -> String {
+pub(super) fn history_of(service: &str) -> String {
     format!("`deployinator history --service {service}`")
 }
 
@@ -229,6 +229,18 @@ impl Client {
                 }
                 Meaning::No { reason, exit, next } => {
                     return Err(ClientError::Refused { attempted: what, address, reason, exit, next });
+                }
+                // The receiving host has answered. Any other agent would forward to the same host.
+                Meaning::TryNext { reason, next, .. }
+                    if asked == Call::Upload && status.code() == Code::FailedPrecondition =>
+                {
+                    return Err(ClientError::Refused {
+                        attempted: what,
+                        address,
+                        reason,
+                        exit: Exit::Unavailable,
+                        next,
+                    });
                 }
                 Meaning::TryNext { reason, unsure: true, .. } if repeat != Repeat::Question => {
                     let (again, attempted) = (repeat == Repeat::Freely, what.clone());

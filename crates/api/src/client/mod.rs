@@ -12,6 +12,7 @@ mod source;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod uploads;
 
 use std::{sync::Arc, time::Duration};
 

@@ -10,13 +10,19 @@ use super::{OneOrAll, Which};
 
 #[derive(Debug, Args)]
 pub(crate) struct Push {
-    /// The release: a directory with bin/serve and optionally bin/migrate, a .tar.zst, .tar.gz or single executable at
-    /// s3://BUCKET/KEY or https://HOST/PATH, or a Nix store path or a link to one, such as ./result. Use - to read a path or the output of
+    /// The release: a directory with bin/serve and optionally bin/migrate, a .tar.zst, .tar.gz or single executable (local, or at
+    /// s3://BUCKET/KEY or https://HOST/PATH), or a Nix store path or a link to one, such as ./result. Local files that the hosts lack are uploaded. Use - to read a path or the output of
     /// `nix build --json` from standard input.
     pub(crate) source: PathBuf,
     /// SHA-256 of the archive, if its file name does not contain it.
     #[arg(long, value_name = "HEX")]
     pub(crate) sha256: Option<String>,
+    /// Upload nothing: the hosts must have the release at the same path, or in a Nix cache.
+    #[arg(long)]
+    pub(crate) no_upload: bool,
+    /// Sign the Nix closure with this secret key before uploading it.
+    #[arg(long, value_name = "FILE", conflicts_with = "no_upload")]
+    pub(crate) nix_key: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) which: Which,
     /// Replace the service's policy with this TOML file, or - for standard input.

@@ -90,7 +90,7 @@ pub(super) fn known_releases<'a>(
     let known = || releases(now, history);
     let is_labelled = |rollout: &&Rollout| {
         rollout.provenance.as_ref().is_some_and(|from| is_same_revision(&from.git_rev, typed))
-            || rollout.target.as_ref().is_some_and(|target| target.source == model::output::redact(typed))
+            || rollout.target.as_ref().is_some_and(|target| is_source(target, typed))
     };
     let mut found: Vec<&Release> =
         history.rollouts.iter().filter(is_labelled).filter_map(|rollout| rollout.target.as_ref()).collect();
@@ -101,6 +101,12 @@ pub(super) fn known_releases<'a>(
     found.sort_by_key(|release| &release.id);
     found.dedup_by_key(|release| &release.id);
     Ok(found)
+}
+
+/// An uploaded store path is recorded by its id, which is the last part of the path.
+fn is_source(release: &Release, typed: &str) -> bool {
+    release.source == model::output::redact(typed)
+        || typed.rsplit_once('/').is_some_and(|(_, name)| name == release.id)
 }
 
 /// The only one of these releases.

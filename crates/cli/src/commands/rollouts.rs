@@ -1,5 +1,7 @@
 //! `push` and `restart`: what begins rollouts.
 
+mod upload;
+
 use std::{
     path::Path,
     time::{Duration, Instant},
@@ -13,6 +15,7 @@ use api::{
 use directory::Archive;
 use model::{RolloutId, ServiceName, StageProgress};
 
+use self::upload::Delivery;
 use super::{
     Context,
     follow::{What, follow},
@@ -43,10 +46,18 @@ pub(super) async fn push(context: &mut Context, args: Push) -> Result<u8, Failur
         );
     }
     let policy = args.policy.as_deref().map(policy::read).transpose()?;
-    let service = context.service(args.which.name()).await?;
+    let service = context.service(args.which.clone().name()).await?;
     if Archive::is_named(&source) {
         fetched(context, &service, &source).await?;
     }
+    let delivery = upload::deliver(&context.client, &service, &source, &args).await?;
+    let source = match &delivery {
+        Delivery::InPlace | Delivery::NotUploaded { .. } => source,
+        Delivery::Uploaded(upload) => {
+            context.printer.going(&upload.summary);
+            upload.pushed_source()
+        }
+    };
     let policy = policy.map(api::v1::Policy::from);
     let push = PushRequest {
         service: service.to_string(),
@@ -57,19 +68,36 @@ pub(super) async fn push(context: &mut Context, args: Push) -> Result<u8, Failur
         basis: None,
     };
     if args.dry_run {
-        let preview = context.client.preview_push(push).await?;
+        let preview = context.client.preview_push(push).await.map_err(|error| delivery.explain(error))?;
         context.printer.preview(&preview);
         return Ok(preview.exit());
     }
     let before =
         if policy.is_some() { context.look(&service).await.map(|now| now.whole_policy()) } else { None };
-    let pushed = context.client.push(push).await?;
+    let pushed = context.client.push(push).await.map_err(|error| delivery.explain(error))?;
+    delivery.warn_if_different(pushed.release.as_ref());
     if let (Some(before), Some(policy)) = (before, policy) {
         for change in render::changes(&before, &policy) {
             context.printer.going(&format!("policy of {service}: {change}"));
         }
     }
-    begun(context, service, pushed, &args.wait).await
+    let Delivery::Uploaded(mut upload) = delivery else {
+        return begun(context, service, pushed, &args.wait).await;
+    };
+    let rollout = RolloutId(pushed.rollout);
+    if args.wait.until().is_none() {
+        upload.wait_for_copies(rollout, Some(Meter::begin())).await?;
+        return begun(context, service, pushed, &args.wait).await;
+    }
+    let replace_lost_upload = async {
+        // The rollout reports hosts that cannot stage the release.
+        let _ = upload.wait_for_copies(rollout, None).await;
+        std::future::pending().await
+    };
+    tokio::select! {
+        ended = begun(context, service, pushed, &args.wait) => ended,
+        never = replace_lost_upload => never,
+    }
 }
 
 /// Waits until an agent has fetched an archive: only then it knows which release that is.

@@ -33,7 +33,7 @@ pub(super) fn of(argument: &Path, sha256: Option<&str>) -> Result<String, Failur
         return Err(Failure::new(Exit::Usage, text, Some("omit it, or push an archive's address")));
     }
     let failed = |why: String| {
-        let next = "push a directory with an executable bin/serve, a Nix store path, or a link to one";
+        let next = "push a directory with an executable bin/serve, an archive of one, an executable, or a Nix store path";
         Failure::new(Exit::Rejected, format!("push {}: {why}", argument.display()), Some(next))
     };
     if input::is_standard(argument) {
@@ -61,7 +61,7 @@ fn absolute(argument: &Path) -> Result<PathBuf, String> {
         }
     }
     argument.canonicalize().map_err(|error| match error.kind() {
-        ErrorKind::NotFound => "no such directory".to_owned(),
+        ErrorKind::NotFound => "no such file or directory".to_owned(),
         _ => error.to_string(),
     })
 }
@@ -146,7 +146,7 @@ mod tests {
         let link = folder.path().join("current");
         symlink("release", &link).unwrap();
         assert_eq!(of(&link, None).unwrap(), real.to_str().unwrap());
-        assert_eq!(absolute(&folder.path().join("none")), Err("no such directory".to_owned()));
+        assert_eq!(absolute(&folder.path().join("none")), Err("no such file or directory".to_owned()));
         symlink("round", folder.path().join("round")).unwrap();
         assert!(absolute(&folder.path().join("round")).is_err(), "a link to itself ends");
     }
@@ -174,7 +174,7 @@ mod tests {
     fn a_path_may_be_piped_in() {
         assert_eq!(piped(&format!("{STORE_PATH}\r\n")).unwrap(), STORE_PATH);
         assert!(piped(&format!("{STORE_PATH}\n/nix/store/y\n")).unwrap_err().contains("2 lines"));
-        assert!(piped("/nowhere/at/all").unwrap_err().contains("no such directory"));
+        assert!(piped("/nowhere/at/all").unwrap_err().contains("no such file"));
     }
 
     #[test]

@@ -24,11 +24,16 @@ impl Meter {
 
     /// What has been done with so much of it.
     pub(crate) fn show(&mut self, done: &str, so_far: StageProgress) {
+        let bar = if self.on_terminal { bar(so_far) } else { String::new() };
+        self.say(&format!("{bar}{}", words(done, so_far)));
+    }
+
+    /// Shows a state that has no size.
+    pub(crate) fn say(&mut self, text: &str) {
         if self.told.elapsed() < if self.on_terminal { ON_TERMINAL } else { IN_LOG } {
             return;
         }
         self.told = Instant::now();
-        let text = words(done, so_far);
         let text = if self.on_terminal { format!("\r\x1b[K{text}") } else { format!("{text}\n") };
         write(&text);
     }
@@ -40,6 +45,12 @@ impl Drop for Meter {
             write("\r\x1b[K");
         }
     }
+}
+
+fn bar(StageProgress { bytes_done, bytes, .. }: StageProgress) -> String {
+    const WIDTH: usize = 24;
+    let filled = (bytes_done.min(bytes).saturating_mul(WIDTH as u64)).checked_div(bytes);
+    filled.map(|filled| format!("[{:WIDTH$}] ", "=".repeat(filled as usize))).unwrap_or_default()
 }
 
 fn words(done: &str, StageProgress { bytes_done, bytes, .. }: StageProgress) -> String {
@@ -63,5 +74,6 @@ mod tests {
         let so_far = |bytes| StageProgress { bytes_done: 1_500_000, bytes, ..StageProgress::default() };
         assert_eq!(words("packed", so_far(2_000_000)), "packed 1.5 of 2.0 MB");
         assert_eq!(words("fetched", so_far(0)), "fetched 1.5 MB");
+        assert_eq!([3_000_000, 0].map(so_far).map(bar), ["[============            ] ", ""]);
     }
 }

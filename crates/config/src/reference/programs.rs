@@ -27,7 +27,7 @@ pub(super) fn keys() -> Vec<Key> {
         ),
         key(
             "service.NAME.sources",
-            "list of directories and URLs",
+            "list of directories, URLs and `\"upload\"`",
             "any",
             "[Allowed locations](guide/access.md#sources-of-releases) of the service's releases.",
         ),

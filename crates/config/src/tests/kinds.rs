@@ -145,7 +145,6 @@ fn what_only_nix_knows_is_only_for_nix() {
         store_dir = "nix/store"
         "#,
         r#"
-        20.toml: store.substituters: must list at least one cache; omit it to use the caches in nix.conf
         20.toml: store.trusted_public_keys: "cache-1:short" is not a public key; expected a name, a colon and 44 base64 characters
         20.toml: store.nix_bin: must be an absolute path
         20.toml: store.store_dir: must be an absolute path

@@ -64,6 +64,10 @@ impl State {
         if let Self::Ended(at, _) = self { Some(*at) } else { None }
     }
 
+    fn fetched(&self) -> Option<Arc<Fetched>> {
+        if let Self::Ended(_, Ok(fetched)) = self { Some(fetched.clone()) } else { None }
+    }
+
     fn is_old(&self) -> bool {
         match self {
             Self::Begun(_) => false,
@@ -118,6 +122,34 @@ impl Fetches {
             }
         }
         Some(under_way.entry(source.to_owned()).or_insert_with(begin).clone())
+    }
+
+    /// Keeps an imported release like a finished fetch, until it is staged or expires.
+    pub(super) fn keep(self: &Arc<Self>, source: &str, fetched: Fetched) {
+        self.discard_source(source);
+        let ended = State::Ended(Instant::now(), Ok(Arc::new(fetched)));
+        self.join(source, false, || watch::channel(ended).1);
+        tokio::spawn(self.clone().sweep_later());
+    }
+
+    /// Removes a copy that was just made, once it has expired. No later fetch may come to do that.
+    pub(super) async fn sweep_later(self: Arc<Self>) {
+        tokio::time::sleep(KEPT + Duration::from_secs(1)).await;
+        self.sweep();
+    }
+
+    /// The unpacked copy from this source.
+    pub(super) fn finished(&self, source: &str) -> Option<Arc<Fetched>> {
+        self.under_way().get(source)?.borrow().fetched()
+    }
+
+    /// All unpacked copies.
+    pub(super) fn all_finished(&self) -> Vec<Arc<Fetched>> {
+        self.under_way().values().filter_map(|fetch| fetch.borrow().fetched()).collect()
+    }
+
+    pub(super) fn discard_source(&self, source: &str) {
+        self.discard_if(|other, _| other == source);
     }
 
     /// Removes what nobody has come back for.

@@ -23,7 +23,7 @@ use tokio::{
 use super::{
     Archive,
     download::Download,
-    fetches::{Ended, Fetched, Fetches, Folder, KEPT, Known, State},
+    fetches::{Ended, Fetched, Fetches, Folder, Known, State},
     unpack::unpack,
 };
 use crate::{Store, shelf::Shelf, trouble::Trouble};
@@ -100,10 +100,8 @@ impl Archives {
                 tracing::warn!(archive = %archive.address, "fetch: {}", Chain(trouble));
             }
             state.send_replace(State::Ended(Instant::now(), ended.map(Arc::new).map_err(Arc::new)));
-            // Nobody may ask for an archive again, and what was unpacked of this one is not to stay for that.
             drop(state);
-            sleep(KEPT + Duration::from_secs(1)).await;
-            fetches.sweep();
+            fetches.sweep_later().await;
         });
         fetch
     }
@@ -147,7 +145,7 @@ async fn fetched(
     let length = download.length();
     let (into, arriving) = mpsc::channel(QUEUE);
     let unpacking = spawn_blocking(move || {
-        let (listing, migrates) = unpack(&shelf, arriving, length, &folder.0)?;
+        let (listing, migrates) = unpack(Some(&shelf), arriving, length, &folder.0)?;
         Ok::<_, Trouble>(Fetched { folder, listing, migrates, bytes: 0 })
     });
     let hears = |read| drop(state.send_replace(State::Begun(so_far(read, length))));
@@ -213,20 +211,31 @@ impl ReleaseStore for Archives {
     }
 
     async fn stage(&self, release: &Release, progress: &Progress) -> Result<(), Fault> {
-        if !Archive::is_named(&release.source) {
+        let upload = release.id.upload_source();
+        let imported = self.fetches.finished(&upload);
+        if imported.is_none() && !release.is_uploaded() && !Archive::is_named(&release.source) {
             return self.directories.stage(release, progress).await;
         }
         let attempted = format!("stage {} from {}", release.id, release.source);
         let id = release.id.clone();
         if self.directories.change(attempted.clone(), move |shelf| shelf.stands(&id)).await? {
+            drop(imported);
+            self.fetches.discard_source(&upload);
             return Ok(());
         }
-        let fetched = self.fetch(&release.source, Some(progress)).await;
+        let fetched = match imported {
+            Some(imported) => Ok(imported),
+            None if release.is_uploaded() => {
+                Err(Trouble::NotStaged(self.directories.shelf.place(&release.id)).into())
+            }
+            None => self.fetch(&release.source, Some(progress)).await,
+        };
         let fetched = fetched.map_err(|trouble| Fault::new(trouble.kind(), &attempted, trouble))?;
         let (id, unpacked) = (release.id.clone(), fetched.clone());
         let adopt = move |shelf: &Shelf| shelf.adopt(&id, &unpacked.listing, &unpacked.folder.0);
         self.directories.change(attempted, adopt).await?;
         self.fetches.forget(&release.source);
+        self.fetches.forget(&upload);
         let (id, directories) = (release.id.clone(), self.directories.clone());
         // The service need not wait for the copy that it is mended from.
         tokio::spawn(async move {

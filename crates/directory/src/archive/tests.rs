@@ -33,6 +33,7 @@ mod bad;
 mod formats;
 mod limits;
 mod packing;
+mod parcels;
 
 const KEEP: usize = 3;
 /// As a server hands them out.

@@ -19,6 +19,7 @@ use crate::{
     links,
     listing::{FileHash, Listed, Listing, Mark},
     read,
+    shelf::Shelf,
     trouble::Trouble,
     write,
 };
@@ -35,8 +36,12 @@ const STEP_BYTES: u64 = 32 << 20;
 pub(super) trait Bounds {
     /// The limit that a tree of this size exceeds, if any. `name_bytes` counts paths and the targets of links.
     fn problem(&self, entries: usize, bytes: u64, name_bytes: u64) -> Option<String>;
+    /// The store that receives the tree. `None` on a client, which unpacks a release only to upload it.
+    fn shelf(&self) -> Option<&Shelf>;
     /// Whether the disk has room for so many more bytes.
-    fn check_room(&self, bytes: u64) -> Result<(), Trouble>;
+    fn check_room(&self, bytes: u64) -> Result<(), Trouble> {
+        self.shelf().map_or(Ok(()), |shelf| shelf.make_room(0, bytes))
+    }
 }
 
 /// What has been unpacked so far.
@@ -84,7 +89,7 @@ impl<'a> Tree<'a> {
         mode: u32,
         length: Option<u64>,
         mut from: impl Read,
-    ) -> Result<(), Trouble> {
+    ) -> Result<FileHash, Trouble> {
         self.make_way(path)?;
         let target = self.root.join(path);
         let mut file = write::create(&target, 0o600)?;
@@ -104,7 +109,8 @@ impl<'a> Tree<'a> {
         if length.is_some_and(|length| length != bytes) {
             return Err(Trouble::Unfit(format!("it is truncated in {}", path.display())));
         }
-        self.finish(path, &file, mode, bytes, hash.finalize().into())
+        let hash = hash.finalize().into();
+        self.finish(path, &file, mode, bytes, hash).map(|()| hash)
     }
 
     /// A second name of a file that came before.
@@ -205,7 +211,8 @@ impl<'a> Tree<'a> {
         found.sort_unstable_by(|(one, _), (other, _)| content::order(&one.path, &other.path));
         let listing = Listing(found.iter().map(|(entry, hash)| Listed::new(entry, *hash)).collect());
         let entries: Vec<Entry> = found.into_iter().map(|(entry, _)| entry).collect();
-        links::check(self.root, &entries).map_err(Trouble::Unfit)?;
+        let check_links = if self.bounds.shelf().is_some() { links::check } else { links::check_for_others };
+        check_links(self.root, &entries).map_err(Trouble::Unfit)?;
         let migrates = content::migrates(&entries).map_err(Trouble::Unfit)?;
         for listed in listing.0.iter().rev().filter(|listed| listed.mark == Mark::Directory) {
             write::close(&self.root.join(&listed.path), listed.mode())?;
@@ -249,7 +256,7 @@ pub(super) fn broken(error: &std::io::Error) -> Trouble {
 fn flush(folder: &File) -> std::io::Result<()> {
     #[cfg(target_os = "linux")]
     return Ok(rustix::fs::syncfs(folder)?);
-    // Only hosts unpack, and they are Linux: elsewhere the command line packs.
+    // Hosts are Linux. The command line's copy is temporary.
     #[cfg(not(target_os = "linux"))]
     folder.sync_all()
 }

@@ -15,7 +15,12 @@ use super::{
     format::{self, Content},
     tree::{Bounds, Tree, below, broken},
 };
-use crate::{limits::shown, listing::Listing, shelf::Shelf, trouble::Trouble};
+use crate::{
+    limits::{Limits, shown},
+    listing::Listing,
+    shelf::Shelf,
+    trouble::Trouble,
+};
 
 /// An archive that unpacks to more than so many times its size is made to fill disks.
 const MOST_TIMES: u64 = 100;
@@ -24,11 +29,11 @@ const HARMLESS_BYTES: u64 = 1 << 20;
 /// Most that may stand between two contents, names for the most part: they are kept in memory.
 const NAMES_BYTES: u64 = 1 << 20;
 /// Limit of all paths together, which are kept in memory too.
-const ALL_NAMES_BYTES: u64 = 24 << 20;
+pub(super) const ALL_NAMES_BYTES: u64 = 24 << 20;
 
 /// Unpacks what arrives, of `length` bytes if that is known, to the new folder `to`. Says what it is, and whether it migrates.
 pub(super) fn unpack(
-    shelf: &Shelf,
+    shelf: Option<&Shelf>,
     arriving: Receiver<Bytes>,
     length: Option<u64>,
     to: &Path,
@@ -37,14 +42,14 @@ pub(super) fn unpack(
     let content = format::detect(Arriving::new(arriving, arrived.clone())).map_err(|error| broken(&error))?;
     let bounds = Archived { shelf, length, arrived };
     let unpacked = if let Content::Tar { bytes: Some(bytes), .. } = content { bytes } else { 0 };
-    if let Some(problem) = shelf.limits.problem(0, unpacked) {
+    if let Some(problem) = bounds.limits().problem(0, unpacked) {
         return Err(Trouble::Unfit(problem));
     }
     bounds.check_room(unpacked.max(length.unwrap_or_default()))?;
     let mut tree = Tree::new(to, &bounds)?;
     match content {
         Content::Tar { stream, .. } => untar(&mut tree, stream)?,
-        Content::Executable(program) => tree.file(Path::new("bin/serve"), 0o755, None, program)?,
+        Content::Executable(program) => tree.file(Path::new("bin/serve"), 0o755, None, program).map(drop)?,
     }
     tree.end()
 }
@@ -64,7 +69,7 @@ fn untar(tree: &mut Tree<'_>, stream: impl Read) -> Result<(), Trouble> {
 }
 
 /// No host could create such a name, so another attempt is of no use.
-fn blame_names(trouble: Trouble) -> Trouble {
+pub(super) fn blame_names(trouble: Trouble) -> Trouble {
     match trouble {
         Trouble::Io { source, .. }
             if matches!(source.kind(), ErrorKind::InvalidFilename | ErrorKind::InvalidInput) =>
@@ -93,7 +98,7 @@ fn take(tree: &mut Tree<'_>, entry: &mut tar::Entry<'_, impl Read>) -> Result<()
         return Err(Trouble::Unfit("the archive's root entry is not a directory".into()));
     }
     if is_file && !has_lost_holes(entry) {
-        return tree.file(&path, mode, Some(entry.size()), entry);
+        return tree.file(&path, mode, Some(entry.size()), entry).map(drop);
     }
     match target {
         Some(target) if kind.is_symlink() => return tree.link(&path, &target),
@@ -121,9 +126,15 @@ fn has_lost_holes(entry: &mut tar::Entry<'_, impl Read>) -> bool {
 
 /// How much may come out of an archive.
 struct Archived<'a> {
-    shelf: &'a Shelf,
+    shelf: Option<&'a Shelf>,
     length: Option<u64>,
     arrived: Rc<Cell<u64>>,
+}
+
+impl Archived<'_> {
+    fn limits(&self) -> Limits {
+        self.shelf.map(|shelf| shelf.limits).unwrap_or_default()
+    }
 }
 
 impl Bounds for Archived<'_> {
@@ -140,11 +151,11 @@ impl Bounds for Archived<'_> {
                 "it is {packed} and unpacks to more than {MOST_TIMES} times that size, which could fill the disk"
             )
         };
-        (most < bytes).then(swells).or_else(|| self.shelf.limits.problem(entries, bytes))
+        (most < bytes).then(swells).or_else(|| self.limits().problem(entries, bytes))
     }
 
-    fn check_room(&self, bytes: u64) -> Result<(), Trouble> {
-        self.shelf.make_room(0, bytes)
+    fn shelf(&self) -> Option<&Shelf> {
+        self.shelf
     }
 }
 

@@ -1,6 +1,8 @@
 //! The configured release store, and each service's view of it.
 
+mod peers;
 pub mod sources;
+
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
@@ -11,7 +13,8 @@ use std::{
 use config::{NixStore, Settings, Store};
 use model::{Release, ReleaseId, ServiceName, StageProgress, fleet::Assignment, host::Ledger};
 use ports::{
-    Fault, FaultKind, Origin, ReleaseStore,
+    Fault, FaultKind, Origin, Parcels, ReleaseStore,
+    parcels::PeerSource,
     store::{NotARelease, Progress},
 };
 use supervisor::account;
@@ -33,10 +36,11 @@ enum Kind {
 }
 
 /// The service that uses the store, with its account and this host's assignment.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 struct User {
     service: ServiceName,
     assignments: watch::Receiver<Arc<Assignment>>,
+    peers: Option<Arc<dyn PeerSource>>,
     user: Option<String>,
     group: Option<String>,
     sources: Vec<String>,
@@ -104,6 +108,15 @@ impl HostStore {
         }
     }
 
+    /// The store's support for uploads and transfers.
+    #[must_use]
+    pub fn parcels(&self) -> &dyn Parcels {
+        match &self.kind {
+            Kind::Directory(store) => store,
+            Kind::Nix(store) => store,
+        }
+    }
+
     /// Returns a view of the store for this service.
     #[must_use]
     pub fn used_by(
@@ -112,12 +125,14 @@ impl HostStore {
         configured: &config::Service,
         ledger: &Ledger,
         assignments: watch::Receiver<Arc<Assignment>>,
+        peers: Option<Arc<dyn PeerSource>>,
     ) -> Arc<Self> {
         let (user, group) = (configured.programs.user.clone(), configured.programs.group.clone());
         let own = Arc::new(Mutex::new(ledger.ran().cloned().collect()));
         let user = User {
             service: service.clone(),
             assignments,
+            peers,
             user,
             group,
             sources: configured.sources.clone(),
@@ -150,18 +165,19 @@ impl ReleaseStore for HostStore {
 
     async fn stage(&self, release: &Release, progress: &Progress) -> Result<(), Fault> {
         self.user.as_ref().map_or(Ok(()), |user| user.admit(release))?;
-        match &self.kind {
-            Kind::Directory(store) => {
-                store.stage(release, progress).await?;
-                store.directories().check_migrates(release)?;
-                let Some(user) = &self.user else { return Ok(()) };
-                match user.uid().await {
-                    Ok(uid) => store.directories().lend(&release.id, &user.service, uid).await,
-                    // The start looks up the account again, and reports the error.
-                    Err(_) => Ok(()),
-                }
+        match &self.user {
+            Some(User { peers: Some(peers), service, .. }) => {
+                peers::stage(self.port(), &**peers, service, release, progress).await?;
             }
-            Kind::Nix(store) => store.stage(release, progress).await,
+            _ => self.port().stage(release, progress).await?,
+        }
+        let Kind::Directory(store) = &self.kind else { return Ok(()) };
+        store.directories().check_migrates(release)?;
+        let Some(user) = &self.user else { return Ok(()) };
+        match user.uid().await {
+            Ok(uid) => store.directories().lend(&release.id, &user.service, uid).await,
+            // The start looks up the account again, and reports the error.
+            Err(_) => Ok(()),
         }
     }
 

@@ -4,7 +4,7 @@
 use std::path::{Component, Path, PathBuf};
 
 use config::Settings;
-use model::ServiceName;
+use model::{ReleaseId, ServiceName};
 use ports::{channel::is_below, store::NotARelease};
 
 /// Checks a source before it is read. If `is_limited`, the caller has no rights for other services, and may not name
@@ -29,7 +29,9 @@ pub fn check(
     match outside(allowed, service, source) {
         Some(problem) => refused(
             problem,
-            format!("push from there, or add the location to service.{service}.sources on the hosts"),
+            format!(
+                "push from there, or add the location or \"upload\" to service.{service}.sources on the hosts"
+            ),
         ),
         None => Ok(()),
     }
@@ -38,6 +40,9 @@ pub fn check(
 /// Why a source is not allowed, if it is not.
 pub(crate) fn outside(allowed: &[String], service: &ServiceName, source: &str) -> Option<String> {
     let contains = |prefix: &String| {
+        if prefix == config::UPLOAD_SOURCE {
+            return ReleaseId::from_upload_source(source).is_some();
+        }
         if !source.starts_with('/') {
             return is_below(source, prefix);
         }

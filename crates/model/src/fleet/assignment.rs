@@ -11,6 +11,7 @@ use super::{
     Fleet,
     command::Operator,
     host::{Availability, HostService, PhaseKind},
+    levels::LEVEL_3,
     migration::MigrationState,
     overlap::{OVERLAPS, Order, Overlap},
     service::Service,
@@ -40,6 +41,9 @@ pub struct Assignment {
     /// tells this knows of none.
     #[serde(default)]
     pub completed: BTreeSet<ReleaseId>,
+    /// Releases to copy from other hosts in the background, so that they outlive those hosts. No rollout waits for them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub spares: Vec<(ServiceName, Release)>,
     /// One for each service that it declares.
     pub services: BTreeMap<ServiceName, ServiceAssignment>,
 }
@@ -133,6 +137,11 @@ fn good(service: &Service) -> impl DoubleEndedIterator<Item = &Release> {
     service.completed.iter().filter(|release| !service.quarantine.contains_key(&release.id))
 }
 
+/// An uploaded release whose rollout waits behind another one.
+fn queued_upload(service: &Service) -> Option<&Release> {
+    service.next()?.target.as_ref().filter(|target| target.is_uploaded())
+}
+
 impl Fleet {
     /// What `host` is to do now.
     #[must_use]
@@ -149,6 +158,7 @@ impl Fleet {
         Assignment {
             revision: self.revision,
             completed: good.map(|release| release.id.clone()).collect(),
+            spares: self.spares(&record.services),
             enrolled: true,
             introduced_by: record.introduced_by.clone(),
             state: Some(record.state.clone()),
@@ -167,6 +177,7 @@ impl Fleet {
                     == (&then.policy, &then.completed, &then.signatures, &then.stopped)
                     && now.quarantine.keys().eq(then.quarantine.keys())
                     && now.wanted() == then.wanted()
+                    && queued_upload(now) == queued_upload(then)
             });
         let mut hosts = BTreeSet::new();
         let mut earlier = before.hosts.iter().peekable();
@@ -189,6 +200,20 @@ impl Fleet {
         hosts
     }
 
+    /// Queued uploads, and the releases that `rollback` goes to.
+    fn spares(&self, services: &BTreeMap<ServiceName, Box<HostService>>) -> Vec<(ServiceName, Release)> {
+        let mut spares = Vec::new();
+        for (name, here) in services {
+            let Some(service) = self.services.get(name).filter(|_| LEVEL_3 <= self.level) else { continue };
+            let wanted = service.wanted();
+            // A new host first fetches the release that it must serve.
+            let earlier = good(service).rev().take(LAST_COMPLETED).filter(|_| !here.staged.is_empty());
+            let releases = queued_upload(service).into_iter().chain(earlier);
+            spares.extend(releases.filter(|it| !wanted.contains(it)).map(|it| (name.clone(), it.clone())));
+        }
+        spares
+    }
+
     /// What a host with these services must not collect: what each of them runs, is to run, or may go back to.
     fn kept(&self, services: &BTreeMap<ServiceName, Box<HostService>>) -> BTreeSet<ReleaseId> {
         let mut kept = BTreeSet::new();
@@ -197,7 +222,8 @@ impl Fleet {
             let wanted = service.wanted();
             let changing = here.change.iter().flat_map(|change| [&change.to, &change.from]).flatten();
             let last = good(service).rev().take(LAST_COMPLETED);
-            let all = wanted.iter().chain(changing).chain(&here.current).chain(last);
+            let all =
+                wanted.iter().chain(changing).chain(&here.current).chain(last).chain(queued_upload(service));
             kept.extend(all.map(|release| release.id.clone()).chain(here.overlap.retiring.clone()));
         }
         kept

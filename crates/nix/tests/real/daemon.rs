@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// A daemon of Nix, ended with the test.
-struct Daemon(Child);
+pub(crate) struct Daemon(Child);
 
 impl Drop for Daemon {
     fn drop(&mut self) {
@@ -30,7 +30,7 @@ impl Drop for Daemon {
 
 /// The way to a daemon is in the environment of the agent, which a test cannot change for itself alone: Nix is called through a script. Both have
 /// this world's `nix.conf`.
-fn through_daemon(nixery: &Nixery, trusted: &str) -> (Daemon, Options) {
+pub(crate) fn through_daemon(nixery: &Nixery, trusted: &str) -> (Daemon, Options) {
     let socket = nixery.path("nix/var/nix/daemon-socket/socket");
     let mut daemon = nixery.command("nix-daemon");
     daemon.args(["--option", "trusted-users", trusted]);

@@ -145,7 +145,11 @@ async fn a_signature_by_another_key_of_the_same_name_is_not_taken() {
     assert_eq!(kind, FaultKind::Permanent, "{text}");
     assert_says(
         &text,
-        &[&path, "is not signed by a key that this host trusts", "another key of a name that is trusted"],
+        &[
+            &path,
+            "is not signed by a key that this host trusts",
+            "a different key with the same name as a trusted key",
+        ],
     );
 }
 

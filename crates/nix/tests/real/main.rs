@@ -7,6 +7,7 @@ mod contract;
 mod daemon;
 mod failures;
 mod nixery;
+mod parcels;
 mod pushes;
 mod staging;
 mod world;

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, future::Future, net::SocketAddr, time::Duration};
 
-use api::v1::{ListedRequest, StandingRequest, agent_client::AgentClient};
+use api::v1::{ListedRequest, StandingRequest, TrackRequest, agent_client::AgentClient};
 use ports::{Fault, FaultKind, Target, TargetHealth};
 use tokio::time::sleep;
 use tonic::{Code, Response, Status, transport::Channel};
@@ -72,6 +72,23 @@ impl Link {
         });
         let addresses = response.await.ok()?.addresses;
         Some(addresses.iter().filter_map(|address| address.parse().ok()).collect())
+    }
+
+    /// Sends a query to the leader's tracker of releases. Query and answer are JSON.
+    pub(crate) async fn track(&self, query: &[u8]) -> Result<Vec<u8>, Status> {
+        let (cluster, host) = (self.cluster().to_string(), self.host().to_string());
+        let request =
+            TrackRequest { version: VERSION, cluster, host, query: query.to_vec(), may_relay: true };
+        let ask = |mut leader: AgentClient<Channel>| {
+            let request = request.clone();
+            async move { leader.track(request).await }
+        };
+        match self.ask_leader_once(&ask).await {
+            Err(status) if status.code() == Code::Unimplemented => {
+                Err(Status::unimplemented("an agent is older than 0.3.0"))
+            }
+            response => Ok(response?.answer),
+        }
     }
 
     /// Asks the leader, and retries once after a random pause. A new leader may be elected by then; if not, the pause

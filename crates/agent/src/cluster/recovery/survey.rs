@@ -39,7 +39,7 @@ pub(crate) async fn ask(
     let asked = stream::iter(addresses)
         .map(|address| ask_one(context, cluster, address, context.connections.to(address)));
     let answers: Vec<Said> =
-        asked.buffer_unordered(MAX_CONCURRENT_CALLS).filter_map(async |answer| answer).collect().await;
+        asked.buffer_unordered(MAX_CONCURRENT_CALLS).filter_map(std::future::ready).collect().await;
     for answer in &answers {
         if let Said::Succeeded(successor) = answer {
             // Safe to drop when the queue is full: the announcement is repeated.

@@ -181,7 +181,7 @@ fn release(fleet: &Fleet, act: &Act, service: &ServiceName, source: &str) -> Opt
     let Act::Ask { request: Request::Push { release, .. }, .. } = act else { return None };
     let mut rollouts = fleet.services.get(service).into_iter().flat_map(|known| known.rollouts.values());
     let is_match = if source.contains('/') {
-        release.source == source
+        release.source == source && (!release.is_uploaded() || release.id.upload_source() == source)
     } else {
         release.id.as_str() == source && rollouts.any(|rollout| rollout.target.as_ref() == Some(release))
     };

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use api::v1::{ListedResponse, StandingRequest, StandingResponse};
+use api::v1::{ListedResponse, StandingRequest, StandingResponse, TrackRequest, TrackResponse};
 use model::{HostId, fleet::Fleet};
 use ports::{FaultKind, Target, fault::Chain};
 use tonic::Status;
@@ -45,7 +45,14 @@ pub(crate) async fn listed(context: &Context) -> Result<ListedResponse, Status> 
     Ok(ListedResponse { addresses: addresses.collect() })
 }
 
-fn malformed(error: impl std::error::Error) -> Status {
+/// Answers a query about the locations of releases.
+pub(crate) fn track(membership: &Membership, request: &TrackRequest) -> Result<TrackResponse, Status> {
+    let query = serde_json::from_slice(&request.query).map_err(malformed)?;
+    let answer = membership.distribution.answer(&request.host.parse().map_err(malformed)?, &query)?;
+    Ok(TrackResponse { answer })
+}
+
+pub(super) fn malformed(error: impl std::error::Error) -> Status {
     Status::invalid_argument(error.to_string())
 }
 

@@ -6,3 +6,4 @@ pub(crate) mod raft;
 pub(crate) mod redirects;
 pub(crate) mod relay;
 pub(crate) mod service;
+pub(crate) mod transfer;

@@ -10,7 +10,7 @@ use api::v1::{
     FollowRequest, FollowResponse, FormRequest, FormResponse, HoldsRequest, HoldsResponse, HostLogsRequest,
     KeysRequest, KeysResponse, ListedRequest, ListedResponse, LogsResponse, ProposeRequest, ProposeResponse,
     RelaySightingsRequest, RelaySightingsResponse, SightRequest, SightResponse, StandingRequest,
-    StandingResponse, SucceedRequest, SucceedResponse, agent_server::Agent,
+    StandingResponse, SucceedRequest, SucceedResponse, TrackRequest, TrackResponse, agent_server::Agent,
 };
 use model::{
     HostId,
@@ -303,6 +303,20 @@ impl Agent for InternalService {
         }
         self.check_is_leader(&membership)?;
         super::leader_queries::listed(self.backend.handle.context()).await.map(Response::new)
+    }
+
+    async fn track(&self, request: Request<TrackRequest>) -> Result<Response<TrackResponse>, Status> {
+        let (principal, request) = (Principal::of(&request), request.into_inner());
+        let membership = self.membership(request.version, &request.cluster)?;
+        if request.may_relay || !self.relay(&membership).may_relay(&principal) {
+            principal.check_is(&request.host)?;
+        }
+        if let Some(relay) = self.relaying(&membership, request.may_relay) {
+            let request = TrackRequest { may_relay: false, ..request };
+            return relay.ask(|mut leader| async move { leader.track(request).await }).await;
+        }
+        self.check_is_leader(&membership)?;
+        super::leader_queries::track(&membership, &request).map(Response::new)
     }
 
     async fn keys(&self, request: Request<KeysRequest>) -> Result<Response<KeysResponse>, Status> {

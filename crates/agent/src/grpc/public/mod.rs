@@ -17,3 +17,4 @@ pub(crate) mod signatures;
 pub(crate) mod staleness;
 pub(crate) mod status_cache;
 pub(crate) mod streams;
+pub(crate) mod uploads;

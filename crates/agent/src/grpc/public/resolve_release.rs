@@ -8,7 +8,7 @@ use std::{
 
 use api::{Call, Push, refusal, v1};
 use directory::Archive;
-use model::{Release, RolloutId, ServiceName, fleet::Refusal};
+use model::{Release, ReleaseId, RolloutId, ServiceName, fleet::Refusal};
 use ports::ReleaseStore as _;
 use tonic::Status;
 
@@ -50,6 +50,9 @@ impl Dispatcher {
             return Ok(release);
         }
         self.check_source(incoming, push)?;
+        if let Some(id) = ReleaseId::from_upload_source(&push.source) {
+            return self.resolve_upload(&push.service, id).await;
+        }
         self.context().store.resolve(&push.source).await.map_err(|error| refusals::not_a_release(&error))
     }
 
@@ -77,7 +80,7 @@ impl Dispatcher {
         Ok(v1::FetchResponse { fetched })
     }
 
-    fn check_source<M>(&self, incoming: &Incoming<M>, push: &Push) -> Result<(), Status> {
+    pub(super) fn check_source<M>(&self, incoming: &Incoming<M>, push: &Push) -> Result<(), Status> {
         sources::check(
             &self.context().configuration.settings(),
             &push.service,
@@ -100,7 +103,7 @@ impl Dispatcher {
     }
 }
 
-/// A joined rollout keeps fetching the release from its original source. Reports that to a caller who pushes an archive
+/// Unless hosts pass it on, a joined rollout keeps fetching the release from its original source. Reports that to a caller who pushes an archive
 /// because a host cannot fetch from there.
 pub(crate) fn check_joined(
     membership: &Membership,
@@ -125,7 +128,7 @@ pub(crate) fn check_joined(
 }
 
 /// Fails early, before a large directory is hashed for a service that no host declares.
-fn check_declared(membership: &Membership, push: &Push) -> Result<(), Status> {
+pub(super) fn check_declared(membership: &Membership, push: &Push) -> Result<(), Status> {
     let fleet = membership.link.node().state().borrow().clone();
     if !membership.link.is_member()
         || fleet.services.is_empty()

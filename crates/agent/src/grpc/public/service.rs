@@ -112,11 +112,14 @@ impl Dispatcher {
     async fn start_push(&self, incoming: Incoming<v1::PushRequest>) -> Result<v1::PushResponse, Status> {
         let incoming = incoming.try_map(Push::try_from)?;
         let release = self.resolve_release(&incoming, &incoming.message).await?;
-        let Push { service, policy, by, provenance, .. } = incoming.message.clone();
+        let Push { service, source, policy, by, provenance } = incoming.message.clone();
+        // A push by id has fetched nothing.
+        let is_shared = source == release.source
+            && self.membership()?.distribution.share_archive(&service, &release).await;
         let request = FleetRequest::Push { release: release.clone(), policy, provenance };
         let act = Act::Ask { service: service.clone(), by, request };
         let response = self.start_rollout(incoming.with(act), Some(release.clone())).await?;
-        if response.joined {
+        if response.joined && !is_shared {
             check_joined(&*self.membership()?, &service, RolloutId(response.rollout), &release)?;
         }
         Ok(response)
@@ -189,6 +192,32 @@ impl Deployinator for Dispatcher {
     async fn fetch(&self, request: Request<v1::FetchRequest>) -> RpcResult<v1::FetchResponse> {
         self.handle_for(Call::Fetch, request, |it| Some(&it.service), |incoming| self.prefetch(incoming))
             .await
+    }
+
+    async fn plan_upload(
+        &self,
+        request: Request<v1::PlanUploadRequest>,
+    ) -> RpcResult<v1::PlanUploadResponse> {
+        self.handle_for(
+            Call::PlanUpload,
+            request,
+            |it| Some(&it.service),
+            |incoming| self.upload_plan(incoming),
+        )
+        .await
+    }
+
+    async fn upload(&self, request: Request<v1::UploadRequest>) -> RpcResult<v1::UploadResponse> {
+        self.handle_for(Call::Upload, request, |it| Some(&it.service), |incoming| self.upload_chunk(incoming))
+            .await
+    }
+
+    async fn count_copies(
+        &self,
+        request: Request<v1::CountCopiesRequest>,
+    ) -> RpcResult<v1::CountCopiesResponse> {
+        let handler = |incoming| redacted(incoming, |incoming| self.copies(incoming.message));
+        self.handle(Call::CountCopies, request, handler).await
     }
 
     async fn preview_push(

@@ -23,7 +23,7 @@ use tracing::warn;
 
 use self::poller::ChannelPoller;
 use super::Leadership;
-use crate::{cluster::link::Link, context::Context};
+use crate::{cluster::link::Link, context::Context, distribution::Distribution};
 
 /// How long to wait for a new cluster's hosts to enrol before pushing the first release to those that have.
 const ENROLMENT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -34,7 +34,12 @@ const MIN_SCAN_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) const TASK_PREFIX: &str = "channel of ";
 
 /// Runs a poller for each declared channel while this node is the leader.
-pub(super) async fn run(link: &Link, leadership: &Leadership, context: &Arc<Context>) {
+pub(super) async fn run(
+    link: &Link,
+    leadership: &Leadership,
+    context: &Arc<Context>,
+    distribution: &Arc<Distribution>,
+) {
     let mut state = link.node().state();
     wait_for_hosts(&mut state, context.configuration.settings().cluster.bootstrap_expect).await;
     let mut reloads = context.configuration.reloads();
@@ -86,6 +91,7 @@ pub(super) async fn run(link: &Link, leadership: &Leadership, context: &Arc<Cont
                     link.clone(),
                     leadership.clone(),
                     context.clone(),
+                    distribution.clone(),
                     service.clone(),
                     &url,
                     poll,

@@ -19,7 +19,7 @@ use tracing::{debug, info, warn};
 
 use super::Leadership;
 use crate::leader::PROPOSAL_TIMEOUT;
-use crate::{cluster::link::Link, context::Context, tasks::Task};
+use crate::{cluster::link::Link, context::Context, distribution::Distribution, tasks::Task};
 use host::store::sources;
 
 const POLL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,6 +35,7 @@ pub(super) struct ChannelPoller {
     link: Link,
     leadership: Leadership,
     context: Arc<Context>,
+    distribution: Arc<Distribution>,
     service: ServiceName,
     url: String,
     poll: Duration,
@@ -53,6 +54,7 @@ impl ChannelPoller {
         link: Link,
         leadership: Leadership,
         context: Arc<Context>,
+        distribution: Arc<Distribution>,
         service: ServiceName,
         url: &str,
         poll: Duration,
@@ -63,6 +65,7 @@ impl ChannelPoller {
             link,
             leadership,
             context,
+            distribution,
             service,
             url,
             poll,
@@ -192,7 +195,10 @@ impl ChannelPoller {
             Err(error) => Err(error),
         };
         let reason = match resolved {
-            Ok(release) => return Found::Release { release, provenance },
+            Ok(release) => {
+                self.distribution.share_archive(&self.service, &release).await;
+                return Found::Release { release, provenance };
+            }
             Err(NotARelease::Invalid { source_name, problem, .. }) => format!("{source_name}: {problem}"),
             Err(NotARelease::Fault(fault)) => {
                 format!("{source} cannot be looked up now: {}", error_text(&fault))

@@ -1,0 +1,178 @@
+//! Downloads a parcel along the two trees. If a source stalls or sends a wrong piece, the next ancestor supplies the rest.
+
+use std::{
+    io,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use api::v1::{Chunk, PiecesRequest, transfer_client::TransferClient};
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use model::{HostId, StageProgress, spread::TREES};
+use ports::store::Progress;
+use tonic::{Status, transport::Channel};
+
+use super::{
+    parcel::{Digest, Manifest, Parcel},
+    serve::{Chunks, Registry},
+};
+use crate::cluster::link::within;
+
+/// The longest wait for any message from a peer, if another source is left.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(4);
+/// The longest wait for a piece. It leaves a parent time to replace its own sources.
+const PIECE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A host that has a parcel or is receiving it.
+#[ports::async_trait]
+pub(super) trait PieceSource: Sync {
+    async fn manifest(&self, request: PiecesRequest) -> Result<Chunk, Status>;
+    async fn pieces(&self, request: PiecesRequest) -> Result<Chunks, Status>;
+}
+
+#[ports::async_trait]
+impl PieceSource for TransferClient<Channel> {
+    async fn manifest(&self, request: PiecesRequest) -> Result<Chunk, Status> {
+        Ok(Self::manifest(&mut self.clone(), request).await?.into_inner())
+    }
+
+    async fn pieces(&self, request: PiecesRequest) -> Result<Chunks, Status> {
+        Ok(Self::pieces(&mut self.clone(), request).await?.into_inner().boxed())
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DownloadError {
+    #[error("{host}: {}", .status.message())]
+    Peer { host: HostId, status: Box<Status> },
+    #[error(transparent)]
+    Disk(#[from] io::Error),
+    #[error("no reachable host has this release: push it again")]
+    NoSource,
+}
+
+impl DownloadError {
+    pub(super) fn peer(host: &HostId) -> impl Fn(Status) -> Self {
+        |status| Self::Peer { host: host.clone(), status: status.into() }
+    }
+}
+
+/// Downloads to a file in `dir`. Other hosts can read the pieces through `registry` meanwhile.
+pub(super) async fn download<S: PieceSource>(
+    digest: Digest,
+    [even, odd]: &[Vec<(HostId, S)>; TREES],
+    dir: &Path,
+    registry: &Registry,
+    progress: &Progress,
+) -> Result<Arc<Parcel>, DownloadError> {
+    let parcel = Parcel::empty(dir, manifest(digest, even).await?)?;
+    registry.add(&parcel);
+    let download = Download { parcel, progress, bytes_done: AtomicU64::new(0) };
+    tokio::try_join!(download.tree(0, even), download.tree(1, odd))?;
+    Ok(download.parcel)
+}
+
+/// The sources with their silence timeouts. The last one gets longer, in case the network is only slow.
+fn with_timeouts<T>(sources: &[T]) -> Vec<(&T, Duration)> {
+    let timeout = |number| if number == sources.len() { PIECE_TIMEOUT } else { SILENCE_TIMEOUT };
+    sources.iter().zip((1..).map(timeout)).collect()
+}
+
+async fn manifest<S: PieceSource>(
+    digest: Digest,
+    sources: &[(HostId, S)],
+) -> Result<Manifest, DownloadError> {
+    let mut error = DownloadError::NoSource;
+    for ((host, source), limit) in with_timeouts(sources) {
+        let answer =
+            within(limit, source.manifest(PiecesRequest { parcel: digest.into(), pieces: Vec::new() })).await;
+        let wrong = || Status::data_loss("it sent a wrong manifest");
+        match answer.and_then(|chunk| Manifest::decode(&chunk.data, &digest).ok_or_else(wrong)) {
+            Ok(manifest) => return Ok(manifest),
+            Err(status) => error = DownloadError::peer(host)(status),
+        }
+    }
+    Err(error)
+}
+
+struct Download<'a> {
+    parcel: Arc<Parcel>,
+    progress: &'a Progress,
+    bytes_done: AtomicU64,
+}
+
+impl Download<'_> {
+    fn missing(&self, tree: usize) -> Vec<u32> {
+        let present = self.parcel.present.borrow();
+        (tree..present.len())
+            .step_by(TREES)
+            .filter(|piece| !present[*piece])
+            .map(|piece| piece as u32)
+            .collect()
+    }
+
+    async fn tree<S: PieceSource>(&self, tree: usize, sources: &[(HostId, S)]) -> Result<(), DownloadError> {
+        let mut last_error = DownloadError::NoSource;
+        for ((host, source), silence) in with_timeouts(sources) {
+            // A source that made progress is asked again: only its connection may have been cut.
+            loop {
+                let missing = self.missing(tree);
+                match self.receive(host, source, &missing, silence).await {
+                    Err(error @ DownloadError::Peer { .. }) => last_error = error,
+                    ended => return ended,
+                }
+                tracing::info!(error = %last_error, "a transfer from another host was interrupted");
+                if self.missing(tree).len() == missing.len() {
+                    break;
+                }
+            }
+        }
+        Err(last_error)
+    }
+
+    async fn receive(
+        &self,
+        host: &HostId,
+        source: &impl PieceSource,
+        pieces: &[u32],
+        silence: Duration,
+    ) -> Result<(), DownloadError> {
+        if pieces.is_empty() {
+            return Ok(());
+        }
+        let blame = DownloadError::peer(host);
+        let request = PiecesRequest { parcel: self.parcel.digest.into(), pieces: pieces.to_vec() };
+        let mut chunks = within(silence, source.pieces(request)).await.map_err(&blame)?;
+        for piece in pieces {
+            let data = within(PIECE_TIMEOUT, next_piece(&mut chunks, silence)).await.map_err(&blame)?;
+            let length = data.len() as u64;
+            if !self.parcel.clone().write(*piece as usize, data).await? {
+                return Err(blame(Status::data_loss(format!("piece {piece} has a wrong hash"))));
+            }
+            let bytes_done = self.bytes_done.fetch_add(length, Ordering::Relaxed) + length;
+            self.progress.report(StageProgress {
+                bytes_done,
+                bytes: self.parcel.manifest.bytes,
+                ..Default::default()
+            });
+        }
+        Ok(())
+    }
+}
+
+async fn next_piece(chunks: &mut Chunks, silence: Duration) -> Result<Vec<u8>, Status> {
+    loop {
+        let chunk = within(silence, chunks.try_next()).await?;
+        let Chunk { data } = chunk.ok_or_else(|| Status::aborted("the transfer ended early"))?;
+        if !data.is_empty() {
+            return Ok(data);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,185 @@
+//! Gets a release from other hosts: along the trees while it has a seed, otherwise whole from a host that has it.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+
+use api::v1::{ExportRequest, HostCopy};
+use model::{Release, ReleaseId, ServiceName, StageProgress};
+use ports::{
+    Fault, FaultKind, ReleaseStore as _,
+    fault::Chain,
+    parcels::PeerSource,
+    store::{NotARelease, Progress},
+};
+use tokio::time::sleep;
+use tonic::Code;
+
+use super::{
+    Distribution, LEADER_TIMEOUT,
+    download::{DownloadError, download},
+    lock,
+    spool::Spool,
+    tracker::{OfferRoute, Peer, Question, Route},
+};
+use crate::cluster::link::within;
+
+/// The longest wait for a seed to pack its parcel.
+const PACKING_TIMEOUT: Duration = Duration::from_secs(300);
+const PACKING_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The longest silence of an exporting host.
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a parcel stays available to slower hosts after its last use.
+pub(super) const LINGER: Duration = Duration::from_secs(30);
+/// After this many failed imports the cause is probably on this host, so another download would be wasted.
+const MAX_IMPORTS: usize = 2;
+const MAX_REMEMBERED: usize = 64;
+
+/// For each release, the error of the last fetch. Its lock is held during a fetch.
+pub(super) type Fetches = Mutex<HashMap<ReleaseId, Arc<tokio::sync::Mutex<String>>>>;
+
+type AnyError = Box<dyn std::error::Error + Send + Sync>;
+
+#[ports::async_trait]
+impl PeerSource for Distribution {
+    async fn fetch(
+        &self,
+        service: &ServiceName,
+        release: &Release,
+        progress: &Progress,
+    ) -> Result<(), Fault> {
+        let slot = {
+            let mut fetches = lock(&self.fetches);
+            if MAX_REMEMBERED <= fetches.len() {
+                fetches.retain(|_, slot| 1 < Arc::strong_count(slot));
+            }
+            fetches.entry(release.id.clone()).or_default().clone()
+        };
+        let was_running = slot.try_lock().is_err();
+        let mut last_error = slot.lock().await;
+        if was_running && last_error.is_empty() {
+            return Ok(());
+        }
+        // This stays if the caller gives up.
+        "the transfer was interrupted".clone_into(&mut last_error);
+        let fetched = self.fetch_and_import(service, release, progress).await;
+        *last_error = fetched.as_ref().err().map(|error| Chain(&**error).to_string()).unwrap_or_default();
+        fetched.map_err(|error| {
+            Fault::new(FaultKind::Transient, format!("fetch {} from other hosts", release.id), error)
+        })
+    }
+}
+
+impl Distribution {
+    /// The state of this host's copy of a release.
+    pub(super) async fn copy(&self, release: &ReleaseId) -> HostCopy {
+        let present = self.context.store.staged().await.is_ok_and(|staged| staged.contains(release));
+        let slot = lock(&self.fetches).get(release).cloned().unwrap_or_default();
+        let error = slot.try_lock().ok().map(|error| error.clone());
+        HostCopy {
+            host: self.link.host().to_string(),
+            present,
+            receiving: error.is_none(),
+            error: error.unwrap_or_default(),
+        }
+    }
+
+    async fn fetch_and_import(
+        &self,
+        service: &ServiceName,
+        release: &Release,
+        progress: &Progress,
+    ) -> Result<(), AnyError> {
+        let (store, id) = (self.context.store.parcels(), &release.id);
+        // Staging moves the files that this host may still be packing.
+        let own = self.own_parcel(service, id).await;
+        if own.is_some() && store.is_available(id, &release.source).await {
+            return Ok(());
+        }
+        let route = self.locate(service, id).await?;
+        let mut holders = route.holders.iter();
+        let mut downloaded = match own {
+            Some(parcel) => Ok(parcel.spool.clone()),
+            None => self.download_offer(route.offer, progress).await,
+        };
+        let (mut download_error, mut import_errors) = (DownloadError::NoSource, Vec::<NotARelease>::new());
+        loop {
+            match downloaded {
+                Ok(spool) => {
+                    tracing::info!(release = %id, bytes = spool.len()?, "received a release from other hosts");
+                    let Err(error) = store.import(id, &route.bases, Box::new(spool.at(0))).await else {
+                        return Ok(());
+                    };
+                    import_errors.push(error);
+                }
+                Err(DownloadError::Disk(error)) => return Err(error.into()),
+                Err(DownloadError::Peer { status, .. }) if status.code() == Code::NotFound => (),
+                Err(error) => download_error = error,
+            }
+            let Some(holder) = holders.next().filter(|_| import_errors.len() < MAX_IMPORTS) else {
+                return Err(import_errors.pop().map_or_else(|| download_error.into(), AnyError::from));
+            };
+            downloaded = self.download_export(holder, service, id, progress).await;
+        }
+    }
+
+    /// Asks the leader for a route, and waits while the seed packs.
+    async fn locate(&self, service: &ServiceName, release: &ReleaseId) -> Result<Route, String> {
+        let began = Instant::now();
+        loop {
+            let route = self
+                .ask::<Route>(service, Question::Locate { release: release.clone() }, LEADER_TIMEOUT)
+                .await;
+            let route = route.map_err(|status| status.message().to_owned())?;
+            if route.offer.as_ref().is_none_or(|offer| offer.parcel.is_some())
+                || PACKING_TIMEOUT < began.elapsed()
+            {
+                return Ok(route);
+            }
+            sleep(PACKING_POLL_INTERVAL).await;
+        }
+    }
+
+    async fn download_offer(
+        &self,
+        offer: Option<OfferRoute>,
+        progress: &Progress,
+    ) -> Result<Spool, DownloadError> {
+        let Some(OfferRoute { parcel: Some(digest), sources }) = offer else {
+            return Err(DownloadError::NoSource);
+        };
+        let sources =
+            sources.map(|peers| peers.iter().map(|peer| (peer.host.clone(), self.connect(peer))).collect());
+        let parcel = download(digest, &sources, self.context.state.path(), &self.parcels, progress).await?;
+        let spool = parcel.spool.clone();
+        self.context.tasks.spawn("release relay", async move {
+            while let Some(left) = LINGER.checked_sub(parcel.idle_for()) {
+                sleep(left).await;
+            }
+        });
+        Ok(spool)
+    }
+
+    async fn download_export(
+        &self,
+        holder: &Peer,
+        service: &ServiceName,
+        release: &ReleaseId,
+        progress: &Progress,
+    ) -> Result<Spool, DownloadError> {
+        let (blame, host) = (DownloadError::peer(&holder.host), self.link.host().to_string());
+        let request = ExportRequest { service: service.to_string(), release: release.to_string(), host };
+        let mut chunks =
+            within(EXPORT_TIMEOUT, self.connect(holder).export(request)).await.map_err(&blame)?.into_inner();
+        let (spool, mut so_far) = (Spool::create(self.context.state.path(), 0)?, StageProgress::default());
+        while let Some(chunk) = within(EXPORT_TIMEOUT, chunks.message()).await.map_err(&blame)? {
+            let offset = so_far.bytes_done;
+            so_far.bytes_done += chunk.data.len() as u64;
+            spool.write(offset, chunk.data).await?;
+            progress.report(so_far);
+        }
+        Ok(spool)
+    }
+}

@@ -1,0 +1,113 @@
+//! Receives uploads, and passes releases from host to host.
+//!
+//! The agent that receives an upload or fetches an archive is the release's *seed*. It packs a parcel, and offers it at the leader's
+//! [`tracker`]. The service's hosts [`download`] its pieces along two trees, and pass each piece on as it arrives. A host that comes
+//! later asks any host that has the release to export it.
+//!
+//! Nothing here is replicated, or survives the agent. The stores verify every release, so a faulty peer can only delay it.
+
+mod download;
+mod fetch;
+mod parcel;
+mod seed;
+pub(crate) mod serve;
+pub(crate) mod spares;
+mod spool;
+mod survey;
+pub(crate) mod tracker;
+pub(crate) mod uploads;
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use api::v1::transfer_client::TransferClient;
+use model::{ReleaseId, ServiceName};
+use serde::de::DeserializeOwned;
+use tokio::time::{sleep, timeout};
+use tonic::{Code, Status, transport::Channel};
+
+use self::tracker::{Peer, Query, Question, ServiceInfo, Tracker};
+use crate::{cluster::link::Link, context::Context};
+
+/// How long to look for a leader. It covers an election.
+pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_millis(3500);
+const LEADER_RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// Access to a release is granted for each service separately.
+type Key = (ServiceName, ReleaseId);
+
+/// This agent's part in the distribution of releases.
+pub(crate) struct Distribution {
+    context: Arc<Context>,
+    link: Link,
+    tracker: Mutex<Tracker>,
+    uploads: uploads::Uploads,
+    seeds: seed::Seeds,
+    fetches: fetch::Fetches,
+    pub(crate) parcels: serve::Registry,
+    exports: serve::ExportLimit,
+}
+
+impl Distribution {
+    pub(crate) fn new(context: Arc<Context>, link: Link) -> Arc<Self> {
+        let (tracker, uploads, seeds, fetches, parcels, exports) = Default::default();
+        Arc::new(Self { context, link, tracker, uploads, seeds, fetches, parcels, exports })
+    }
+
+    /// Answers a query as the leader.
+    pub(crate) fn answer(&self, caller: &model::HostId, query: &Query) -> Result<Vec<u8>, Status> {
+        let fleet = self.link.node().state().borrow().clone();
+        lock(&self.tracker).answer(&fleet, &|host| self.context.leadership.is_silent(host), caller, query)
+    }
+
+    /// The hosts and releases of a service. Fails with `UNIMPLEMENTED` in a fleet with older agents.
+    pub(crate) async fn describe(
+        &self,
+        service: &ServiceName,
+        limit: Duration,
+    ) -> Result<ServiceInfo, Status> {
+        self.ask(service, Question::Describe, limit).await
+    }
+
+    async fn ask<T: DeserializeOwned>(
+        &self,
+        service: &ServiceName,
+        question: Question,
+        limit: Duration,
+    ) -> Result<T, Status> {
+        let query = Query { service: service.clone(), question };
+        let json = serde_json::to_vec(&query).map_err(|error| Status::internal(error.to_string()))?;
+        let mut last_error = "no answer in time".to_owned();
+        let attempts = async {
+            loop {
+                let answer = if self.context.leadership.is_leader() {
+                    self.answer(self.link.host(), &query)
+                } else {
+                    self.link.track(&json).await
+                };
+                match answer {
+                    Err(status) if !matches!(status.code(), Code::Unimplemented | Code::NotFound) => {
+                        status.message().clone_into(&mut last_error);
+                    }
+                    answer => return answer,
+                }
+                sleep(LEADER_RETRY_PAUSE).await;
+            }
+        };
+        let answer = timeout(limit, attempts).await;
+        let answer = answer.map_err(|_| Status::unavailable(format!("ask the leader: {last_error}")))??;
+        serde_json::from_slice(&answer).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    /// A client on a new connection, so that no other message queues behind a transfer.
+    pub(crate) fn connect(&self, peer: &Peer) -> TransferClient<Channel> {
+        TransferClient::new(self.context.connections.bulk(peer.address, peer.host.clone()))
+    }
+}
+
+/// No update under these locks can be left half-done by a panic.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

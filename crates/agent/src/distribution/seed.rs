@@ -1,0 +1,133 @@
+//! Offers a release that only this host has, until the service's hosts have it too.
+
+use std::{
+    collections::HashMap,
+    io,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use directory::Archive;
+use model::{Release, ReleaseId, ServiceName};
+use ports::{fault::Chain, parcels::Extent};
+use tokio::{sync::watch, time::sleep};
+
+use super::{
+    Distribution, Key,
+    fetch::LINGER,
+    lock,
+    parcel::{Digest, Parcel},
+    spool::Spool,
+    tracker::{OFFER_INTERVAL, Question},
+};
+
+/// How long to offer a parcel that no host asks for.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+/// Short, because a push waits for the first offer, and must report a lost quorum quickly.
+const OFFER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The offered parcels; `None` while one is being packed.
+pub(super) type Seeds = Mutex<HashMap<Key, watch::Receiver<Option<Arc<Parcel>>>>>;
+
+/// The origin of a seed's parcel.
+pub(super) enum Content {
+    /// The uploaded file.
+    Uploaded(Spool),
+    /// An export from the store, for hosts that have this base.
+    Export(Option<ReleaseId>),
+}
+
+impl Distribution {
+    /// Offers an archive that this agent has just resolved. Returns false if other hosts will read the source themselves.
+    pub(crate) async fn share_archive(self: &Arc<Self>, service: &ServiceName, release: &Release) -> bool {
+        if !Archive::is_named(&release.source) {
+            return false;
+        }
+        let Ok(info) = self.describe(service, OFFER_TIMEOUT).await else { return false };
+        let has_receivers = info.hosts.iter().any(|peer| peer.host != *self.link.host());
+        if has_receivers {
+            let base = info.last_completed.filter(|base| *base != release.id);
+            self.seed((service.clone(), release.id.clone()), release.migrates, Content::Export(base)).await;
+        }
+        has_receivers
+    }
+
+    /// Extends this host's offer of a release. Returns false if it has none.
+    pub(super) fn keep_seeding(&self, key: &Key) -> bool {
+        lock(&self.seeds)
+            .get(key)
+            .inspect(|seed| seed.borrow().iter().for_each(|parcel| parcel.touch()))
+            .is_some()
+    }
+
+    /// The parcel that this host offers, once it is packed.
+    pub(super) async fn own_parcel(&self, service: &ServiceName, release: &ReleaseId) -> Option<Arc<Parcel>> {
+        let mut seed = lock(&self.seeds).get(&(service.clone(), release.clone()))?.clone();
+        seed.wait_for(Option::is_some).await.ok()?.clone()
+    }
+
+    /// Starts to offer a release. Returns when the leader knows, or has not answered in time.
+    pub(super) async fn seed(self: &Arc<Self>, key: Key, migrates: bool, content: Content) {
+        if self.keep_seeding(&key) {
+            return;
+        }
+        self.offer(&key, migrates, None).await;
+        let (packed, seed) = watch::channel(None);
+        if !lock(&self.seeds).entry(key.clone()).or_insert_with(|| seed.clone()).same_channel(&seed) {
+            return;
+        }
+        let this = self.clone();
+        self.context.tasks.spawn("release seed", async move {
+            let parcel = tokio::select! {
+                parcel = this.pack(&key.1, content) => parcel,
+                never = this.offer_while_packing(&key, migrates) => match never {},
+            };
+            match parcel {
+                Ok(parcel) => {
+                    this.parcels.add(&parcel);
+                    packed.send_replace(Some(parcel.clone()));
+                    this.offer_until_idle(&key, migrates, &parcel).await;
+                }
+                Err(error) => tracing::warn!(release = %key.1, "cannot pack a release for other hosts: {}", Chain(&error)),
+            }
+            lock(&this.seeds).remove(&key);
+        });
+    }
+
+    async fn pack(&self, release: &ReleaseId, content: Content) -> io::Result<Arc<Parcel>> {
+        let spool = match content {
+            Content::Uploaded(spool) => spool,
+            Content::Export(base) => {
+                let (spool, store) =
+                    (Spool::create(self.context.state.path(), 0)?, self.context.store.parcels());
+                store
+                    .export(release, Extent::Since(base), Box::new(spool.at(0)))
+                    .await
+                    .map_err(io::Error::other)?;
+                spool
+            }
+        };
+        Parcel::complete(spool).await
+    }
+
+    async fn offer_while_packing(&self, key: &Key, migrates: bool) -> std::convert::Infallible {
+        loop {
+            sleep(OFFER_INTERVAL).await;
+            self.offer(key, migrates, None).await;
+        }
+    }
+
+    async fn offer_until_idle(&self, key: &Key, migrates: bool, parcel: &Parcel) {
+        let mut limit = IDLE_TIMEOUT;
+        while parcel.idle_for() < limit {
+            limit = if self.offer(key, migrates, Some(parcel.digest)).await { LINGER } else { IDLE_TIMEOUT };
+            sleep(OFFER_INTERVAL).await;
+        }
+    }
+
+    /// Returns whether all hosts have staged the release.
+    async fn offer(&self, (service, release): &Key, migrates: bool, parcel: Option<Digest>) -> bool {
+        let offer = Question::Offer { release: release.clone(), migrates, parcel };
+        self.ask(service, offer, OFFER_TIMEOUT).await.unwrap_or(false)
+    }
+}

@@ -1,0 +1,135 @@
+//! Sends pieces and whole releases to other hosts.
+
+use std::{
+    collections::HashMap,
+    io::{self, Write},
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use api::v1::{Chunk, PiecesRequest};
+use futures_util::stream::{self, BoxStream, StreamExt as _};
+use model::{HostId, ReleaseId, ServiceName};
+use ports::{ReleaseStore as _, fault::Chain, parcels::Extent};
+use tokio::{
+    sync::{Semaphore, mpsc, watch},
+    time::timeout,
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+use super::{
+    Distribution, LEADER_TIMEOUT,
+    parcel::{Digest, Parcel},
+};
+
+/// A child may learn of a release before its parent does.
+const START_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time between two empty chunks, which tell a child that its parent is alive.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
+/// Each export keeps a processor busy.
+const MAX_EXPORTS: usize = 2;
+
+pub(crate) type Chunks = BoxStream<'static, Result<Chunk, Status>>;
+
+/// The parcels that this host has or is receiving. It does not keep them alive.
+#[derive(Default)]
+pub(crate) struct Registry(watch::Sender<HashMap<Digest, Weak<Parcel>>>);
+
+impl Registry {
+    pub(super) fn add(&self, parcel: &Arc<Parcel>) {
+        self.0.send_modify(|parcels| {
+            parcels.retain(|_, parcel| 0 < parcel.strong_count());
+            parcels.insert(parcel.digest, Arc::downgrade(parcel));
+        });
+    }
+
+    async fn find(&self, digest: &[u8]) -> Result<Arc<Parcel>, Status> {
+        let (mut parcels, mut found) = (self.0.subscribe(), None);
+        let appears = parcels.wait_for(|parcels| {
+            found = parcels.get(digest).and_then(Weak::upgrade);
+            found.is_some()
+        });
+        drop(timeout(START_TIMEOUT, appears).await);
+        found.ok_or_else(|| Status::not_found("it is not passing this release on"))
+    }
+
+    pub(crate) async fn manifest(&self, digest: &[u8]) -> Result<Chunk, Status> {
+        Ok(Chunk { data: self.find(digest).await?.manifest.encode() })
+    }
+
+    pub(crate) async fn pieces(&self, request: PiecesRequest) -> Result<Chunks, Status> {
+        let parcel = self.find(&request.parcel).await?;
+        if request.pieces.iter().any(|piece| parcel.manifest.pieces() <= *piece as usize) {
+            return Err(Status::invalid_argument("the parcel has no such piece"));
+        }
+        // A weak reference, so that the stream ends when this host gives its own download up.
+        let state =
+            (Arc::downgrade(&parcel), parcel.present.subscribe(), request.pieces.into_iter().peekable());
+        let chunks = stream::try_unfold(state, |(parcel, mut present, mut wanted)| async move {
+            let Some(piece) = wanted.peek().map(|piece| *piece as usize) else { return Ok(None) };
+            let mut data = Vec::new();
+            if timeout(KEEPALIVE_INTERVAL, present.wait_for(|present| present[piece])).await.is_ok() {
+                let parcel = parcel.upgrade().ok_or_else(|| Status::aborted("its own download failed"))?;
+                data = parcel.read(piece).await?;
+                wanted.next();
+            }
+            Ok(Some((Chunk { data }, (parcel, present, wanted))))
+        });
+        Ok(chunks.boxed())
+    }
+}
+
+pub(super) struct ExportLimit(Arc<Semaphore>);
+
+impl Default for ExportLimit {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(MAX_EXPORTS)))
+    }
+}
+
+impl Distribution {
+    /// Packs a whole release while `receiver` reads it. Fails with `NOT_FOUND` if this host lacks the release.
+    pub(crate) async fn export(
+        &self,
+        service: &ServiceName,
+        release: ReleaseId,
+        receiver: &HostId,
+    ) -> Result<Chunks, Status> {
+        let store = self.context.store.clone();
+        if !store.staged().await.is_ok_and(|staged| staged.contains(&release)) {
+            return Err(Status::not_found("it does not have the release"));
+        }
+        let info = self.describe(service, LEADER_TIMEOUT).await?;
+        if !info.hosts.iter().any(|peer| peer.host == *receiver) || !info.pushed.contains_key(&release) {
+            let text = format!("{receiver} does not run {service}, or {release} is not a release of it");
+            return Err(Status::permission_denied(text));
+        }
+        let permit = self.exports.0.clone().try_acquire_owned();
+        let permit = permit.map_err(|_| Status::resource_exhausted("it is busy sending to other hosts"))?;
+        let (sender, chunks) = mpsc::channel(4);
+        self.context.tasks.spawn("release export", async move {
+            let writer = ChunkWriter(sender.clone());
+            let exported = store.parcels().export(&release, Extent::Whole, Box::new(writer)).await;
+            drop(permit);
+            if let Err(fault) = exported {
+                let status = Status::aborted(Chain(&fault).to_string());
+                let _ = sender.send(Err(status)).await;
+            }
+        });
+        Ok(ReceiverStream::new(chunks).boxed())
+    }
+}
+
+struct ChunkWriter(mpsc::Sender<Result<Chunk, Status>>);
+
+impl Write for ChunkWriter {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        let sent = self.0.blocking_send(Ok(Chunk { data: data.to_vec() }));
+        sent.map(|()| data.len()).map_err(|_| io::Error::other("the receiver has disconnected"))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,56 @@
+//! Copies releases that no rollout needs yet from other hosts. Without this, replacing hosts one by one would lose the release that
+//! `rollback` goes to, and a queued upload would exist on one host only.
+
+use std::{sync::Arc, time::Duration};
+
+use config::Store;
+use host::store::sources;
+use model::{Backoff, Release, ServiceName, fleet::Assignment};
+use ports::{Fault, ReleaseStore as _, parcels::PeerSource as _, store::Progress};
+use tokio::{sync::watch, time::sleep};
+
+use super::Distribution;
+use crate::tasks::Task;
+
+const BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), max: Duration::from_secs(120) };
+
+pub(crate) async fn run(
+    task: Task,
+    distribution: Arc<Distribution>,
+    mut assignments: watch::Receiver<Arc<Assignment>>,
+) {
+    let mut failures = 0;
+    loop {
+        let spares = assignments.borrow_and_update().spares.clone();
+        let mut errors = Vec::new();
+        for (service, release) in &spares {
+            errors
+                .extend(distribution.copy_spare(service, release).await.err().map(|fault| (release, fault)));
+        }
+        // Other releases still have their source.
+        let lost = errors.iter().find(|(release, _)| release.is_uploaded());
+        task.record(lost.map(|(_, fault)| ports::fault::Chain(fault).to_string()).as_ref());
+        let changed = async { assignments.wait_for(|assignment| assignment.spares != spares).await.is_ok() };
+        tokio::select! {
+            is_open = changed => if is_open { failures = 0 } else { return },
+            () = sleep(BACKOFF.pause(failures)), if !errors.is_empty() => failures += 1,
+        }
+    }
+}
+
+impl Distribution {
+    async fn copy_spare(&self, service: &ServiceName, release: &Release) -> Result<(), Fault> {
+        let (store, settings) = (&self.context.store, self.context.configuration.settings());
+        let is_allowed = sources::check(&settings, service, &release.source, false).is_ok();
+        if !is_allowed || store.staged().await?.contains(&release.id) {
+            return Ok(());
+        }
+        // Closures are large, so one that is in a cache stays there until it is needed.
+        let may_be_cached = matches!(settings.store, Store::Nix(_)) && !release.is_uploaded();
+        if may_be_cached && store.parcels().is_available(&release.id, &release.source).await {
+            return Ok(());
+        }
+        self.fetch(service, release, &Progress::ignored()).await?;
+        store.stage(release, &Progress::ignored()).await
+    }
+}

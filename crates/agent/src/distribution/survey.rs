@@ -1,0 +1,56 @@
+//! Asks a service's hosts whether they have a release.
+
+use std::time::Duration;
+
+use api::v1::{CheckRequest, HostCopy, transfer_client::TransferClient};
+use futures_util::future::join_all;
+use host::store::sources;
+use tonic::Status;
+
+use super::{Distribution, tracker::Peer, uploads::parse_key};
+use crate::cluster::link::within;
+
+/// A sample is enough: any other host that lacks the release fetches it from these.
+const MAX_SURVEYED: usize = 16;
+
+impl Distribution {
+    /// A host that does not answer within `limit` is listed with an error.
+    pub(crate) async fn survey(
+        &self,
+        hosts: &[Peer],
+        request: &CheckRequest,
+        limit: Duration,
+    ) -> Vec<HostCopy> {
+        let asked: Vec<_> =
+            hosts.iter().take(MAX_SURVEYED).map(|peer| within(limit, self.check_on(peer, request))).collect();
+        let or_error = |(answer, peer): (Result<HostCopy, Status>, &Peer)| {
+            answer.unwrap_or_else(|status| HostCopy {
+                host: peer.host.to_string(),
+                error: format!("it is unreachable: {}", status.message()),
+                ..Default::default()
+            })
+        };
+        join_all(asked).await.into_iter().zip(hosts).map(or_error).collect()
+    }
+
+    async fn check_on(&self, peer: &Peer, request: &CheckRequest) -> Result<HostCopy, Status> {
+        if peer.host == *self.link.host() {
+            return self.check(request).await;
+        }
+        let mut client = TransferClient::new(self.context.connections.to(peer.address));
+        Ok(client.check(request.clone()).await?.into_inner())
+    }
+
+    /// This host's answer.
+    pub(crate) async fn check(&self, request: &CheckRequest) -> Result<HostCopy, Status> {
+        let (service, release) = parse_key(&request.service, &request.release)?;
+        if request.source.is_empty() {
+            return Ok(self.copy(&release).await);
+        }
+        let is_allowed =
+            sources::check(&self.context.configuration.settings(), &service, &request.source, false).is_ok();
+        let present =
+            is_allowed && self.context.store.parcels().is_available(&release, &request.source).await;
+        Ok(HostCopy { host: self.link.host().to_string(), present, ..Default::default() })
+    }
+}

@@ -1,0 +1,211 @@
+//! The leader's record of which host offers which release. Seeds repeat their offers, so a new leader soon has them all, and the
+//! offer of a dead seed expires.
+
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
+
+use model::{
+    HostId, Release, ReleaseId, ServiceName,
+    fleet::{Fleet, LEVEL_3},
+    spread::{self, TREES},
+};
+use rand::seq::SliceRandom as _;
+use serde::{Deserialize, Serialize};
+use tonic::Status;
+
+use super::{Key, parcel::Digest};
+
+pub(super) const OFFER_INTERVAL: Duration = Duration::from_secs(2);
+const OFFER_LIFETIME: Duration = Duration::from_secs(7);
+const MAX_OFFERS_PER_HOST: usize = 256;
+/// The number of hosts to try in one attempt to fetch a release that has no seed.
+const MAX_HOLDERS: usize = 12;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Query {
+    pub(super) service: ServiceName,
+    pub(super) question: Question,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Question {
+    /// Answered with a [`ServiceInfo`].
+    Describe,
+    /// The caller seeds a release; `parcel` is `None` while it packs. Answered with whether all hosts have staged the release.
+    Offer { release: ReleaseId, migrates: bool, parcel: Option<Digest> },
+    /// Answered with a [`Route`].
+    Locate { release: ReleaseId },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Peer {
+    pub(crate) host: HostId,
+    pub(crate) address: SocketAddr,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ServiceInfo {
+    /// The service's hosts that are not silent, by name.
+    pub(crate) hosts: Vec<Peer>,
+    /// The releases that were pushed to the service, and whether each has a migration.
+    pub(crate) pushed: BTreeMap<ReleaseId, bool>,
+    /// The same for offers. Any host can make one, so it does not entitle that host to an export.
+    pub(crate) offered: BTreeMap<ReleaseId, bool>,
+    pub(crate) last_completed: Option<ReleaseId>,
+}
+
+/// Where one host gets a release.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Route {
+    pub(super) offer: Option<OfferRoute>,
+    /// Hosts that may be able to export it, most likely first.
+    pub(super) holders: Vec<Peer>,
+    /// The releases that a parcel may refer to.
+    pub(super) bases: Vec<ReleaseId>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct OfferRoute {
+    /// `None` while the seed packs it.
+    pub(super) parcel: Option<Digest>,
+    /// For each tree, the host's parent, its further ancestors, and the seed.
+    pub(super) sources: [Vec<Peer>; TREES],
+}
+
+#[derive(Default)]
+pub(super) struct Tracker {
+    offers: BTreeMap<Key, Offer>,
+}
+
+struct Offer {
+    seed: Peer,
+    migrates: bool,
+    parcel: Option<Digest>,
+    renewed: Instant,
+    /// The hosts in the trees. Fixed at the first request, so that all hosts get the same trees.
+    receivers: Option<Vec<Peer>>,
+}
+
+/// One service in the replicated state.
+struct ServiceView<'a> {
+    fleet: &'a Fleet,
+    name: &'a ServiceName,
+    is_silent: &'a dyn Fn(&HostId) -> bool,
+}
+
+impl ServiceView<'_> {
+    fn peer(&self, host: &HostId) -> Option<Peer> {
+        Some(Peer { host: host.clone(), address: self.fleet.hosts.get(host)?.address })
+    }
+
+    fn hosts(&self) -> impl Iterator<Item = Peer> {
+        let answering = self.fleet.declaring(self.name).filter(|(host, _)| !(self.is_silent)(host));
+        answering.filter_map(|(host, _)| self.peer(host))
+    }
+
+    fn has_staged(&self, peer: &Peer, release: &ReleaseId) -> bool {
+        let on_host = self.fleet.hosts.get(&peer.host).and_then(|host| host.services.get(self.name));
+        on_host.is_some_and(|on_host| on_host.staged.contains(release))
+    }
+
+    fn releases(&self) -> impl Iterator<Item = &Release> {
+        self.fleet.services.get(self.name).into_iter().flat_map(|service| {
+            service.rollouts.values().filter_map(|rollout| rollout.target.as_ref()).chain(&service.completed)
+        })
+    }
+}
+
+impl Tracker {
+    /// Returns the answer as JSON.
+    pub(super) fn answer(
+        &mut self,
+        fleet: &Fleet,
+        is_silent: &dyn Fn(&HostId) -> bool,
+        caller: &HostId,
+        query: &Query,
+    ) -> Result<Vec<u8>, Status> {
+        // Not the fleet's level, which a new cluster raises only a moment after it has formed.
+        if let Some((host, _)) = fleet.present().find(|(_, host)| host.level < LEVEL_3) {
+            return Err(Status::unimplemented(format!("the agent on {host} is older than 0.3.0")));
+        }
+        self.offers.retain(|_, offer| offer.renewed.elapsed() < OFFER_LIFETIME);
+        let service = ServiceView { fleet, name: &query.service, is_silent };
+        let answer = match &query.question {
+            Question::Describe => serde_json::to_vec(&self.describe(&service)),
+            Question::Locate { release } => serde_json::to_vec(&self.locate(&service, caller, release)?),
+            Question::Offer { release, migrates, parcel } => {
+                let seed =
+                    service.peer(caller).ok_or_else(|| Status::not_found("the host is not enrolled"))?;
+                let (migrates, parcel, renewed) = (*migrates, *parcel, Instant::now());
+                let key = (query.service.clone(), release.clone());
+                self.offer(key, Offer { seed, migrates, parcel, renewed, receivers: None });
+                serde_json::to_vec(&service.hosts().all(|peer| service.has_staged(&peer, release)))
+            }
+        };
+        answer.map_err(|error| Status::internal(error.to_string()))
+    }
+
+    /// The first seed keeps its place for as long as it renews its offer.
+    fn offer(&mut self, key: Key, new: Offer) {
+        let by_seed = self.offers.values().filter(|offer| offer.seed == new.seed).count();
+        match self.offers.get_mut(&key) {
+            Some(offer) if offer.seed == new.seed => {
+                (offer.parcel, offer.renewed) = (new.parcel, new.renewed);
+            }
+            None if by_seed < MAX_OFFERS_PER_HOST => drop(self.offers.insert(key, new)),
+            _ => (),
+        }
+    }
+
+    fn describe(&self, service: &ServiceView<'_>) -> ServiceInfo {
+        let offers = self.offers.iter().filter(|((name, _), _)| name == service.name);
+        let offered = offers.map(|((_, release), offer)| (release.clone(), offer.migrates));
+        let last_completed = service.fleet.services.get(service.name).and_then(|it| it.last_completed());
+        ServiceInfo {
+            hosts: service.hosts().collect(),
+            offered: offered.collect(),
+            pushed: service.releases().map(|it| (it.id.clone(), it.migrates)).collect(),
+            last_completed: last_completed.map(|release| release.id.clone()),
+        }
+    }
+
+    fn locate(
+        &mut self,
+        service: &ServiceView<'_>,
+        caller: &HostId,
+        release: &ReleaseId,
+    ) -> Result<Route, Status> {
+        if !service.fleet.declaring(service.name).any(|(host, _)| host == caller) {
+            return Err(Status::not_found(format!("{caller} does not run {}", service.name)));
+        }
+        let offer = self.offers.get_mut(&(service.name.clone(), release.clone()));
+        let seed = offer.as_ref().map(|offer| offer.seed.clone());
+        let mut holders: Vec<Peer> = service.hosts().filter(|peer| peer.host != *caller).collect();
+        holders.shuffle(&mut rand::rng());
+        // The other hosts may have it too: they do not report a release that is unsigned, or kept for a rollback.
+        holders.sort_by_key(|peer| !service.has_staged(peer, release) && Some(peer) != seed.as_ref());
+        holders.truncate(MAX_HOLDERS);
+        Ok(Route {
+            offer: offer.map(|offer| offer.route(service, caller, release)),
+            holders,
+            bases: service.releases().map(|it| it.id.clone()).collect(),
+        })
+    }
+}
+
+impl Offer {
+    fn route(&mut self, service: &ServiceView<'_>, caller: &HostId, release: &ReleaseId) -> OfferRoute {
+        let receivers = self.receivers.get_or_insert_with(|| {
+            service.hosts().filter(|peer| *peer != self.seed && !service.has_staged(peer, release)).collect()
+        });
+        let position = receivers.iter().position(|peer| peer.host == *caller);
+        let ancestors =
+            position.map(|position| spread::ancestors(position, receivers.len())).unwrap_or_default();
+        let sources = ancestors
+            .map(|chain| chain.into_iter().map(|at| &receivers[at]).chain([&self.seed]).cloned().collect());
+        OfferRoute { parcel: self.parcel, sources }
+    }
+}

@@ -1,0 +1,233 @@
+//! Receives an upload on a host of its service, imports it, and seeds it.
+
+use std::{
+    collections::HashMap,
+    io,
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+
+use api::{
+    Exit, refusal,
+    v1::{PlanUploadRequest, PlanUploadResponse, UploadRequest, UploadResponse},
+};
+use host::store::sources;
+use model::{ReleaseId, ServiceName};
+use ports::{
+    fault::Chain,
+    parcels::{ClosurePath, Missing},
+    store::NotARelease,
+};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
+use tonic::{Code, Status};
+
+use super::{Distribution, Key, LEADER_TIMEOUT, lock, parcel::Digest, seed::Content, spool::Spool};
+use crate::grpc::public::refusals;
+
+/// How long an interrupted upload can be resumed.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(3600);
+const MAX_UPLOADS_PER_SERVICE: usize = 4;
+/// At the limit, a new upload replaces one that has been idle for this long.
+const EVICTION_AGE: Duration = Duration::from_secs(30);
+/// How long one call waits for the import.
+const IMPORT_WAIT: Duration = Duration::from_secs(1);
+
+pub(super) type Uploads = Mutex<HashMap<(Key, Digest), Arc<Upload>>>;
+
+pub(super) struct Upload {
+    spool: Spool,
+    bytes: u64,
+    received: tokio::sync::Mutex<u64>,
+    last_used: Mutex<Instant>,
+    /// The result of the import.
+    result: watch::Sender<Option<Result<(), Status>>>,
+}
+
+impl Upload {
+    fn idle_for(&self) -> Duration {
+        lock(&self.last_used).elapsed()
+    }
+}
+
+/// The plan for a fleet that cannot take an upload.
+pub(crate) fn unsupported(why: impl Into<String>) -> PlanUploadResponse {
+    PlanUploadResponse { in_place: true, unsupported: why.into(), ..Default::default() }
+}
+
+/// Parses the service and release of a request.
+pub(crate) fn parse_key(service: &str, release: &str) -> Result<(ServiceName, ReleaseId), Status> {
+    let invalid = |error: model::ids::InvalidId| refusal::rejected(error.to_string(), None);
+    Ok((service.parse().map_err(invalid)?, release.parse().map_err(invalid)?))
+}
+
+impl Distribution {
+    /// Why this host takes no uploads for a service, if so.
+    fn upload_obstacle(&self, (service, release): &Key) -> Option<String> {
+        let settings = self.context.configuration.settings();
+        if !settings.services.contains_key(service) {
+            return Some(format!("{} does not run {service}", self.link.host()));
+        }
+        let allowed = sources::check(&settings, service, &release.upload_source(), true);
+        allowed
+            .is_err()
+            .then(|| format!("service.{service}.sources does not list \"{}\"", config::UPLOAD_SOURCE))
+    }
+
+    /// Determines the parts of a release that this host lacks.
+    pub(crate) async fn plan_upload(&self, request: PlanUploadRequest) -> Result<PlanUploadResponse, Status> {
+        let key = parse_key(&request.service, &request.release)?;
+        if let Some(why) = self.upload_obstacle(&key) {
+            return Ok(unsupported(why));
+        }
+        let (service, release) = key;
+        let info = self.describe(&service, LEADER_TIMEOUT).await?;
+        let pushed_before = info.pushed.contains_key(&release).then(|| release.clone());
+        let bases: Vec<_> = pushed_before.into_iter().chain(info.last_completed).collect();
+        let closure = request.closure.into_iter().map(|one| ClosurePath {
+            path: one.path,
+            signed_by: one.signed_by,
+            is_content_addressed: one.content_addressed,
+        });
+        let missing =
+            self.context.store.parcels().missing(&release, &bases, &closure.collect::<Vec<_>>()).await;
+        let plan = PlanUploadResponse { host: self.link.host().to_string(), ..Default::default() };
+        Ok(match missing.map_err(|error| refusals::not_a_release(&error))? {
+            None => unsupported("the hosts' store.kind is for another kind of release"),
+            Some(Missing::Files(None)) => plan,
+            Some(Missing::Files(Some(base))) => {
+                PlanUploadResponse { base: base.release.into(), base_hashes: base.hashes, ..plan }
+            }
+            Some(Missing::StorePaths(store_paths)) => PlanUploadResponse { store_paths, ..plan },
+        })
+    }
+
+    /// Stores one chunk. The last one starts the import.
+    pub(crate) async fn upload(self: &Arc<Self>, request: UploadRequest) -> Result<UploadResponse, Status> {
+        let key = parse_key(&request.service, &request.release)?;
+        if let Some(why) = self.upload_obstacle(&key) {
+            return Err(refusal::rejected(why, None));
+        }
+        if self.keep_seeding(&key) {
+            return Ok(UploadResponse { offset: request.bytes, complete: true });
+        }
+        let digest =
+            request.sha256.try_into().map_err(|_| refusal::rejected("sha256 must have 32 bytes", None))?;
+        let id = (key, digest);
+        let upload = self.open_upload(&id, request.bytes)?;
+        let offset = self.append(&id, &upload, request.offset, request.data).await?;
+        if offset == upload.bytes {
+            drop(timeout(IMPORT_WAIT, upload.result.subscribe().wait_for(Option::is_some)).await);
+        }
+        let result = upload.result.borrow().clone();
+        let Some(result) = result else { return Ok(UploadResponse { offset, complete: false }) };
+        lock(&self.uploads).remove(&id);
+        result.map(|()| UploadResponse { offset, complete: true })
+    }
+
+    fn open_upload(self: &Arc<Self>, id: &(Key, Digest), bytes: u64) -> Result<Arc<Upload>, Status> {
+        let mut uploads = lock(&self.uploads);
+        if let Some(upload) = uploads.get(id) {
+            *lock(&upload.last_used) = Instant::now();
+            return Ok(upload.clone());
+        }
+        let ((service, _), _) = id;
+        let others = uploads.iter().filter(|(((other, _), _), _)| other == service);
+        if MAX_UPLOADS_PER_SERVICE <= others.clone().count() {
+            let oldest = others.map(|(id, upload)| (upload.idle_for(), id.clone())).max();
+            let busy =
+                || self.host_failure(&format!("{MAX_UPLOADS_PER_SERVICE} uploads for {service} are running"));
+            uploads.remove(&oldest.filter(|(idle, _)| EVICTION_AGE < *idle).ok_or_else(busy)?.1);
+        }
+        let upload = Arc::new(Upload {
+            spool: Spool::create(self.context.state.path(), bytes)
+                .map_err(|error| self.disk_failure(&error))?,
+            bytes,
+            received: tokio::sync::Mutex::new(0),
+            last_used: Mutex::new(Instant::now()),
+            result: watch::Sender::new(None),
+        });
+        uploads.insert(id.clone(), upload.clone());
+        let (this, watched) = (self.clone(), Arc::downgrade(&upload));
+        self.context.tasks.spawn("upload expiry", async move {
+            while 0 < watched.strong_count() {
+                sleep(EVICTION_AGE).await;
+                lock(&this.uploads).retain(|_, upload| upload.idle_for() < RESUME_TIMEOUT);
+            }
+        });
+        Ok(upload)
+    }
+
+    /// Returns the number of bytes received.
+    async fn append(
+        self: &Arc<Self>,
+        id: &(Key, Digest),
+        upload: &Arc<Upload>,
+        offset: u64,
+        data: Vec<u8>,
+    ) -> Result<u64, Status> {
+        let mut received = upload.received.lock().await;
+        if offset != *received || data.is_empty() {
+            return Ok(*received);
+        }
+        let end = offset + data.len() as u64;
+        if upload.bytes < end {
+            return Err(refusal::rejected("the upload is larger than announced", None));
+        }
+        if let Err(error) = upload.spool.write(offset, data).await {
+            lock(&self.uploads).remove(id);
+            return Err(self.disk_failure(&error));
+        }
+        *received = end;
+        if end == upload.bytes {
+            let (this, id, upload) = (self.clone(), id.clone(), upload.clone());
+            self.context.tasks.spawn("upload import", async move {
+                let result = this.import_upload(id.0.clone(), upload.spool.clone()).await;
+                // From now on the seed answers for it. An error stays until the client has seen it.
+                if result.is_ok() {
+                    lock(&this.uploads).remove(&id);
+                }
+                upload.result.send_replace(Some(result));
+            });
+        }
+        Ok(end)
+    }
+
+    async fn import_upload(self: &Arc<Self>, key: Key, spool: Spool) -> Result<(), Status> {
+        let (service, release) = &key;
+        let info = self
+            .describe(service, 4 * LEADER_TIMEOUT)
+            .await
+            .map_err(|status| self.host_failure(status.message()))?;
+        let bases: Vec<ReleaseId> = info.pushed.into_keys().collect();
+        let imported = self.context.store.parcels().import(release, &bases, Box::new(spool.at(0))).await;
+        let imported = imported.map_err(|error| match error {
+            NotARelease::Invalid { .. } => refusals::not_a_release(&error),
+            NotARelease::Fault(fault) => self.host_failure(&Chain(&fault).to_string()),
+        })?;
+        // The upload of a release that was pushed before may rely on this host's old copy of it.
+        let content = if imported.suits_other_hosts && !bases.contains(release) {
+            Content::Uploaded(spool)
+        } else {
+            Content::Export(info.last_completed.filter(|base| base != release))
+        };
+        self.seed(key, imported.migrates, content).await;
+        Ok(())
+    }
+
+    fn disk_failure(&self, error: &io::Error) -> Status {
+        match error.kind() {
+            io::ErrorKind::FileTooLarge => {
+                refusal::rejected(error.to_string(), Some("make the release smaller"))
+            }
+            _ => self.host_failure(&error.to_string()),
+        }
+    }
+
+    fn host_failure(&self, why: &str) -> Status {
+        let next = format!("nothing was pushed: fix the cause on {}, and push again", self.link.host());
+        refusal::status(Code::FailedPrecondition, Exit::Unavailable, why, Some(&next))
+    }
+}

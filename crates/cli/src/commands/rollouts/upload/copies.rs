@@ -1,0 +1,106 @@
+//! Waits until an uploaded release is on enough hosts to survive the loss of one (P11).
+
+use std::time::{Duration, Instant};
+
+use api::{
+    Exit,
+    v1::{CountCopiesResponse, HostCopy},
+};
+use model::RolloutId;
+use tokio::time::sleep;
+
+use super::{MAX_ATTEMPTS, Upload};
+use crate::{
+    failure::Failure,
+    render::{self, Meter},
+};
+
+const REQUIRED_COPIES: usize = 3;
+const RECENT_ROLLOUTS: u32 = 4;
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The limit of the total time in which no host is receiving. Hosts retry at least every 30 s.
+const IDLE_LIMIT: Duration = Duration::from_secs(45);
+/// A new leader knows of no upload for a moment.
+const LOST_AFTER: Duration = Duration::from_secs(3);
+
+impl Upload {
+    /// Uploads again if the only host with the release is lost. Shows progress on `meter`.
+    pub(in crate::commands) async fn wait_for_copies(
+        &mut self,
+        rollout: RolloutId,
+        mut meter: Option<Meter>,
+    ) -> Result<(), Failure> {
+        let (mut idle, mut last_seen, mut uploads) = (Duration::ZERO, Instant::now(), 1);
+        loop {
+            let began = Instant::now();
+            let copies = self.client.count_copies(&self.service, &self.local.id).await;
+            let hosts = copies.as_ref().map_or(&[][..], |copies| &copies.hosts);
+            let (present, required) =
+                (hosts.iter().filter(|it| it.present).count(), hosts.len().clamp(1, REQUIRED_COPIES));
+            if required <= present {
+                return Ok(());
+            }
+            self.check_not_ended(rollout).await?;
+            if 0 < present || !copies.as_ref().is_ok_and(|copies| !copies.offered) {
+                last_seen = Instant::now();
+            } else if LOST_AFTER < last_seen.elapsed() && uploads < MAX_ATTEMPTS {
+                render::warn("the host that received the upload was lost; uploading again");
+                self.run().await.map_err(|failure| self.unconfirmed(&failure.text))?;
+                (idle, last_seen, uploads) = (Duration::ZERO, Instant::now(), uploads + 1);
+                continue;
+            }
+            if let Some(meter) = &mut meter {
+                meter.say(&format!("{present} of {required} hosts have the release"));
+            }
+            sleep(POLL_INTERVAL).await;
+            if !hosts.iter().any(|host| host.receiving) {
+                idle += began.elapsed();
+            }
+            if IDLE_LIMIT < idle {
+                return Err(
+                    self.unconfirmed(&copies.map_or_else(|error| error.to_string(), |it| reasons(&it)))
+                );
+            }
+        }
+    }
+
+    /// Hosts do not fetch the release of a rollout that was superseded or aborted.
+    async fn check_not_ended(&self, id: RolloutId) -> Result<(), Failure> {
+        let history = self.client.history(&self.service, RECENT_ROLLOUTS).await.unwrap_or_default();
+        let Some(rollout) = history.rollouts.iter().find(|rollout| rollout.id == id.0) else { return Ok(()) };
+        match rollout.exit_code().filter(|_| rollout.ended_ms.is_some()).and_then(Exit::from_code) {
+            None | Some(Exit::Done) => Ok(()),
+            Some(exit) => {
+                let text = format!(
+                    "push {}: {id} ended before the hosts had the release: {}",
+                    self.source,
+                    rollout.state()
+                );
+                Err(Failure::new(
+                    exit,
+                    text,
+                    Some(&format!("see `deployinator history --service {}`", self.service)),
+                ))
+            }
+        }
+    }
+
+    fn unconfirmed(&self, why: &str) -> Failure {
+        let text =
+            format!("push {}: the push was accepted, but too few hosts have the release: {why}", self.source);
+        let next = format!(
+            "keep your copy, and check the rollout: `deployinator status --service {}`",
+            self.service
+        );
+        Failure::new(Exit::Unavailable, text, Some(&next))
+    }
+}
+
+fn reasons(copies: &CountCopiesResponse) -> String {
+    let reason = |HostCopy { host, error, .. }: &HostCopy| {
+        format!("{host}: {}", if error.is_empty() { "it has not fetched the release" } else { error })
+    };
+    let reasons: Vec<String> =
+        copies.hosts.iter().filter(|it| !it.present).take(REQUIRED_COPIES).map(reason).collect();
+    if reasons.is_empty() { "no host answers".to_owned() } else { reasons.join("; ") }
+}

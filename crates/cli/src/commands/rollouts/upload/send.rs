@@ -1,0 +1,135 @@
+//! Sends a packed release in chunks, and resumes after a cut.
+
+use std::{
+    fmt,
+    fs::File,
+    io,
+    os::unix::fs::FileExt as _,
+    time::{Duration, Instant},
+};
+
+use api::{Client, ClientError, v1::UploadRequest};
+use model::StageProgress;
+use sha2::{Digest as _, Sha256};
+use tokio::time::sleep;
+
+use super::local::scratch_failure;
+use crate::{failure::Failure, render::Meter};
+
+const MIN_CHUNK_BYTES: u64 = 16 << 10;
+const MAX_CHUNK_BYTES: u64 = 2 << 20;
+/// Chunks grow until one takes this long. Longer ones would delay the connection's keepalives.
+const CHUNK_TIME: Duration = Duration::from_millis(400);
+/// How long to wait for a receiving host that is down while other agents answer.
+const HOST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long to wait while no agent answers.
+const NETWORK_TIMEOUT: Duration = Duration::from_secs(120);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+pub(super) enum SendError {
+    /// The receiving host is unreachable, but another one may do.
+    Unreachable(Failure),
+    Final(Failure),
+}
+
+impl From<io::Error> for SendError {
+    fn from(error: io::Error) -> Self {
+        Self::Final(scratch_failure(error))
+    }
+}
+
+/// The size of a finished upload.
+pub(super) struct Sent {
+    bytes: u64,
+    /// The part that the host had from an earlier attempt.
+    resumed_at: u64,
+}
+
+impl fmt::Display for Sent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let size = |bytes: u64| match bytes {
+            ..1_000_000 => format!("{:.1} kB", bytes as f64 / 1e3),
+            _ => format!("{:.1} MB", bytes as f64 / 1e6),
+        };
+        f.write_str(&size(self.bytes))?;
+        if self.resumed_at == 0 { Ok(()) } else { write!(f, ", resumed at {}", size(self.resumed_at)) }
+    }
+}
+
+/// Returns when the host has verified the release. `request` names the service, release and host.
+pub(super) async fn send(
+    client: &Client,
+    parcel: &File,
+    mut request: UploadRequest,
+) -> Result<Sent, SendError> {
+    let bytes = parcel.metadata()?.len();
+    (request.bytes, request.sha256) = (bytes, sha256(parcel, bytes).await?);
+    let (mut meter, mut answered) = (Meter::begin(), Instant::now());
+    // The first call has no data. It finds the offset to resume at, and measures the round trip.
+    let (mut chunk_bytes, mut round_trip, mut resumed_at) = (0, Duration::MAX, None);
+    loop {
+        request.data = read(parcel, request.offset, chunk_bytes.min(bytes - request.offset))?;
+        let began = Instant::now();
+        let response = match client.upload(&request).await {
+            Ok(response) => response,
+            Err(error) => {
+                meter.say("the upload was interrupted; reconnecting");
+                wait_to_retry(client, error, answered.elapsed()).await?;
+                chunk_bytes = 0;
+                continue;
+            }
+        };
+        (answered, request.offset) = (Instant::now(), response.offset.min(bytes));
+        let resumed_at = *resumed_at.get_or_insert(request.offset);
+        if response.complete {
+            return Ok(Sent { bytes, resumed_at });
+        }
+        round_trip = round_trip.min(began.elapsed());
+        chunk_bytes = next_chunk_bytes(chunk_bytes, began.elapsed() - round_trip);
+        if request.offset < bytes {
+            meter.show("uploaded", StageProgress { bytes_done: request.offset, bytes, ..Default::default() });
+        } else {
+            meter.say(&format!("{} is unpacking the release", request.host));
+        }
+    }
+}
+
+async fn wait_to_retry(client: &Client, error: ClientError, down_for: Duration) -> Result<(), SendError> {
+    if matches!(error, ClientError::Refused { .. }) {
+        return Err(SendError::Final(error.into()));
+    }
+    let failure =
+        Failure { next: Some("nothing was pushed: push again to resume the upload".into()), ..error.into() };
+    if HOST_TIMEOUT < down_for && client.who_am_i().await.is_ok() {
+        return Err(SendError::Unreachable(failure));
+    }
+    if NETWORK_TIMEOUT < down_for {
+        return Err(SendError::Final(failure));
+    }
+    sleep(RETRY_PAUSE).await;
+    Ok(())
+}
+
+fn next_chunk_bytes(last: u64, took: Duration) -> u64 {
+    let next = match took {
+        _ if took < CHUNK_TIME => last * 2,
+        _ if took < 2 * CHUNK_TIME => last,
+        _ => last / 2,
+    };
+    next.clamp(MIN_CHUNK_BYTES, MAX_CHUNK_BYTES)
+}
+
+fn read(file: &File, offset: u64, bytes: u64) -> io::Result<Vec<u8>> {
+    let mut data = vec![0; bytes as usize];
+    file.read_exact_at(&mut data, offset).map(|()| data)
+}
+
+async fn sha256(file: &File, bytes: u64) -> io::Result<Vec<u8>> {
+    let mut hash = Sha256::new();
+    for offset in (0..bytes).step_by(MAX_CHUNK_BYTES as usize) {
+        hash.update(read(file, offset, MAX_CHUNK_BYTES.min(bytes - offset))?);
+        // Lets the connection answer keepalives.
+        tokio::task::yield_now().await;
+    }
+    Ok(hash.finalize().to_vec())
+}

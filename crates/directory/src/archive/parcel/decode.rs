@@ -1,0 +1,136 @@
+//! Unpacks an untrusted parcel, with the same checks as an archive.
+
+use std::{
+    ffi::OsString,
+    io::{self, BufReader, Read},
+    os::unix::ffi::OsStringExt as _,
+    path::{Path, PathBuf},
+};
+
+use model::ReleaseId;
+
+use super::{BASE_FILE, DIRECTORY, FILE, LINK, MAGIC, contents::Contents};
+use crate::{
+    archive::{
+        tree::{Bounds, Tree, below},
+        unpack::{ALL_NAMES_BYTES, blame_names},
+    },
+    limits::shown,
+    listing::{Listed, Listing},
+    shelf::Shelf,
+    trouble::Trouble,
+};
+
+/// Unpacks into the new folder `to`. Returns the listing, and whether the release has a migration.
+pub(super) fn decode(
+    shelf: &Shelf,
+    bases: &[ReleaseId],
+    parcel: impl Read,
+    to: &Path,
+) -> Result<(Listing, bool), Trouble> {
+    let mut input = Input(BufReader::new(zstd::Decoder::new(parcel).map_err(damaged)?));
+    if input.array::<{ MAGIC.len() }>()? != MAGIC {
+        return Err(damaged("unknown format"));
+    }
+    let base = open_base(shelf, bases, &input.text()?)?;
+    let entries = usize::try_from(u64::from_le_bytes(input.array()?)).unwrap_or(usize::MAX);
+    let bytes = u64::from_le_bytes(input.array()?);
+    if let Some(problem) = shelf.limits.problem(entries, bytes) {
+        return Err(Trouble::Unfit(problem));
+    }
+    shelf.make_room(entries, bytes)?;
+    let bounds = Announced { shelf, entries, bytes };
+    let base_files =
+        base.iter().flat_map(|base| base.listing.files().map(move |file| (base, file))).collect();
+    let mut decoder = Decoder { input, tree: Tree::new(to, &bounds)?, base_files, next_base_file: 0 };
+    for _ in 0..entries {
+        decoder.entry().map_err(blame_names)?;
+    }
+    decoder.tree.end()
+}
+
+/// Release ids are public, so a free choice of the base would expose the files of other services.
+fn open_base<'a>(
+    shelf: &'a Shelf,
+    bases: &[ReleaseId],
+    named: &Path,
+) -> Result<Option<Contents<'a>>, Trouble> {
+    match bases.iter().find(|base| named.as_os_str() == base.as_str()) {
+        Some(base) => Contents::staged(shelf, base).map(Some),
+        None if named.as_os_str().is_empty() => Ok(None),
+        None => {
+            Err(Trouble::Unfit(format!("it uses files of {named:?}, which is not a release of this service")))
+        }
+    }
+}
+
+fn damaged(why: impl std::fmt::Display) -> Trouble {
+    Trouble::Unfit(format!("the received data is damaged: {why}"))
+}
+
+struct Input<R>(R);
+
+impl<R: Read> Input<R> {
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], Trouble> {
+        let mut bytes = [0; N];
+        self.0.read_exact(&mut bytes).map(|()| bytes).map_err(damaged)
+    }
+
+    fn text(&mut self) -> Result<PathBuf, Trouble> {
+        let mut bytes = vec![0; u16::from_le_bytes(self.array()?).into()];
+        self.0.read_exact(&mut bytes).map_err(damaged)?;
+        Ok(OsString::from_vec(bytes).into())
+    }
+}
+
+struct Decoder<'a, R> {
+    input: Input<R>,
+    tree: Tree<'a>,
+    base_files: Vec<(&'a Contents<'a>, &'a Listed)>,
+    next_base_file: i64,
+}
+
+impl<R: Read> Decoder<'_, R> {
+    fn entry(&mut self) -> Result<(), Trouble> {
+        let [tag] = self.input.array()?;
+        let mode = u16::from_le_bytes(self.input.array()?).into();
+        let path = below(&self.input.text()?)?;
+        match tag {
+            _ if path.as_os_str().is_empty() => Err(damaged("an entry has no name")),
+            DIRECTORY => self.tree.folder(&path, mode),
+            LINK => self.tree.link(&path, &self.input.text()?),
+            FILE => {
+                let length = u64::from_le_bytes(self.input.array()?);
+                self.tree.file(&path, mode, Some(length), io::Read::take(&mut self.input.0, length)).map(drop)
+            }
+            BASE_FILE => {
+                let position = self.next_base_file.saturating_add(i64::from_le_bytes(self.input.array()?));
+                let found = usize::try_from(position).ok().and_then(|at| self.base_files.get(at));
+                let (base, listed) = found.ok_or_else(|| damaged("it refers to an unknown file"))?;
+                self.next_base_file = position + 1;
+                base.check(listed, self.tree.file(&path, mode, None, base.open(listed)?.0)?)
+            }
+            _ => Err(damaged("unknown type of entry")),
+        }
+    }
+}
+
+/// Holds a parcel to the size in its header, for which limits and disk space were checked.
+struct Announced<'a> {
+    shelf: &'a Shelf,
+    entries: usize,
+    bytes: u64,
+}
+
+impl Bounds for Announced<'_> {
+    fn problem(&self, entries: usize, bytes: u64, name_bytes: u64) -> Option<String> {
+        if ALL_NAMES_BYTES < name_bytes {
+            return Some(format!("its file names add up to more than {}", shown(ALL_NAMES_BYTES)));
+        }
+        (self.entries < entries || self.bytes < bytes).then(|| "it is larger than announced".to_owned())
+    }
+
+    fn shelf(&self) -> Option<&Shelf> {
+        Some(self.shelf)
+    }
+}

@@ -1,0 +1,148 @@
+//! Writes a parcel. The same release and base give the same bytes, which lets a later command resume an upload.
+
+use std::{
+    collections::HashMap,
+    io::{self, Read as _, Write},
+    os::unix::ffi::OsStrExt as _,
+};
+
+use model::StageProgress;
+use ports::parcels::Base;
+use sha2::{Digest as _, Sha256};
+
+use super::{BASE_FILE, DIRECTORY, FILE, LINK, MAGIC, SHORT_HASH_BYTES, contents::Contents};
+use crate::{
+    capabilities,
+    listing::{Listed, Mark, hash_of},
+    trouble::Trouble,
+};
+
+const BUFFER_BYTES: usize = 128 << 10;
+pub(super) const CAPABILITIES_ADVICE: &str = "which cannot be transferred; remove them (setcap -r), or copy the directory to the same path on every host";
+
+/// Returns the number of files whose content the parcel contains.
+pub(super) fn encode(
+    release: &Contents<'_>,
+    base: Option<&Base>,
+    to: impl Write,
+    progress: &mut dyn FnMut(StageProgress),
+) -> Result<usize, Trouble> {
+    let mut index = BaseIndex::new(base);
+    let (mut unpacked_bytes, mut so_far) = (0, StageProgress::default());
+    for file in release.listing.files() {
+        let (_, bytes) = release.open(file)?;
+        unpacked_bytes += bytes;
+        so_far.bytes += if index.contains(file) { 0 } else { bytes };
+        let path = release.root.join(&file.path);
+        if file.mark == Mark::Program && path.exists() {
+            capabilities::refuse(&path, &file.path, CAPABILITIES_ADVICE)?;
+        }
+    }
+    let mut out = Output(zstd::Encoder::new(to, zstd::DEFAULT_COMPRESSION_LEVEL).map_err(write_error)?);
+    out.bytes(MAGIC)?;
+    out.text(base.map_or("", |base| base.release.as_str()).as_bytes())?;
+    out.bytes(&(release.listing.0.len() as u64).to_le_bytes())?;
+    out.bytes(&unpacked_bytes.to_le_bytes())?;
+    let mut included = 0;
+    for listed in &release.listing.0 {
+        match listed.mark {
+            Mark::Directory => out.entry(DIRECTORY, listed)?,
+            Mark::Link => {
+                let target = release.link_target(listed)?;
+                release.check(listed, hash_of(&target))?;
+                out.entry(LINK, listed)?;
+                out.text(target.as_os_str().as_bytes())?;
+            }
+            Mark::File | Mark::Program if let Some(skip) = index.advance_to(listed) => {
+                out.entry(BASE_FILE, listed)?;
+                out.bytes(&skip.to_le_bytes())?;
+            }
+            Mark::File | Mark::Program => {
+                included += 1;
+                out.file(release, listed, |bytes| {
+                    so_far.bytes_done += bytes;
+                    progress(so_far);
+                })?;
+            }
+        }
+    }
+    out.0.finish().and_then(|mut to| to.flush()).map_err(write_error)?;
+    Ok(included)
+}
+
+fn write_error(error: io::Error) -> Trouble {
+    Trouble::io("write", "the packed release")(error)
+}
+
+struct Output<W>(W);
+
+impl<W: Write> Output<W> {
+    fn bytes(&mut self, bytes: &[u8]) -> Result<(), Trouble> {
+        self.0.write_all(bytes).map_err(write_error)
+    }
+
+    fn text(&mut self, text: &[u8]) -> Result<(), Trouble> {
+        let length = u16::try_from(text.len()).map_err(|_| Trouble::Unfit("a path is too long".into()))?;
+        self.bytes(&length.to_le_bytes())?;
+        self.bytes(text)
+    }
+
+    fn entry(&mut self, tag: u8, listed: &Listed) -> Result<(), Trouble> {
+        self.bytes(&[tag])?;
+        self.bytes(&(listed.mode() as u16).to_le_bytes())?;
+        self.text(listed.path.as_os_str().as_bytes())
+    }
+
+    fn file(
+        &mut self,
+        release: &Contents<'_>,
+        listed: &Listed,
+        mut count: impl FnMut(u64),
+    ) -> Result<(), Trouble> {
+        let (mut file, mut left) = release.open(listed)?;
+        self.entry(FILE, listed)?;
+        self.bytes(&left.to_le_bytes())?;
+        let (mut hash, mut buffer) = (Sha256::new(), Vec::new());
+        while 0 < left {
+            buffer.resize(left.min(BUFFER_BYTES as u64) as usize, 0);
+            file.read_exact(&mut buffer).map_err(|error| match error.kind() {
+                io::ErrorKind::UnexpectedEof => Trouble::Changing(release.root.join(&listed.path)),
+                _ => Trouble::io("read", release.root.join(&listed.path))(error),
+            })?;
+            hash.update(&buffer);
+            self.bytes(&buffer)?;
+            left -= buffer.len() as u64;
+            count(buffer.len() as u64);
+        }
+        release.check(listed, hash.finalize().into())
+    }
+}
+
+/// Finds files in the base by content, so a file that was renamed is not sent again.
+struct BaseIndex<'a> {
+    hashes: Vec<&'a [u8]>,
+    positions: HashMap<&'a [u8], usize>,
+    next: usize,
+}
+
+impl<'a> BaseIndex<'a> {
+    fn new(base: Option<&'a Base>) -> Self {
+        let hashes: Vec<_> =
+            base.iter().flat_map(|base| base.hashes.chunks_exact(SHORT_HASH_BYTES)).collect();
+        Self { positions: hashes.iter().copied().zip(0..).collect(), hashes, next: 0 }
+    }
+
+    fn contains(&self, file: &Listed) -> bool {
+        self.positions.contains_key(&file.content[..SHORT_HASH_BYTES])
+    }
+
+    /// Moves past a file with this content, and returns how many files were skipped.
+    fn advance_to(&mut self, file: &Listed) -> Option<i64> {
+        let hash = &file.content[..SHORT_HASH_BYTES];
+        let is_next = self.hashes.get(self.next) == Some(&hash);
+        let position = if is_next { self.next } else { *self.positions.get(hash)? };
+        let skipped = position as i64 - self.next as i64;
+        self.next = position + 1;
+        Some(skipped)
+    }
+}

@@ -1,0 +1,49 @@
+//! Parcels of directory releases: every entry, and the contents that the receiver's base release lacks.
+//!
+//! A parcel is one zstd stream. Numbers are little-endian, and a text is a `u16` length and its bytes.
+//!
+//! | part | fields |
+//! |---|---|
+//! | header | [`MAGIC`], the base's id or an empty text, `u64` entries, `u64` unpacked bytes |
+//! | each entry | `u8` tag, `u16` mode, path, and the tag's fields |
+//!
+//! It has no hashes, as they do not compress. The receiver computes them, and compares the resulting release id.
+
+mod contents;
+mod decode;
+mod encode;
+mod local;
+mod store;
+
+use ports::{parcels::Base, store::NotARelease};
+
+pub use self::local::LocalRelease;
+use crate::{listing::Listing, trouble::Trouble};
+
+const MAGIC: &[u8] = b"deployinator directory parcel 1\n";
+
+const DIRECTORY: u8 = b'd';
+/// Followed by the link's target.
+const LINK: u8 = b'l';
+/// Followed by a `u64` length and the content.
+const FILE: u8 = b'f';
+/// Followed by an `i64`: the number of the base's files to skip after the last one used. It is mostly 0, which compresses well.
+const BASE_FILE: u8 = b'b';
+
+/// The length of each hash in a [`Base`]. A collision would only fail the check of the release id.
+const SHORT_HASH_BYTES: usize = 16;
+
+fn base_of(listing: &Listing) -> Base {
+    let hashes = listing.files().flat_map(|file| &file.content[..SHORT_HASH_BYTES]);
+    Base { release: listing.id(), hashes: hashes.copied().collect() }
+}
+
+/// Separates errors in the release from failures of this machine.
+fn refusal(verb: &str, name: &str, trouble: Trouble) -> NotARelease {
+    let next = match trouble {
+        Trouble::Unfit(_) => "correct the release and push it again; it must have an executable bin/serve",
+        Trouble::Changing(_) => "push again when nothing is writing to the release",
+        _ => return trouble.into_fault(&format!("{verb} {name}")).into(),
+    };
+    NotARelease::Invalid { source_name: name.to_owned(), problem: trouble.to_string(), next: next.to_owned() }
+}

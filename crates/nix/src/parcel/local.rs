@@ -1,0 +1,70 @@
+//! A closure in the client's Nix store.
+
+use std::{collections::BTreeSet, io::Write, path::Path};
+
+use model::ReleaseId;
+use ports::{Fault, parcels::ClosurePath, store::Progress};
+
+use super::format::PathInfo;
+use crate::{
+    Options, READ_ALL,
+    command::{Ask, Nix},
+    path::StorePath,
+    trouble::Trouble,
+};
+
+/// A store path to upload, with its dependencies.
+pub struct LocalClosure {
+    nix: Nix,
+    root: StorePath,
+    paths: Vec<PathInfo>,
+}
+
+impl LocalClosure {
+    /// Reads the closure of `path`, after signing it with the secret key in the file `key`, if given. Nix may write below `scratch`.
+    ///
+    /// # Errors
+    /// Nix is not installed, the path is not in its store, or the key is unusable.
+    pub async fn open(path: &str, key: Option<&Path>, scratch: &Path) -> Result<Self, Fault> {
+        let store_dir = Path::new(path).parent().unwrap_or(Path::new("/")).to_owned();
+        let fault =
+            |verb: &'static str| move |trouble: Trouble| trouble.into_fault(&format!("{verb} {path}"));
+        let root = StorePath::parse(&store_dir, path).map_err(Trouble::NotAPath).map_err(fault("read"))?;
+        let nix = Nix::new(Options { store_dir, ..Options::of(scratch) });
+        if let Some(key) = key {
+            let sign =
+                Ask::nix(READ_ALL).args(["store", "sign", "--offline", "--recursive", path, "--key-file"]);
+            nix.answer(sign.args([key])).await.map_err(fault("sign"))?;
+        }
+        let paths = nix.closure_info(&root).await.map_err(fault("read"))?;
+        Ok(Self { nix, root, paths })
+    }
+
+    /// The release id.
+    #[must_use]
+    pub fn id(&self) -> ReleaseId {
+        self.root.release()
+    }
+
+    /// All paths of the closure.
+    #[must_use]
+    pub fn paths(&self) -> Vec<ClosurePath> {
+        self.paths.iter().map(PathInfo::summary).collect()
+    }
+
+    /// Writes a parcel with the closure's paths that are in `missing`.
+    ///
+    /// # Errors
+    /// A path cannot be read, or the parcel cannot be written.
+    pub async fn write_parcel(
+        &self,
+        missing: &[String],
+        to: Box<dyn Write + Send>,
+        progress: Progress,
+    ) -> Result<(), Fault> {
+        let missing: BTreeSet<&String> = missing.iter().collect();
+        let paths = self.paths.iter().filter(|info| missing.contains(&info.path)).cloned().collect();
+        let written = self.nix.write_parcel(paths, to, progress).await;
+        written.map_err(|trouble| trouble.into_fault(&format!("upload {}", self.root)))
+    }
+}

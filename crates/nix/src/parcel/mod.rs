@@ -1,0 +1,48 @@
+//! Parcels of store paths.
+//!
+//! The receiver unpacks a parcel into a temporary binary cache, and lets Nix substitute from it. Nix then checks hashes and signatures
+//! as for any cache; `nix-store --import` would skip the signatures. Nix keeps them in its database, so any host can export the paths
+//! again without a key.
+
+mod format;
+mod local;
+mod store;
+
+use std::io::Write;
+
+use ports::store::Progress;
+
+use self::format::PathInfo;
+pub use self::local::LocalClosure;
+use crate::{LOCAL, caches::unreadable, command::Nix, info, path::StorePath, trouble::Trouble};
+
+impl Nix {
+    /// The closure of a valid path, sorted.
+    async fn closure_info(&self, root: &StorePath) -> Result<Vec<PathInfo>, Trouble> {
+        let json = self.path_info(LOCAL, |ask| ask.args(["--offline", "--recursive", root.as_str()])).await?;
+        let parse =
+            |item: &serde_json::Value| serde_json::from_value(item.clone()).map_err(|it| it.to_string());
+        let infos = info::by_path(&json, parse).map_err(|why| unreadable("list the closure", why))?;
+        Ok(infos.into_iter().map(|(path, info)| PathInfo { path, ..info }).collect())
+    }
+
+    async fn write_parcel(
+        &self,
+        paths: Vec<PathInfo>,
+        to: Box<dyn Write + Send>,
+        progress: Progress,
+    ) -> Result<(), Trouble> {
+        let dump = self.dumper().await?;
+        blocking(move || {
+            format::write(&paths, dump, to, &progress).map_err(Trouble::io("pack", "the closure"))
+        })
+        .await
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Trouble> + Send + 'static,
+) -> Result<T, Trouble> {
+    let joined = tokio::task::spawn_blocking(work).await;
+    joined.unwrap_or_else(|error| Err(Trouble::io("transfer", "the closure")(error.into())))
+}
