@@ -4,7 +4,10 @@ use std::{fs, net::TcpListener, path::Path, process::Command};
 
 use anyhow::{Context, Result, ensure};
 use api::v1;
-use demo::fleet::{SERVICE, SERVICE_PORT};
+use demo::{
+    fleet::{SERVICE, SERVICE_PORT},
+    programs::Released,
+};
 use tests::{
     Files, Stage, Web, answer_at, by, client, done, exit_of, host, next_of, packed, policy, typed, within,
 };
@@ -31,11 +34,7 @@ async fn an_archive_reaches_every_host_though_its_server_breaks_off_and_is_the_r
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
     stage.all_on(&release.id).await?;
     assert_eq!(stage.answers().await?, vec![release.id.clone(); 3]);
-    assert_eq!(
-        (files.answered(), files.rests()),
-        (5, 2),
-        "each host fetches it once, and goes on after a cut"
-    );
+    assert_eq!((files.answered(), files.rests()), (3, 2), "one host fetches it, and goes on after a cut");
 
     let again = stage.push(&away.display().to_string(), policy()).await?;
     ensure!(again.joined, "the same content is another release: {again:#?}");
@@ -63,27 +62,31 @@ async fn what_is_not_there_or_another_archive_is_rejected_with_the_way_out() -> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_pushes_an_archive_of_what_is_stuck_as_a_directory_is_told_to_abort_that() -> Result<()> {
-    let mut stage = Stage::formed(3).await?;
+    let mut stage = Stage::set(3).await?;
+    // Without an older agent, the host would get the release from the others.
+    let (asked, late) = (0, 2);
+    stage.fleet.agents[late].program = Some(Released::LAST.agent()?);
+    stage.fleet.start_all()?;
+    stage.fleet.formed().await?;
     let (root, archive) = packed(&stage, "release-1").await?;
-    let leader = stage.number(&stage.fleet.status().await?.leader.context("a leader")?)?;
-    let late = stage.other_than(&[leader])?;
     stage.fleet.kill(late)?;
-    let stuck = stage.push_at(leader, &root.display().to_string(), Some(policy())).await??;
+    stage.another_leads(late).await?;
+    let stuck = stage.push_at(asked, &root.display().to_string(), Some(policy())).await??;
     fs::remove_dir_all(root)?;
     stage.fleet.start(late)?;
     let name = stage.fleet.agents[late].host.clone();
     let lacks =
         |status: &v1::StatusResponse| host(status, &name).is_some_and(|host| host.stage_trouble.is_some());
-    stage.wait_at(leader, &format!("{name} has no such directory"), lacks).await?;
+    stage.wait_at(asked, &format!("{name} has no such directory"), lacks).await?;
     let files = Files::start().await?;
     let address = files.put(&archive)?;
-    let refused = stage.push_at(leader, &address, None).await?.expect_err("nobody would fetch it from there");
+    let refused = stage.push_at(asked, &address, None).await?.expect_err("nobody would fetch it from there");
     assert_eq!(exit_of(&refused), Some(5), "{refused:?}");
     ensure!(next_of(&refused).is_some_and(|next| next.contains("abort")), "{refused:?}");
     let abort =
         v1::AbortRequest { service: SERVICE.into(), by: by("it is stuck"), leave: false, basis: None };
-    client(stage.fleet.agents[leader].address).await?.abort(abort).await?;
-    let push = stage.push_at(leader, &address, None).await??;
+    client(stage.fleet.agents[asked].address).await?.abort(abort).await?;
+    let push = stage.push_at(asked, &address, None).await??;
     ensure!(!push.joined && push.rollout != stuck.rollout, "{push:?}");
     assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
     Ok(())
@@ -93,7 +96,7 @@ async fn who_pushes_an_archive_of_what_is_stuck_as_a_directory_is_told_to_abort_
 async fn a_channel_may_name_an_archive() -> Result<()> {
     let pointer = Web::start().await?;
     let channel = format!("channel = {{ url = \"{}\", poll = \"200ms\" }}\n", pointer.url());
-    let mut stage = Stage::set_with(1, &channel).await?;
+    let mut stage = Stage::set_with(3, &channel).await?;
     let (root, archive) = packed(&stage, "release-1").await?;
     fs::remove_dir_all(root)?;
     let files = Files::start().await?;
@@ -106,6 +109,11 @@ async fn a_channel_may_name_an_archive() -> Result<()> {
     });
     let target = rollout.await?.target.context("a target")?;
     stage.all_on(&target.id).await?;
+    let late = stage.fleet.add()?;
+    stage.fleet.start(late)?;
+    let ip = stage.fleet.agents[late].address.ip();
+    within("a new host serves it", async || answer_at(ip, SERVICE_PORT).await.ok()).await?;
+    assert_eq!(files.answered(), 1, "hosts pass the archive on");
     Ok(())
 }
 

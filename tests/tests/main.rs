@@ -50,5 +50,6 @@ mod stops;
 mod tls;
 mod turns;
 mod upgrade;
+mod uploads;
 mod userdata;
 mod verbs;

@@ -3,6 +3,7 @@
 #[path = "../../crates/nix/tests/real/caches.rs"]
 #[allow(dead_code)]
 mod caches;
+mod nix_uploads;
 #[path = "../../crates/nix/tests/real/nixery.rs"]
 #[allow(dead_code)]
 mod nixery;

@@ -134,7 +134,8 @@ impl Host {
         let sum = tokio::process::Command::new("sha256sum").arg(&program).output().await?.stdout;
         let sha256 = String::from_utf8_lossy(sum.get(..64).context("a SHA-256")?);
         let before = self.rollout_count().await.context("read the history")?;
-        self.channel.say(&format!("{}#sha256={sha256}", self.programs.put(&program)?));
+        let url = format!("{}#sha256={sha256}", self.programs.put(&program)?);
+        self.channel.say(&serde_json::json!({ "path": url, "git_rev": commit_of(name) }).to_string());
         within("the rollout has begun", async || self.rollout_count().await.filter(|now| before < *now))
             .await?;
         let (code, output) = self.user.run("deployinator watch web").await?;
@@ -149,6 +150,11 @@ impl Host {
         let history: serde_json::Value = serde_json::from_str(&output).ok()?;
         Some(history["rollouts"].as_array()?.len())
     }
+}
+
+/// A made-up git revision for each release.
+fn commit_of(name: &str) -> String {
+    name.bytes().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// The releases of the instances that nginx sends requests to, and that answer.
@@ -189,6 +195,11 @@ async fn one_host_without_root_keeps_two_of_three_instances_serving() -> Result<
     assert_eq!(host.publish("good", None).await?, 0);
     let good = serving(&servers, ip).await?;
     assert!(good == vec![good[0].clone(); 3] && good[0] != first[0], "{first:?}, then {good:?}");
+    for (name, expected) in [("first", &first), ("good", &good)] {
+        let command = format!("deployinator rollback web --to {} --wait --agent {ip}:7100", commit_of(name));
+        let (code, output) = host.user.run(&command).await?;
+        assert_eq!((code, &serving(&servers, ip).await?), (0, expected), "{output}");
+    }
 
     // Two instances already run this release when the third fails.
     assert_eq!(host.publish("bad", Some(2)).await?, 1);

@@ -1,0 +1,60 @@
+//! A release reaches only the hosts and deployers of its service.
+
+use anyhow::Result;
+use api::v1::{self, transfer_client::TransferClient};
+use demo::trust;
+use tests::{OneDaemon, Stage, done, ends_with, exit_of};
+use tonic::{Code, transport::Endpoint};
+
+use super::{UPLOADS_ONLY, has, last_pushed, release, started};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_services_host_forwards_an_upload_and_neither_it_nor_its_deployer_gets_the_files()
+-> Result<()> {
+    let stage = Stage::headless(2, "[people.bob]\nrole = 'deployer'\nservices = ['api']\n")?;
+    OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config)
+        .replace("[service.web]", &format!("[service.api]\n[service.web]\n{UPLOADS_ONLY}"))?;
+    let stage = started(stage).await?;
+    OneDaemon::new(stage.agent_program(), &stage.fleet.agents[1].config)
+        .replace("[service.web]", "[service.api]")?;
+    stage.fleet.signal(1, rustix::process::Signal::HUP)?;
+    let has_moved = |status: &v1::StatusResponse| tests::web(status).is_some_and(|web| web.hosts.len() == 1);
+    stage.wait_at(1, "h2 runs only api", has_moved).await?;
+    let root = release(&stage, "release-1", 1)?;
+    let said = done(&stage, &[1], &format!("push {root} --service web --wait")).await?;
+    let web = last_pushed(&stage, 0).await?;
+    assert!(said.contains("files to h1") && !has(&stage, 1, &web.id), "{said}");
+
+    let folder = stage.dir().join("bob");
+    trust::person("bob", &folder)?;
+    let as_bob = [("DEPLOYINATOR_TLS".to_owned(), folder.display().to_string())];
+    ends_with(&stage, &as_bob, 0, &format!("push {root} --service web"), (5, "bob")).await?;
+    let address = stage.fleet.agents[0].address;
+    let bob = api::Client::over_tls(vec![address.to_string().parse()?], tls::Credentials::open(&folder)?);
+    let (service, release) = ("api".to_owned(), web.id.clone());
+    let plan = bob
+        .plan_upload(&v1::PlanUploadRequest { service, release, source: "/x".into(), closure: vec![] })
+        .await?;
+    assert_eq!((plan.host.as_str(), plan.base.as_str()), ("h1", ""));
+    let by_id = v1::PushRequest { service: "api".into(), source: web.source, ..Default::default() };
+    assert!(bob.push(by_id).await.unwrap_err().to_string().contains("was not uploaded for api"));
+    let chunk = v1::UploadRequest {
+        service: "web".into(),
+        host: "h1".into(),
+        release: web.id.clone(),
+        ..Default::default()
+    };
+    assert!(bob.upload(&chunk).await.unwrap_err().to_string().contains("bob"));
+
+    let as_h2 = tls::Connector::new(stage.fleet.credentials_of(1)?);
+    let channel = Endpoint::from_shared(format!("http://{address}"))?.connect_with_connector(as_h2).await?;
+    for (service, host) in [("web", "h2"), ("api", "h2"), ("web", "h1")] {
+        let request =
+            v1::ExportRequest { service: service.into(), release: web.id.clone(), host: host.into() };
+        let refused = TransferClient::new(channel.clone()).export(request).await.unwrap_err();
+        assert_eq!(refused.code(), Code::PermissionDenied, "{refused:?}");
+    }
+    let huge = v1::UploadRequest { release: "dir-1".into(), sha256: vec![0; 32], bytes: u64::MAX, ..chunk };
+    assert_eq!(exit_of(&tests::client(address).await?.upload(huge).await.unwrap_err()), Some(5));
+    Ok(())
+}
