@@ -17,7 +17,7 @@ inputs:
   oidc:
     description: "`github` for the job's own token, which needs the permission `id-token: write`; or `env:VARIABLE`"
   release:
-    description: The URL of an archive, a Nix store path, or a directory that every host has
+    description: A directory, archive, executable or Nix store path on the runner, or the URL of an archive
     required: true
   release-sha256:
     description: The SHA-256 of an archive that does not have it in its name
