@@ -6,7 +6,7 @@ use std::{fs, path::Path};
 use super::named::{files, root};
 
 /// The crates whose texts people get to read, on a terminal or in a log.
-const SPEAKING: [&str; 15] = [
+const SPEAKING: [&str; 16] = [
     "agent",
     "api",
     "aws",
@@ -15,6 +15,7 @@ const SPEAKING: [&str; 15] = [
     "config",
     "directory",
     "host",
+    "manifest",
     "model",
     "nix",
     "ports",

@@ -19,6 +19,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("model", &[]),
     ("ports", &["model"]),
     ("durable", &[]),
+    ("manifest", &["model"]),
     ("web", &[]),
     ("tls", &["durable", "model"]),
     ("api", &["model", "tls"]),
@@ -33,7 +34,10 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("probe", &["model", "ports", "program"]),
     ("program", &["model", "ports"]),
     ("supervisor", &["durable", "model", "ports", "probe"]),
-    ("host", &["config", "directory", "durable", "model", "nixstore", "ports", "probe", "supervisor"]),
+    (
+        "host",
+        &["config", "directory", "durable", "manifest", "model", "nixstore", "ports", "probe", "supervisor"],
+    ),
     (
         "agent",
         &[

@@ -1,0 +1,46 @@
+//! Opens the file without following a link out of the release.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read as _},
+    os::fd::AsRawFd as _,
+    path::Path,
+};
+
+use rustix::fs::{Mode, OFlags};
+
+use crate::{Error, FILE, MAX_BYTES, Manifest, parse};
+
+const USE_A_FILE: &str = "replace it with a regular file, and push again";
+
+/// Reads the manifest of the release in `root`. It may be a link within the release, or within `nix_store` if that is given.
+///
+/// # Errors
+/// The file exists, and is unreadable or invalid.
+pub fn read(root: &Path, nix_store: Option<&Path>) -> Result<Manifest, Error> {
+    let unreadable =
+        |error: io::Error| Error::new(format!("cannot be read: {error}"), "make it readable, and push again");
+    // One message for both cases, so that it does not reveal which files exist.
+    let outside = || Error::new("is a link that is broken or leaves the release", USE_A_FILE);
+    let path = root.join(FILE);
+    match fs::symlink_metadata(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Manifest::default()),
+        found => found.map_err(unreadable)?,
+    };
+    let allowed = fs::canonicalize(nix_store.unwrap_or(root)).map_err(unreadable)?;
+    let target = fs::canonicalize(path).ok().filter(|it| it.starts_with(&allowed)).ok_or_else(outside)?;
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+    let file =
+        File::from(rustix::fs::open(&target, flags, Mode::empty()).map_err(|it| unreadable(it.into()))?);
+    // The owner of a pushed directory could have swapped a parent for a link since the check.
+    if fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).is_ok_and(|it| !it.starts_with(&allowed))
+    {
+        return Err(outside());
+    }
+    if !file.metadata().map_err(unreadable)?.is_file() {
+        return Err(Error::new("is not a regular file", USE_A_FILE));
+    }
+    let mut bytes = Vec::new();
+    file.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+    parse(&bytes)
+}

@@ -1,0 +1,63 @@
+//! Reads a release's optional `deployinator.toml`.
+//!
+//! A deployer writes the file, and root reads it. So links cannot leave the release, and errors never quote values.
+
+mod file;
+mod tables;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+pub use self::{file::read, tables::parse};
+
+/// The file's name, in the root of a release.
+pub const FILE: &str = "deployinator.toml";
+/// The largest file. Linux allows 128 KiB for one variable.
+pub const MAX_BYTES: usize = 64 << 10;
+
+type Variables = BTreeMap<String, String>;
+
+/// A release's settings. The default stands for a release without the file.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Manifest {
+    /// The `[schema]` table.
+    pub schema: Option<Schema>,
+    common: Variables,
+    clusters: BTreeMap<String, Variables>,
+}
+
+/// The database schema that a release needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Schema {
+    /// The generation of this release. At least 1.
+    pub generation: u32,
+    /// The oldest generation that still works after this release's migration. At most `generation`.
+    pub tolerates: u32,
+}
+
+impl Manifest {
+    /// The variables of `[environment]`, overridden by those of `[environment.CLUSTER]`.
+    #[must_use]
+    pub fn environment(&self, cluster: &str) -> BTreeMap<String, String> {
+        let mut variables = self.common.clone();
+        variables.extend(self.clusters.get(cluster).cloned().unwrap_or_default());
+        variables
+    }
+}
+
+/// Why the file cannot be used.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{FILE}: {problem}; {next}")]
+pub struct Error {
+    /// The cause, without the file's name.
+    pub problem: String,
+    /// The suggested fix.
+    pub next: &'static str,
+}
+
+impl Error {
+    fn new(problem: impl Into<String>, next: &'static str) -> Self {
+        Self { problem: problem.into(), next }
+    }
+}

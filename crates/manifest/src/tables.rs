@@ -1,0 +1,93 @@
+//! Parses and validates the file's content.
+
+use toml::{Table, Value};
+
+use crate::{Error, MAX_BYTES, Manifest, Schema};
+
+const RESERVED: [&str; 4] = ["PORT", "NOTIFY_SOCKET", "LISTEN_FDS", "LISTEN_PID"];
+const CORRECT_IT: &str = "correct it, and push again";
+
+/// Parses a manifest. Other tables are ignored, because a release may already have a file of this name.
+///
+/// # Errors
+/// The content is too large, is not TOML, or has an invalid `[schema]` or `[environment]`.
+pub fn parse(bytes: &[u8]) -> Result<Manifest, Error> {
+    if MAX_BYTES < bytes.len() {
+        return Err(Error::new(
+            format!("is larger than {MAX_BYTES} bytes"),
+            "move large values to other files",
+        ));
+    }
+    let text =
+        model::text::decode(bytes).map_err(|error| Error::new(error.to_string(), "then push again"))?;
+    // A multi-line value must not depend on how git checked the file out.
+    let text = text.replace("\r\n", "\n");
+    let document: Table = text.parse().map_err(|error: toml::de::Error| {
+        let before = text.bytes().take(error.span().map_or(0, |span| span.start));
+        let line = 1 + before.filter(|byte| *byte == b'\n').count();
+        Error::new(format!("line {line} is not valid TOML: {}", error.message()), CORRECT_IT)
+    })?;
+    let mut manifest =
+        Manifest { schema: table(&document, "schema")?.map(schema).transpose()?, ..Manifest::default() };
+    for (name, value) in table(&document, "environment")?.into_iter().flatten() {
+        if let Value::Table(cluster) = value {
+            let variables = cluster.iter().map(|(name, value)| variable(name, value));
+            manifest.clusters.insert(name.clone(), variables.collect::<Result<_, _>>()?);
+        } else {
+            manifest.common.extend([variable(name, value)?]);
+        }
+    }
+    Ok(manifest)
+}
+
+fn table<'a>(document: &'a Table, name: &str) -> Result<Option<&'a Table>, Error> {
+    match document.get(name) {
+        Some(Value::Array(items)) if items.iter().any(Value::is_table) => {
+            Err(Error::new(format!("[[{name}]] is a list of tables"), "use single brackets"))
+        }
+        value => Ok(value.and_then(Value::as_table)),
+    }
+}
+
+fn schema(table: &Table) -> Result<Schema, Error> {
+    const MEANING: &str = "set generation to this release's number, and tolerates to the oldest generation that works after its migration";
+    if let Some(key) = table.keys().find(|key| !["generation", "tolerates"].contains(&key.as_str())) {
+        return Err(Error::new(
+            format!("[schema] has the unknown key {key:?}"),
+            "use only generation and tolerates",
+        ));
+    }
+    let number = |key: &str, least: u32| {
+        let value = table.get(key).ok_or_else(|| Error::new(format!("schema.{key} is missing"), MEANING))?;
+        let number = value.as_integer().and_then(|it| u32::try_from(it).ok()).filter(|it| least <= *it);
+        number.ok_or_else(|| {
+            Error::new(format!("schema.{key} must be a whole number, {least} to {}", u32::MAX), MEANING)
+        })
+    };
+    let (generation, tolerates) = (number("generation", 1)?, number("tolerates", 0)?);
+    if generation < tolerates {
+        return Err(Error::new(
+            format!("schema.tolerates ({tolerates}) is above schema.generation ({generation})"),
+            MEANING,
+        ));
+    }
+    Ok(Schema { generation, tolerates })
+}
+
+fn variable(name: &str, value: &Value) -> Result<(String, String), Error> {
+    let invalid = |problem, next| Err(Error::new(format!("variable {name:?} {problem}"), next));
+    let is_name = name.starts_with(|first: char| !first.is_ascii_digit())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    if !is_name {
+        return invalid("has an invalid name", "use letters, digits and `_`, and do not start with a digit");
+    }
+    if RESERVED.contains(&name) || name.starts_with("DEPLOYINATOR_") {
+        return invalid("is set by Deployinator itself", "remove it, and push again");
+    }
+    match value {
+        Value::String(text) if text.contains('\0') => invalid("contains a NUL byte", CORRECT_IT),
+        Value::String(text) => Ok((name.to_owned(), text.clone())),
+        Value::Table(_) => invalid("is a table", "put a cluster name with dots in quotes"),
+        _ => invalid("is not a string", "put its value in quotes"),
+    }
+}

@@ -1,0 +1,59 @@
+use std::{fs, os::unix::fs::symlink};
+
+use super::*;
+
+#[test]
+fn all_tables_are_read_with_a_bom_and_crlf() {
+    let text = "\u{feff}[schema]\ngeneration = 1\ntolerates = 0\n[environment]\nA = 'a'\nB = \"\"\"1\n2\"\"\"\n[environment.prod]\nA = 'p'\n";
+    let manifest = parse(text.replace('\n', "\r\n").as_bytes()).unwrap();
+    assert_eq!(manifest.schema, Some(Schema { generation: 1, tolerates: 0 }));
+    let values = |cluster| manifest.environment(cluster).into_values().collect::<Vec<_>>();
+    assert_eq!([values("prod"), values("test")], [["p", "1\n2"], ["a", "1\n2"]]);
+}
+
+#[test]
+fn a_file_without_our_tables_is_ignored() {
+    for text in ["", "environment = 'prod'", "[service.web.environment]\nPORT = 1"] {
+        assert_eq!(parse(text.as_bytes()), Ok(Manifest::default()), "{text}");
+    }
+}
+
+#[test]
+fn errors_name_the_cause_and_quote_no_value() {
+    for (text, cause) in [
+        ("\nA = hunter2", "line 2 is not valid TOML"),
+        ("[schema]\ngeneration = 1", "tolerates is missing"),
+        ("[schema]\ngeneration = 0", "1 to 4294967295"),
+        ("[schema]\ngeneration = 4294967297", "1 to 4294967295"),
+        ("[schema]\ngeneration = 1\ntolerates = 2", "is above"),
+        ("[schema]\ntolerate = 1", "unknown key \"tolerate\""),
+        ("[[schema]]", "single brackets"),
+        ("[environment]\nPORT = 'hunter2'", "set by Deployinator"),
+        ("[environment.other]\nDEPLOYINATOR_X = ''", "set by Deployinator"),
+        ("[environment]\n'A=B' = ''", "invalid name"),
+        ("[environment]\nA = 1", "not a string"),
+        ("[environment]\nA = \"\\u0000\"", "NUL"),
+        ("[environment.a.b]", "is a table"),
+        (&"#".repeat(MAX_BYTES + 1), "larger than"),
+        (&format!("a = {}", "[".repeat(60_000)), "not valid TOML"),
+    ] {
+        let error = parse(text.as_bytes()).unwrap_err().to_string();
+        assert!(error.contains(cause) && !error.contains("hunter2"), "{cause}: {error}");
+    }
+}
+
+#[test]
+fn a_link_may_leave_the_release_only_within_the_nix_store() {
+    let store = tempfile::tempdir().unwrap();
+    let root = store.path().join("release");
+    fs::create_dir(&root).unwrap();
+    assert_eq!(read(&root, None), Ok(Manifest::default()));
+    symlink("../other", root.join(FILE)).unwrap();
+    let broken = read(&root, None).unwrap_err();
+    fs::write(store.path().join("other"), "[environment]\nA = 'a'").unwrap();
+    assert_eq!(read(&root, None), Err(broken));
+    assert_eq!(read(&root, Some(store.path())).unwrap().environment("")["A"], "a");
+    fs::remove_file(root.join(FILE)).unwrap();
+    fs::create_dir(root.join(FILE)).unwrap();
+    assert_eq!(read(&root, None).unwrap_err().problem, "is not a regular file");
+}
