@@ -21,7 +21,7 @@ use crate::protocol::{Reply, Request};
 
 mod call;
 pub(crate) mod replace;
-mod spawn;
+pub(crate) mod spawn;
 
 use call::Refused;
 

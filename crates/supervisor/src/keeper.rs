@@ -28,8 +28,10 @@ use crate::{
 };
 
 mod acts;
+pub mod command;
 mod desk;
 mod door;
+mod exec;
 mod hearing;
 mod held;
 mod inheritance;
@@ -185,6 +187,6 @@ async fn keep(dir: &Path, lock: &File) -> Result<(), KeeperError> {
     deprecated,
     reason = "its successor is unsafe for the sake of other types; an OwnedFd keeps to what it asks"
 )]
-fn watch_fd(fd: OwnedFd, interest: Interest) -> io::Result<AsyncFd<OwnedFd>> {
+pub(crate) fn watch_fd(fd: OwnedFd, interest: Interest) -> io::Result<AsyncFd<OwnedFd>> {
     AsyncFd::with_interest(fd, interest)
 }

@@ -7,6 +7,8 @@
 //!
 //! The [`responder`] is the other process that outlives the agent: it answers a load balancer's health checks.
 //!
+//! Each of an operator's [`runs`] has a keeper of its own, which starts its program in the same way.
+//!
 //! Absent from the keeper on purpose: health, deadlines, and whether to try again.
 //!
 //! # Under systemd
@@ -49,6 +51,7 @@ mod processes;
 mod protocol;
 mod record;
 pub mod responder;
+pub mod runs;
 mod socket;
 mod tcp_table;
 

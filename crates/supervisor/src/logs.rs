@@ -19,7 +19,7 @@ mod places;
 mod reader;
 mod room;
 
-pub(crate) use self::cut::bound;
+pub(crate) use self::cut::{bound, first};
 pub use self::{
     places::{Place, Wanted, last_lines},
     reader::{Gap, LINE_LIMIT_BYTES, Line, Read, Reader},
@@ -262,7 +262,7 @@ impl Logs {
 fn end_of(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
     let file = File::open(path)?;
     let length = file.metadata()?.len();
-    let from = cut::first(&file, length)?.max(length.saturating_sub(limit as u64));
+    let from = first(&file, length)?.max(length.saturating_sub(limit as u64));
     let mut bytes = vec![0; usize::try_from(length - from).unwrap_or(limit)];
     file.read_exact_at(&mut bytes, from)?;
     Ok(bytes)

@@ -12,7 +12,7 @@ pub struct Launch {
     pub fence: Fence,
     /// The release it belongs to.
     pub release: ReleaseId,
-    /// The program: `ROOT/bin/serve` or `ROOT/bin/migrate`.
+    /// The program: an absolute path, or a name to look up in the `PATH` of `environment`.
     pub program: PathBuf,
     /// The environment. Only the files in [`ExecOptions::environment_files`] add to it; nothing is inherited.
     pub environment: BTreeMap<String, String>,
@@ -27,6 +27,9 @@ pub struct Launch {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ExecOptions {
+    /// The program's arguments. They are an option so that an older keeper refuses them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub arguments: Vec<String>,
     /// When it counts as ready. Services only.
     #[serde(default)]
     pub readiness: Readiness,

@@ -1,4 +1,4 @@
-//! The keeper and the check responder as a small program: `deployinatord-keeper keeper|responder --dir DIR`.
+//! The keeper and the check responder as a small program: `deployinatord-keeper keeper|command|responder --dir DIR`.
 //!
 //! It does what `deployinatord keeper` and `deployinatord responder` do, at a fraction of the size: several run on each host,
 //! and code that is not in the program takes no memory. Absent on purpose: help, and everything else that the agent can do.
@@ -16,6 +16,7 @@ fn main() -> ExitCode {
     match word.to_str() {
         Some("keeper") if option == "--dir" => exit_code(supervisor::keeper::run(Path::new(dir))),
         Some("responder") if option == "--dir" => exit_code(supervisor::responder::run(Path::new(dir))),
+        Some("command") if option == "--dir" => exit_code(supervisor::keeper::command::run(Path::new(dir))),
         _ => usage(),
     }
 }

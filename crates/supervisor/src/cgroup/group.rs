@@ -17,13 +17,18 @@ pub(crate) struct Visit {
 impl Group {
     /// The cgroup of what `writer` is, below `base`, of the keeper in `keeper`.
     pub(crate) fn new(base: &Path, keeper: &Path, writer: Writer) -> Self {
-        use std::os::unix::ffi::OsStrExt;
-        let name = keeper.file_name().unwrap_or_default().to_string_lossy();
-        let sum = crate::record::checksum(keeper.as_os_str().as_bytes());
         let program = match writer {
             Writer::Service => "serve",
             Writer::Migration => "migrate",
         };
+        Self::named(base, keeper, program)
+    }
+
+    /// The same for any kind of program.
+    pub(crate) fn named(base: &Path, keeper: &Path, program: &str) -> Self {
+        use std::os::unix::ffi::OsStrExt;
+        let name = keeper.file_name().unwrap_or_default().to_string_lossy();
+        let sum = crate::record::checksum(keeper.as_os_str().as_bytes());
         Self { dir: base.join(format!("{name}-{sum:016x}-{program}")) }
     }
 

@@ -92,10 +92,17 @@ impl KeeperClient {
     }
 }
 
-fn command(program: &Path, arguments: &[OsString], log: &File) -> io::Result<Command> {
+/// The command for a keeper process, which inherits almost nothing from the agent.
+pub(crate) fn isolated(program: &Path) -> Command {
     let inherited = INHERITED.iter().filter_map(|key| Some((key, std::env::var_os(key)?)));
     let mut command = Command::new(program);
-    command.args(arguments).env_clear().envs(inherited).current_dir("/");
+    command.env_clear().envs(inherited).current_dir("/");
+    command
+}
+
+fn command(program: &Path, arguments: &[OsString], log: &File) -> io::Result<Command> {
+    let mut command = isolated(program);
+    command.args(arguments);
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log.try_clone()?).kill_on_drop(false);
     Ok(command)
 }

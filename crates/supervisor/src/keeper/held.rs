@@ -16,7 +16,7 @@ use nix::sys::socket::{Backlog, listen};
 /// How long it is held while nothing runs. Clients of a host that stays out are better refused.
 const UNUSED_LIMIT: Duration = Duration::from_secs(20);
 /// Hands standard input on as `sd_listen_fds` expects it. The pid is known only after the fork, where code of ours would be `unsafe`.
-const HAND_OVER: &str = r#"export LISTEN_FDS=1 LISTEN_PID=$$; exec "$0" 3<&0 </dev/null"#;
+const HAND_OVER: &str = r#"export LISTEN_FDS=1 LISTEN_PID=$$; exec "$0" "$@" 3<&0 </dev/null"#;
 
 /// The socket of a service, if it is to have one.
 #[derive(Debug, Default)]
@@ -60,9 +60,9 @@ impl HeldSocket {
     }
 }
 
-/// Runs `program` with `socket` as its file 3.
-pub(super) fn command(program: &Path, socket: OwnedFd) -> Command {
+/// Runs `program` with the command's standard input as its file 3.
+pub(super) fn command(program: &Path) -> Command {
     let mut command = Command::new("/bin/sh");
-    command.args(["-c", HAND_OVER]).arg(program).stdin(socket);
+    command.args(["-c", HAND_OVER]).arg(program);
     command
 }

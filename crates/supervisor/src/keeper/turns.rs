@@ -277,7 +277,7 @@ fn what_it_left(exit: &Exit, left: usize) -> Option<String> {
     Some(format!("it left {processes} behind{advice}"))
 }
 
-fn exit(status: WaitStatus) -> Exit {
+pub(super) fn exit(status: WaitStatus) -> Exit {
     match (status.exit_status(), status.terminating_signal()) {
         (Some(code), _) => Exit::Code(code),
         (None, Some(signal)) => Exit::Signal(signal),

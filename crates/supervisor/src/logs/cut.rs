@@ -41,7 +41,7 @@ pub(super) fn hole(file: &File, from: u64, length: u64) -> io::Result<u64> {
 }
 
 /// Where a file's data begins: its length, when it holds none.
-pub(super) fn first(file: &File, length: u64) -> io::Result<u64> {
+pub(crate) fn first(file: &File, length: u64) -> io::Result<u64> {
     Ok(data(file, 0)?.unwrap_or(length).min(length))
 }
 

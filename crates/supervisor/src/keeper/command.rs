@@ -1,0 +1,203 @@
+//! The keeper of one operator's command: it starts the command once, records the result, and exits.
+//!
+//! The command gets this process's standard streams, so no data passes through it. The agent sends two signals: SIGTERM
+//! stops the command, and SIGUSR1 confirms the end of its input.
+
+use std::{
+    fs::{self, File},
+    io,
+    os::fd::AsFd as _,
+    path::Path,
+    time::{Duration, Instant},
+};
+
+use ports::supervisor::{Exit, Launch};
+use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
+    process::{self, Pid, Resource, Rlimit, Signal, WaitOptions},
+};
+use tokio::{
+    signal::unix::{self, SignalKind, signal},
+    time::sleep,
+};
+
+use super::{
+    exec::{self, Input, Streams},
+    inheritance, turns,
+};
+use crate::{
+    cgroup::Group,
+    logs,
+    processes::{self, Head, Identity},
+    runs::{Mode, Request, Run},
+};
+
+/// The time between the stop signal and SIGKILL.
+const STOP_GRACE: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const SWEEP_ATTEMPTS: usize = 20;
+
+/// Runs the command that the agent has prepared in `dir`. Call it first, in a process of its own.
+///
+/// # Errors
+/// The directory is unusable, or the process cannot be detached.
+pub fn run(dir: &Path) -> io::Result<()> {
+    inheritance::detach()?;
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(keep(dir))
+}
+
+async fn keep(dir: &Path) -> io::Result<()> {
+    inheritance::hear_what_was_ignored()?;
+    let run = Run::at(dir.to_owned());
+    let request: Request = serde_json::from_slice(&fs::read(run.request_file())?)?;
+    // It has the service's variables.
+    fs::remove_file(run.request_file())?;
+    let mut events = Events::new(request.mode)?;
+    let mut record = run.load()?;
+    record.keeper = processes::identify(std::process::id())?;
+    run.save(&record)?;
+    let group = request.launch.manner.cgroup.as_ref().map(|base| Group::named(base, dir, "run"));
+    match start(&request, group.as_ref()) {
+        Ok(process) => {
+            record.process = Some(process);
+            // The agent could neither find nor stop a command that is not recorded.
+            if run.save(&record).is_ok() {
+                let (exit, stopped) = events.supervise(&run, &request, process).await;
+                (record.exit, record.stopped) = (Some(exit), stopped);
+            }
+            sweep(&request.launch, process).await;
+        }
+        Err(error) => record.not_started = Some(error.to_string()),
+    }
+    group.iter().for_each(Group::remove);
+    run.save(&record)
+}
+
+fn start(request: &Request, group: Option<&Group>) -> io::Result<Identity> {
+    let Request { launch, mode, open_files, .. } = request;
+    if open_files.is_some() {
+        process::setrlimit(
+            Resource::Nofile,
+            Rlimit { current: *open_files, ..process::getrlimit(Resource::Nofile) },
+        )?;
+    }
+    let environment = exec::prepare(launch).map_err(io::Error::other)?;
+    let streams = Streams {
+        input: match mode {
+            Mode::Detached => Input::Empty,
+            Mode::Pipes | Mode::Terminal(_) => Input::Stream(io::stdin().as_fd().try_clone_to_owned()?),
+        },
+        output: io::stdout().as_fd().try_clone_to_owned()?,
+        errors: io::stderr().as_fd().try_clone_to_owned()?,
+        notify: None,
+    };
+    let has_terminal = matches!(mode, Mode::Terminal(_));
+    if has_terminal {
+        // The keeper leads the session, because code between fork and exec would be `unsafe`.
+        process::ioctl_tiocsctty(io::stdin())?;
+    }
+    let started =
+        exec::start(launch, &environment, group, streams).map_err(|it| io::Error::other(it.words()))?;
+    if let Some(pid) = Pid::from_raw(started.pid.cast_signed()).filter(|_| has_terminal) {
+        // The kernel has suspended the command if it already used the terminal. Both calls fail if it has exited.
+        let _ = rustix::termios::tcsetpgrp(io::stdin(), pid);
+        let _ = process::kill_process_group(pid, Signal::CONT);
+    }
+    Ok(started)
+}
+
+/// Signal handlers, installed before the command starts so that none is missed.
+struct Events {
+    child: unix::Signal,
+    stop: unix::Signal,
+    input_ended: unix::Signal,
+    /// A second writer of the input pipe. Without it, an agent's crash would pass truncated input off as complete.
+    input: Option<File>,
+}
+
+impl Events {
+    fn new(mode: Mode) -> io::Result<Self> {
+        // The terminal must not kill the keeper. The handlers stay installed after the drop.
+        for kind in [SignalKind::hangup(), SignalKind::interrupt(), SignalKind::quit()] {
+            drop(signal(kind)?);
+        }
+        Ok(Self {
+            child: signal(SignalKind::child())?,
+            stop: signal(SignalKind::terminate())?,
+            input_ended: signal(SignalKind::user_defined1())?,
+            input: (mode == Mode::Pipes)
+                .then(|| File::options().write(true).open("/proc/self/fd/0"))
+                .transpose()?,
+        })
+    }
+
+    /// Waits for the command to exit. Also returns whether it was interrupted.
+    async fn supervise(&mut self, run: &Run, request: &Request, process: Identity) -> (Exit, bool) {
+        let (mut must_stop, mut kill_at) = (false, None);
+        loop {
+            tokio::select! {
+                _ = self.child.recv() => (),
+                _ = self.stop.recv() => must_stop = true,
+                _ = self.input_ended.recv() => self.input = None,
+                () = sleep(POLL_INTERVAL) => (),
+            }
+            let exit = reap(process);
+            if request.mode == Mode::Detached {
+                // Tried again in the next round.
+                let _ = logs::bound(&run.output_file(), request.log_limit_bytes);
+            } else {
+                must_stop |= is_disconnected();
+            }
+            if let Some(exit) = exit {
+                return (exit, must_stop);
+            }
+            if must_stop && kill_at.is_none() {
+                kill_at = Some(Instant::now() + STOP_GRACE);
+                // Interactive shells ignore SIGTERM.
+                let stop = if matches!(request.mode, Mode::Terminal(_)) { Signal::HUP } else { Signal::TERM };
+                signal_all(&request.launch, process, stop);
+            } else if kill_at.is_some_and(|at| at <= Instant::now()) {
+                signal_all(&request.launch, process, Signal::KILL);
+            }
+        }
+    }
+}
+
+/// Whether the agent's end of the output is closed.
+fn is_disconnected() -> bool {
+    let output = io::stdout();
+    poll(&mut [PollFd::new(&output, PollFlags::empty())], Some(&Timespec::default())) == Ok(1)
+}
+
+/// Reaps children, including orphans. Returns the command's exit if it is among them.
+fn reap(command: Identity) -> Option<Exit> {
+    let mut exit = None;
+    while let Ok(Some((pid, status))) = process::wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
+        if status.stopping_signal() == Some(Signal::TSTP.as_raw()) {
+            // After Ctrl-Z there is no shell that could resume it.
+            let _ = process::kill_process_group(pid, Signal::CONT);
+        } else if !status.stopped() && pid.as_raw_nonzero().get().cast_unsigned() == command.pid {
+            exit = Some(turns::exit(status));
+        }
+    }
+    exit
+}
+
+/// Signals the command and its descendants. Returns whether any may be left.
+fn signal_all(launch: &Launch, identity: Identity, what: Signal) -> bool {
+    let Ok(near) = processes::descendants() else { return true };
+    let head = Head { identity, environment: &launch.environment };
+    let members = processes::members(&near, head, None, std::process::id());
+    processes::signal_all(&members, identity, what).is_err() || !members.is_empty()
+}
+
+/// Kills leftover processes, which would keep the output open and use a release that is no longer pinned.
+async fn sweep(launch: &Launch, command: Identity) {
+    for _ in 0..SWEEP_ATTEMPTS {
+        if !signal_all(launch, command, Signal::KILL) {
+            return;
+        }
+        sleep(POLL_INTERVAL).await;
+        reap(command);
+    }
+}

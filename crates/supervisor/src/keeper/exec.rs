@@ -1,0 +1,184 @@
+//! Turns a [`Launch`] into a process. Services, migrations and operators' commands all start here.
+//!
+//! The launch's variables never enter the keeper's own environment. They take effect at the `exec`, after the child has
+//! changed its user, so a release's `LD_PRELOAD` or `PATH` cannot reach a privileged process.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    os::{
+        fd::OwnedFd,
+        unix::{fs::fchown, process::CommandExt},
+    },
+    process::{Command, Stdio},
+};
+
+use ports::{
+    fault::Chain,
+    supervisor::{Launch, Limits},
+};
+use rustix::process::{Pid, Signal};
+
+use super::held;
+use crate::{
+    account,
+    cgroup::{Group, NoCgroups, Visit},
+    environment,
+    limits::{self, Borne},
+    processes::{self, Identity},
+    protocol::Reply,
+};
+
+/// A program's connections to the outside.
+pub(super) struct Streams {
+    pub(super) input: Input,
+    pub(super) output: OwnedFd,
+    pub(super) errors: OwnedFd,
+    /// The value of `NOTIFY_SOCKET`.
+    pub(super) notify: Option<String>,
+}
+
+pub(super) enum Input {
+    Empty,
+    /// A listening socket, passed as file descriptor 3.
+    Socket(OwnedFd),
+    /// A pipe or terminal, passed as standard input.
+    Stream(OwnedFd),
+}
+
+/// Starts the program with its account, limits and cgroup. `environment` comes from [`prepare`].
+pub(super) fn start(
+    launch: &Launch,
+    environment: &BTreeMap<String, String>,
+    group: Option<&Group>,
+    streams: Streams,
+) -> Result<Identity, Reply> {
+    let (attempted, limits) = (format!("start {}", launch.program.display()), &launch.manner.limits);
+    let borne = Borne::take_on(limits).map_err(|e| Reply::fault(&attempted, &e))?;
+    let visit =
+        group.map(|group| enter(group, limits)).transpose().map_err(|e| Reply::fault(&attempted, &e))?;
+    let spawned = spawn(launch, environment, streams);
+    drop((visit, borne));
+    let counted = group.is_some_and(Group::counts);
+    if let Some(group) = group.filter(|_| counted)
+        && let Err(error) = group.limit(limits)
+    {
+        tracing::warn!(%error, "failed to restore the cgroup's limits after the keeper left it");
+    }
+    let pid = spawned.map_err(|source| not_started(launch, &attempted, &source))?;
+    if let Err(error) = limits::seal(limits, pid, counted) {
+        // It may be gone already; then its end will be seen.
+        tracing::warn!(%error, pid, "failed to apply limits to a process");
+    }
+    // It cannot have been reaped yet: that is this thread's work. So the pid is still its own.
+    processes::identify(pid).map_err(|e| {
+        if let Some(pid) = Pid::from_raw(pid.cast_signed()) {
+            let _ = rustix::process::kill_process_group(pid, Signal::KILL);
+        }
+        Reply::fault(&attempted, &e)
+    })
+}
+
+/// Makes the program's cgroup and enters it, for the time that it takes to start the program.
+fn enter(group: &Group, limits: &Limits) -> Result<Visit, NoCgroups> {
+    group.make(limits)?;
+    group.enter()
+}
+
+/// Looks at all that a start needs of its surroundings, so that what is missing there is not taken for the release's fault.
+/// Returns the environment.
+pub(super) fn prepare(launch: &Launch) -> Result<BTreeMap<String, String>, String> {
+    if let Some(account) = &launch.manner.account {
+        account::may_become(account).map_err(|e| Chain(&e).to_string())?;
+        // The shell that hands a socket over would only exit, as a bad release does.
+        if let Some(barrier) = launch.manner.socket.and_then(|_| account::barrier(account, &launch.program)) {
+            return Err(barrier);
+        }
+    }
+    if let Some(obstacle) = limits::obstacle(&launch.manner.limits, launch.manner.account.as_ref()) {
+        return Err(obstacle);
+    }
+    if !launch.working_directory.is_dir() {
+        return Err(format!("working directory {} is not there", launch.working_directory.display()));
+    }
+    let mut environment = launch.environment.clone();
+    let read = environment::read(&launch.manner.environment_files);
+    environment.extend(read.map_err(|e| Chain(&e).to_string())?);
+    Ok(environment)
+}
+
+/// Why the program did not run. What keeps an account from reaching it is not the program's fault.
+fn not_started(launch: &Launch, attempted: &str, source: &io::Error) -> Reply {
+    let denied = source.kind() == io::ErrorKind::PermissionDenied;
+    if let Some(account) = launch.manner.account.as_ref().filter(|_| denied)
+        && let Some(problem) = [&launch.working_directory, &launch.program]
+            .into_iter()
+            .find_map(|path| account::barrier(account, path))
+    {
+        return Reply::Fault { permanent: true, attempted: attempted.to_owned(), problem };
+    }
+    if lacks_means(source) {
+        // What the host is short of, or gives too much of, is no word on the release.
+        let permanent = source.kind() == io::ErrorKind::ArgumentListTooLong;
+        return Reply::Fault { permanent, attempted: attempted.to_owned(), problem: source.to_string() };
+    }
+    Reply::Exec {
+        program: launch.program.clone(),
+        os_error: source.raw_os_error(),
+        problem: source.to_string(),
+    }
+}
+
+/// Processes, memory and files that are open; or an environment that is too long for the system.
+fn lacks_means(source: &io::Error) -> bool {
+    use rustix::io::Errno;
+    let short = [Errno::AGAIN, Errno::NOMEM, Errno::MFILE, Errno::NFILE, Errno::TOOBIG];
+    source.raw_os_error().is_some_and(|error| short.contains(&Errno::from_raw_os_error(error)))
+}
+
+/// Execs the program in a group of its own; returns its pid. An error means that it did not run at all.
+fn spawn(launch: &Launch, environment: &BTreeMap<String, String>, streams: Streams) -> io::Result<u32> {
+    let Streams { input, output, errors, notify } = streams;
+    let account = launch.manner.account.as_ref().filter(|account| !account::is_own(account));
+    // A program may reopen its standard streams by their names in /dev.
+    let hand_over = |stream: OwnedFd| {
+        account.map_or(Ok(()), |it| fchown(&stream, Some(it.uid), Some(it.gid))).map(|()| Stdio::from(stream))
+    };
+    let (mut command, input) = match input {
+        Input::Empty => (Command::new(&launch.program), Stdio::null()),
+        Input::Socket(socket) => (held::command(&launch.program), socket.into()),
+        Input::Stream(stream) => (Command::new(&launch.program), hand_over(stream)?),
+    };
+    if let Some(account) = account {
+        // This also drops all supplementary groups.
+        command.uid(account.uid).gid(account.gid);
+    }
+    let child = command
+        .args(&launch.manner.arguments)
+        .env_clear()
+        .envs(environment)
+        .envs(notify.map(|address| ("NOTIFY_SOCKET", address)))
+        .current_dir(&launch.working_directory)
+        .stdin(input)
+        .stdout(hand_over(output)?)
+        .stderr(hand_over(errors)?)
+        .process_group(0)
+        .spawn()?;
+    Ok(child.id())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustix::io::Errno;
+
+    #[test]
+    fn what_the_host_lacks_is_no_fault_of_the_program() {
+        for errno in [Errno::AGAIN, Errno::NOMEM, Errno::MFILE, Errno::NFILE, Errno::TOOBIG] {
+            assert!(lacks_means(&errno.into()), "{errno}");
+        }
+        for errno in [Errno::NOENT, Errno::NOEXEC, Errno::ACCESS, Errno::NOTDIR, Errno::LOOP] {
+            assert!(!lacks_means(&errno.into()), "{errno}");
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! Operators' commands. Each run has a directory, and a [keeper](crate::keeper::command) that outlives the agent.
+//!
+//! A run is never restarted or retried, so it needs no fence. Its state is read from its directory.
+
+mod start;
+mod streams;
+
+use std::{
+    fs::{self, File},
+    io,
+    os::unix::fs::FileExt as _,
+    path::{Path, PathBuf},
+};
+
+use model::ReleaseId;
+use ports::supervisor::{Exit, Launch};
+use rustix::process::Signal;
+use serde::{Deserialize, Serialize};
+
+pub use self::streams::{Attachment, Stream};
+use crate::{
+    logs,
+    processes::{self, Identity},
+};
+
+const CHUNK_BYTES: usize = 32 << 10;
+
+/// How a command's standard streams are connected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Mode {
+    /// No input, and output to a file.
+    Detached,
+    /// Three pipes to the agent.
+    Pipes,
+    /// A pseudo-terminal.
+    Terminal(Window),
+}
+
+/// The size of a terminal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Window {
+    /// Its height.
+    pub rows: u16,
+    /// Its width.
+    pub columns: u16,
+}
+
+/// The instructions for a run's keeper.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Request {
+    /// The program to start.
+    pub launch: Launch,
+    /// Its standard streams.
+    pub mode: Mode,
+    /// The most output to keep of a detached run.
+    pub log_limit_bytes: u64,
+    /// The default limit of open files, if the agent has raised its own.
+    pub open_files: Option<u64>,
+}
+
+/// The description of a run.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct About {
+    /// The release that it uses.
+    pub release: ReleaseId,
+    /// The program and its arguments, as typed.
+    pub command: Vec<String>,
+    /// The authenticated caller.
+    pub by: String,
+    /// Its start, in milliseconds since 1970.
+    pub began_ms: u64,
+    /// Whether it is independent of its caller.
+    pub detached: bool,
+}
+
+/// A run's current state.
+#[derive(Debug, Clone)]
+pub struct Status {
+    /// Its description.
+    pub about: About,
+    /// `None` while it runs.
+    pub exit: Option<Exit>,
+    /// An operator or a lost connection interrupted it.
+    pub stopped: bool,
+}
+
+/// Agents of other releases read this file, so new fields need defaults.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Record {
+    about: About,
+    boot: String,
+    /// The agent, until the keeper has started.
+    pub(crate) keeper: Identity,
+    pub(crate) process: Option<Identity>,
+    pub(crate) not_started: Option<String>,
+    pub(crate) exit: Option<Exit>,
+    pub(crate) stopped: bool,
+}
+
+impl Record {
+    fn is_alive(&self, process: Identity) -> io::Result<bool> {
+        Ok(self.boot == processes::boot_id()? && processes::is_alive(process)?)
+    }
+}
+
+/// A handle to a run's directory.
+#[derive(Debug, Clone)]
+pub struct Run {
+    dir: PathBuf,
+}
+
+/// The runs below `parent`, oldest first. Those without a valid record are skipped.
+///
+/// # Errors
+/// The directory or a record cannot be read.
+pub fn list(parent: &Path) -> io::Result<Vec<(Run, Status)>> {
+    use io::ErrorKind::{InvalidData, NotADirectory, NotFound, UnexpectedEof};
+    let is_absent =
+        |error: &io::Error| matches!(error.kind(), NotFound | NotADirectory | InvalidData | UnexpectedEof);
+    let entries = match fs::read_dir(parent) {
+        Err(error) if is_absent(&error) => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let mut runs = Vec::new();
+    for entry in entries {
+        let run = Run::at(entry?.path());
+        match run.status() {
+            Err(error) if is_absent(&error) => (),
+            status => runs.push((run, status?)),
+        }
+    }
+    runs.sort_by_key(|(_, status)| status.about.began_ms);
+    Ok(runs)
+}
+
+impl Run {
+    /// The run in this directory, which need not exist yet.
+    #[must_use]
+    pub fn at(dir: PathBuf) -> Self {
+        Self { dir }
+    }
+
+    /// The name of its directory.
+    #[must_use]
+    pub fn id(&self) -> String {
+        self.dir.file_name().unwrap_or_default().to_string_lossy().into_owned()
+    }
+
+    /// Reads its state. The exit is unknown if the keeper died first, or the host rebooted.
+    pub fn status(&self) -> io::Result<Status> {
+        let mut record = self.load()?;
+        if record.exit.is_none() && !record.is_alive(record.keeper)? {
+            // The keeper may have written the result since the first read.
+            record = self.load()?;
+            if !record.process.map_or(Ok(false), |process| record.is_alive(process))? {
+                record.exit.get_or_insert(Exit::Unknown);
+            }
+        }
+        Ok(Status { about: record.about, exit: record.exit, stopped: record.stopped })
+    }
+
+    /// Asks the command to stop, without waiting. If its keeper has died, kills it at once.
+    pub fn stop(&self) -> io::Result<()> {
+        let record = self.load()?;
+        let Some(process) = record.process else { return Ok(()) };
+        if record.is_alive(record.keeper)? {
+            return processes::signal(record.keeper, Signal::TERM);
+        }
+        if record.is_alive(process)? {
+            processes::signal_all(processes::stat(process.pid)?.as_slice(), process, Signal::KILL)?;
+        }
+        Ok(())
+    }
+
+    /// Lets the command see the end of its input, once the agent has closed its end of the pipe.
+    pub fn confirm_end_of_input(&self) -> io::Result<()> {
+        let record = self.load()?;
+        record.process.map_or(Ok(()), |_| processes::signal(record.keeper, Signal::USR1))
+    }
+
+    /// Reads a chunk of a detached run's output, and returns it with its offset. That differs from `offset` if output was discarded.
+    pub fn read_output(&self, offset: u64) -> io::Result<(u64, Vec<u8>)> {
+        let file = File::open(self.output_file())?;
+        let length = file.metadata()?.len();
+        // A file system without holes shortens the file instead.
+        let offset = logs::first(&file, length)?.max(if length < offset { 0 } else { offset });
+        let mut chunk = vec![0; CHUNK_BYTES];
+        let read = file.read_at(&mut chunk, offset)?;
+        chunk.truncate(read);
+        Ok((offset, chunk))
+    }
+
+    /// Deletes its record and output.
+    pub fn remove(&self) -> io::Result<()> {
+        fs::remove_dir_all(&self.dir)
+    }
+
+    pub(crate) fn request_file(&self) -> PathBuf {
+        self.dir.join("request.json")
+    }
+
+    pub(crate) fn output_file(&self) -> PathBuf {
+        self.dir.join("output.log")
+    }
+
+    pub(crate) fn load(&self) -> io::Result<Record> {
+        Ok(serde_json::from_slice(&fs::read(self.dir.join("run.json"))?)?)
+    }
+
+    pub(crate) fn save(&self, record: &Record) -> io::Result<()> {
+        durable::replace(&self.dir.join("run.json"), &serde_json::to_vec(record)?, durable::PRIVATE)
+    }
+}

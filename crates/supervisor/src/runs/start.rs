@@ -1,0 +1,80 @@
+//! Starts a run's keeper.
+
+use std::{
+    fs::{self, DirBuilder},
+    io,
+    os::unix::fs::DirBuilderExt as _,
+    path::Path,
+    time::Duration,
+};
+
+use tokio::{process::Child, time::timeout};
+
+use super::{About, Attachment, Record, Request, Run, streams};
+use crate::{client::spawn::isolated, processes};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+impl Run {
+    /// Starts the command under the program `keeper`. Returns its streams, unless it is detached.
+    ///
+    /// # Errors
+    /// The command was certainly not started. If that is unknown, so is the exit in [`Self::status`].
+    pub async fn start(
+        &self,
+        keeper: &Path,
+        about: About,
+        request: &Request,
+    ) -> io::Result<Option<Attachment>> {
+        let agent = processes::identify(std::process::id())?;
+        let record = Record {
+            about,
+            boot: processes::boot_id()?,
+            keeper: agent,
+            process: None,
+            not_started: None,
+            exit: None,
+            stopped: false,
+        };
+        let discard = |error| {
+            // The first error is the one to report.
+            let _ = self.remove();
+            error
+        };
+        let (mut child, attachment) = self.spawn(keeper, &record, request).map_err(discard)?;
+        loop {
+            let exited = timeout(POLL_INTERVAL, child.wait()).await.is_ok();
+            match self.load() {
+                Ok(Record { not_started: Some(why), .. }) => return Err(discard(io::Error::other(why))),
+                Ok(Record { process: Some(_), .. }) => break,
+                Ok(record) if exited && record.keeper == agent => {
+                    let text = format!(
+                        "{} exited early; check that it has the agent's version, and that the disk is not full",
+                        keeper.display()
+                    );
+                    return Err(discard(io::Error::other(text)));
+                }
+                _ if exited => break,
+                _ => (),
+            }
+        }
+        // Otherwise it would stay as a zombie.
+        tokio::spawn(async move { child.wait().await });
+        Ok(attachment)
+    }
+
+    fn spawn(
+        &self,
+        keeper: &Path,
+        record: &Record,
+        request: &Request,
+    ) -> io::Result<(Child, Option<Attachment>)> {
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
+        self.save(record)?;
+        fs::write(self.request_file(), serde_json::to_vec(request)?)?;
+        let ([input, output, errors], attachment) = streams::open(request.mode, &self.output_file())?;
+        let mut command = isolated(keeper);
+        command.args(["command", "--dir"]).arg(&self.dir).stdin(input).stdout(output).stderr(errors);
+        Ok((command.spawn()?, attachment))
+    }
+}
