@@ -229,6 +229,12 @@ pub struct Service {
 }
 
 impl Service {
+    /// Whether operators may run commands. A command is unsigned code, so `signatures` changes the default.
+    #[must_use]
+    pub fn allows_run(&self) -> bool {
+        self.programs.run.unwrap_or(self.signatures.is_none())
+    }
+
     /// Its first port; none for a worker, whose `address` has port 0.
     #[must_use]
     pub fn port(&self) -> Option<u16> {
@@ -257,6 +263,12 @@ pub struct Signatures {
 /// How the programs of a service are run.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Programs {
+    /// Replaces `bin/serve`: a path relative to the release's root, and its arguments. Not empty.
+    pub command: Option<Vec<String>>,
+    /// Runs before a migration: an absolute path, and its arguments. Not empty.
+    pub before_migrate: Option<Vec<String>>,
+    /// Whether operators may run commands. See [`Service::allows_run`].
+    pub run: Option<bool>,
     /// The user, by name or number; none: the agent's own.
     pub user: Option<String>,
     /// The group, by name or number; none: the user's own.

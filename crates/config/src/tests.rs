@@ -319,6 +319,7 @@ fn how_programs_are_run_is_read_and_what_is_wrong_with_it_is_said() {
         kill_mode: KillMode::Mixed,
         holds_socket: false,
         limits: Limits { open_files: Some(1024), core_bytes: Some(0), ..Limits::default() },
+        ..Programs::default()
     };
     assert_eq!(settings.services[&"web".parse().unwrap()].programs, expected);
     check(
@@ -353,4 +354,20 @@ fn the_configuration_that_terraform_writes_is_taken() {
     assert_eq!(settings.services[&"web".parse().unwrap()].secrets.len(), 2);
     let nix = text("fleet/tests/nix.toml");
     read(&[("host", host), ("fleet", &fleet), ("nix", &nix)]).expect("it is taken");
+}
+
+#[test]
+fn a_command_is_in_the_release_and_a_hook_is_outside() {
+    for (line, problem) in [
+        ("command = ['/bin/sh']", "relative to the release"),
+        ("command = ['bin/../../x']", "relative to the release"),
+        ("command = ['.']", "relative to the release"),
+        ("command = []", "the program first"),
+        ("before_migrate = ['backup']", "must be an absolute path"),
+    ] {
+        let files =
+            [("1.toml".into(), crate::EXAMPLE.into()), ("2.toml".into(), format!("[service.web]\n{line}"))];
+        let error = format!("{:?}", crate::parse("dir", &files).unwrap_err());
+        assert!(error.contains(problem), "{line}: {error}");
+    }
 }

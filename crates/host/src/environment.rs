@@ -1,6 +1,9 @@
 //! The environment variables of a service's programs.
 
-use std::{collections::BTreeMap, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+};
 
 use model::{HostId, ServiceName};
 
@@ -25,6 +28,40 @@ pub(crate) fn of(
     environment.insert("DEPLOYINATOR_SERVICE".into(), service.to_string());
     environment.insert("DEPLOYINATOR_HOST".into(), host.to_string());
     environment
+}
+
+/// Adds a release's `[environment]` to a service's variables.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ReleaseVariables {
+    cluster: String,
+    nix_store: Option<PathBuf>,
+    /// The names in the host's `environment`, which take precedence.
+    configured: BTreeSet<String>,
+}
+
+impl ReleaseVariables {
+    pub(crate) fn new(settings: &config::Settings, service: &config::Service) -> Self {
+        let nix_store = match &settings.store {
+            config::Store::Nix(nix) => Some(nix.store_dir.clone()),
+            config::Store::Directory { .. } => None,
+        };
+        Self {
+            cluster: settings.cluster.name.to_string(),
+            nix_store,
+            configured: service.environment.keys().cloned().collect(),
+        }
+    }
+
+    /// Returns the result of [`of`] with the variables of the release in `root`.
+    pub(crate) fn add_to(
+        &self,
+        common: &BTreeMap<String, String>,
+        root: &Path,
+    ) -> Result<BTreeMap<String, String>, manifest::Error> {
+        let mut added = manifest::read(root, self.nix_store.as_deref())?.environment(&self.cluster);
+        added.retain(|name, _| !self.configured.contains(name));
+        Ok(common.clone().into_iter().chain(added).collect())
+    }
 }
 
 #[cfg(test)]

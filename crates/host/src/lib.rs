@@ -7,6 +7,7 @@
 
 pub mod checks;
 pub mod clock;
+mod current_link;
 pub mod driver;
 mod environment;
 pub mod instances;
@@ -17,6 +18,7 @@ pub mod orphans;
 pub mod own_program;
 pub mod rescue;
 pub mod responder;
+pub mod runs;
 pub mod secrets;
 pub mod signatures;
 pub mod start_order;

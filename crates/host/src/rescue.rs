@@ -78,5 +78,6 @@ fn runs_unrecorded(service: &ServiceName, folder: &Path) -> bool {
         let environment = || fs::read(process.join("environ")).unwrap_or_default();
         fs::read_link(process.join("cwd")).ok() == folder
             && environment().split(|byte| *byte == 0).any(|it| it == variable.as_bytes())
+            && !environment().split(|byte| *byte == 0).any(|it| it.starts_with(b"DEPLOYINATOR_RUN="))
     })
 }

@@ -193,6 +193,7 @@ fn worlds(
         let instances = InstanceAdapters::new(settings, host, (&environment, &programs), wiring);
         let directories = checks::directories(host_context.settings);
         let mut site = Site::new(directories.releases, directories.state, checks::addresses(configured));
+        site.release_variables = environment::ReleaseVariables::new(host_context.settings, configured);
         (site.side, site.keepers) = (*side, configured.programs.holds_socket.then(|| dir.clone()));
         let world = Arc::new(World {
             address: configured.address,

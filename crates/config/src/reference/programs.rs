@@ -67,8 +67,32 @@ pub(super) fn keys() -> Vec<Key> {
              to select one value of its JSON.",
         ),
     ];
+    keys.extend(commands());
     keys.extend(limits());
     keys
+}
+
+fn commands() -> Vec<Key> {
+    vec![
+        key(
+            "service.NAME.command",
+            "list of strings",
+            "`[\"bin/serve\"]`",
+            "[Program to start](guide/services.md#another-program), relative to the release's root, and its arguments.",
+        ),
+        key(
+            "service.NAME.before_migrate",
+            "list of strings",
+            "none",
+            "Program to run before a migration, such as a backup: an absolute path, and its arguments.",
+        ),
+        key(
+            "service.NAME.run",
+            "boolean",
+            "`true`; `false` with `signatures`",
+            "Whether operators may [run commands](guide/run.md) as this service.",
+        ),
+    ]
 }
 
 fn limits() -> Vec<Key> {

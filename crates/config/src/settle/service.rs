@@ -210,6 +210,9 @@ fn programs(fragment: ProgramsFragment, sink: &Sink) -> Option<Programs> {
     let kill_mode = fragment.kill_mode.or(KillMode::default());
     let limits = limits(fragment.limits);
     Some(Programs {
+        command: fragment.command.optional()?,
+        before_migrate: fragment.before_migrate.optional()?,
+        run: fragment.run.optional()?,
         user: user?,
         group: group?,
         working_directory: working_directory?,

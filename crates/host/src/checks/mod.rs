@@ -25,6 +25,8 @@ use supervisor::{
     environment, limits,
 };
 
+use crate::environment::ReleaseVariables;
+
 pub(crate) use self::{
     capacity::{outgoing_ports, second_copy_obstacle},
     listeners::{Listener, listeners_at, with_owner},
@@ -114,22 +116,36 @@ pub(crate) fn taken(by: &Listener) -> String {
 pub(crate) fn check_release(
     programs: &Programs,
     variables: &BTreeMap<String, String>,
+    release_variables: &ReleaseVariables,
     root: &Path,
     migrates: bool,
 ) -> Findings {
     if !root.is_dir() {
         return Findings::default();
     }
+    let variables = match release_variables.add_to(variables, root) {
+        Ok(variables) => variables,
+        Err(error) => return Findings::obstacle(error.to_string()),
+    };
     let read = environment::read(&programs.environment_files).unwrap_or_default();
     let path = read.get("PATH").or_else(|| variables.get("PATH"));
     let context = executable::ExecContext {
         directory: programs.working_directory.as_deref().unwrap_or(root),
         path: path.map_or("", String::as_str),
     };
-    let names = ["serve"].into_iter().chain(migrates.then_some("migrate"));
+    let command = programs.command.as_ref().and_then(|words| words.first());
+    // The store guarantees only bin/serve.
+    let is_executable =
+        |name| fs::metadata(root.join(name)).is_ok_and(|it| it.is_file() && it.mode() & 0o111 != 0);
+    if let Some(name) = command.filter(|name| !is_executable(*name)) {
+        return Findings::obstacle(format!(
+            "the release has no executable {name}; service.NAME.command must name a program that both the current and the next release have"
+        ));
+    }
+    let names =
+        [command.map_or("bin/serve", String::as_str)].into_iter().chain(migrates.then_some("bin/migrate"));
     names.fold(Findings::default(), |found, name| {
-        let file = root.join("bin").join(name);
-        found.and(executable::check(&file, &format!("bin/{name}"), &context))
+        found.and(executable::check(&root.join(name), name, &context))
     })
 }
 

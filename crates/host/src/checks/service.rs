@@ -35,8 +35,7 @@ pub fn warnings(settings: &Settings, cgroups: Result<&Delegation, &NoCgroups>) -
 #[must_use]
 pub fn obstacle(settings: &Settings, name: &ServiceName, root: &Path, migrates: bool) -> Option<String> {
     let service = settings.services.get(name)?;
-    let variables = environment::of(&settings.agent.host, name, service);
-    let release = super::check_release(&service.programs, &variables, root, migrates);
+    let release = check_release(settings, name, service, root, migrates);
     let found = super::check_directories(&directories(settings))
         .and(check_service(settings, name, service))
         .and(release);
@@ -59,6 +58,18 @@ pub(crate) fn addresses(service: &Service) -> Vec<SocketAddr> {
     instances.map(|instance| instances::address_of(service.address, instance)).collect()
 }
 
+fn check_release(
+    settings: &Settings,
+    name: &ServiceName,
+    service: &Service,
+    root: &Path,
+    migrates: bool,
+) -> Findings {
+    let variables = environment::of(&settings.agent.host, name, service);
+    let of_release = environment::ReleaseVariables::new(settings, service);
+    super::check_release(&service.programs, &variables, &of_release, root, migrates)
+}
+
 fn check_service(settings: &Settings, name: &ServiceName, service: &Service) -> Findings {
     let directories = directories(settings);
     let found = super::check_host(&service.programs, &directories);
@@ -67,9 +78,8 @@ fn check_service(settings: &Settings, name: &ServiceName, service: &Service) -> 
     let Ok(known) = ledger::load(&dir) else { return found };
     match &known.serving {
         Some(release) => {
-            let variables = environment::of(&settings.agent.host, name, service);
             let root = directories.releases.join(release.id.as_str());
-            found.and(super::check_release(&service.programs, &variables, &root, false))
+            found.and(check_release(settings, name, service, &root, false))
         }
         None if known.change.is_none() => {
             let taken = super::listeners_at(&addresses(service)).into_iter().map(super::with_owner).next();

@@ -35,7 +35,7 @@ impl Release {
 
     fn found_with(&self, programs: &Programs) -> Findings {
         let variables = BTreeMap::from([("PATH".to_owned(), "/usr/local/bin:/usr/bin:/bin".to_owned())]);
-        check_release(programs, &variables, self.0.path(), false)
+        check_release(programs, &variables, &Default::default(), self.0.path(), false)
     }
 
     /// Starts it as a keeper would. Returns whether it exited with 0.
@@ -151,8 +151,9 @@ fn an_unknown_format_is_a_warning() {
 fn a_migration_is_checked_if_there_is_one() {
     let release = Release::new(b"#!/bin/sh\n");
     release.write("migrate", b"#!/opt/none/psql\n");
-    let migrates =
-        |migrates| check_release(&Programs::default(), &BTreeMap::new(), release.0.path(), migrates);
+    let migrates = |migrates| {
+        check_release(&Programs::default(), &BTreeMap::new(), &Default::default(), release.0.path(), migrates)
+    };
     assert_eq!(migrates(false), Findings::default());
     assert!(migrates(true).obstacles[0].contains("the first line of bin/migrate"));
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use config::Programs;
-use model::{Fence, Release, host::Denied};
+use model::{Fence, Release};
 use ports::{
     Fault, FaultKind,
     fault::Chain,
@@ -19,45 +19,74 @@ use supervisor::{
     cgroup,
 };
 
-use super::{convert, world::World};
+use super::world::World;
+
+/// The program that a launch starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose<'a> {
+    /// `bin/serve`, or the configured command.
+    Serve,
+    Migrate,
+    /// An operator's program, with its arguments.
+    Command(&'a str, &'a [String]),
+}
 
 impl World {
-    /// Describes how to run `bin/serve` or `bin/migrate` of the release in `root`. An error is an infrastructure
+    /// Describes how to run a program with the release in `root`. An error is an infrastructure
     /// failure: retrying does not help until an operator fixes it.
-    pub(super) async fn describe(
+    pub(crate) async fn describe(
         &self,
         fence: Fence,
         release: &Release,
         root: PathBuf,
-        migrate: bool,
-    ) -> Result<Launch, Denied> {
-        let login = self.login().await.map_err(|fault| Denied::Fault(convert::fault(&fault)))?;
+        purpose: Purpose<'_>,
+    ) -> Result<Launch, Fault> {
+        let login = self.login().await?;
         if let Some(secrets) = &self.secrets {
-            secrets.before_start().await.map_err(|fault| Denied::Fault(convert::fault(&fault)))?;
+            secrets.before_start().await?;
         }
         if let Some(rule) = &self.metadata {
-            rule.renew(Duration::ZERO).await.map_err(|fault| Denied::Fault(convert::fault(&fault)))?;
+            rule.renew(Duration::ZERO).await?;
         }
         // Record the values to mask now: the files may change before the program's output is read.
         self.mask();
-        let program = root.join("bin").join(if migrate { "migrate" } else { "serve" });
+        let mut environment = self.environment(release, &root, login.as_ref())?;
+        if purpose == Purpose::Migrate {
+            environment.insert("DEPLOYINATOR_FENCE".into(), fence.to_string());
+        }
+        let (program, arguments) = self.command(purpose, &root);
+        let serves = purpose == Purpose::Serve;
         Ok(Launch {
             fence,
             release: release.id.clone(),
             program,
-            environment: self.environment(fence, release, login.as_ref(), migrate),
+            environment,
             working_directory: self.programs.working_directory.clone().unwrap_or(root),
             manner: ExecOptions {
-                readiness: if migrate { Readiness::Up } else { self.readiness },
+                arguments,
+                readiness: if serves { self.readiness } else { Readiness::Up },
                 account: login.map(|login| login.account),
                 environment_files: self.programs.environment_files.clone(),
                 limits: cgroup::enforceable(&self.programs.limits, self.cgroups.as_ref()).0,
                 cgroup: self.cgroups.as_ref().ok().map(|found| found.base().to_owned()),
-                stop_signal: if migrate { StopSignal::Term } else { self.programs.stop_signal },
-                kill_mode: if migrate { KillMode::default() } else { self.programs.kill_mode },
-                socket: (self.programs.holds_socket && !migrate).then_some(self.address),
+                stop_signal: if serves { self.programs.stop_signal } else { StopSignal::Term },
+                kill_mode: if serves { self.programs.kill_mode } else { KillMode::default() },
+                socket: (self.programs.holds_socket && serves).then_some(self.address),
             },
         })
+    }
+
+    fn command(&self, purpose: Purpose<'_>, root: &Path) -> (PathBuf, Vec<String>) {
+        match (purpose, self.programs.command.as_deref()) {
+            (Purpose::Serve, Some([program, arguments @ ..])) => (root.join(program), arguments.to_vec()),
+            (Purpose::Serve, _) => (root.join("bin/serve"), Vec::new()),
+            (Purpose::Migrate, _) => (root.join("bin/migrate"), Vec::new()),
+            (Purpose::Command(path, arguments), _) if path.contains('/') => {
+                (root.join(path), arguments.to_vec())
+            }
+            // The child searches `PATH`, after it has changed its user.
+            (Purpose::Command(name, arguments), _) => (name.into(), arguments.to_vec()),
+        }
     }
 
     /// Looks up the service's account. This happens at every start, and can block for as long as the user database does.
@@ -74,20 +103,18 @@ impl World {
     /// The service's common environment, plus the login defaults and the variables of this release.
     fn environment(
         &self,
-        fence: Fence,
         release: &Release,
+        root: &Path,
         login: Option<&Login>,
-        migrate: bool,
-    ) -> BTreeMap<String, String> {
-        let mut environment = self.environment.clone();
+    ) -> Result<BTreeMap<String, String>, Fault> {
+        let unusable = |error| Fault::new(FaultKind::Permanent, "read the release's variables", error);
+        let mut environment =
+            self.site.release_variables.add_to(&self.environment, root).map_err(unusable)?;
         if let Some(login) = login {
             add_login_defaults(login, &mut environment);
         }
         environment.insert("DEPLOYINATOR_RELEASE".into(), release.id.to_string());
-        if migrate {
-            environment.insert("DEPLOYINATOR_FENCE".into(), fence.to_string());
-        }
-        environment
+        Ok(environment)
     }
 }
 

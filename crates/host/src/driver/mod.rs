@@ -26,14 +26,14 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-pub(crate) use self::launch::probe_context;
+pub(crate) use self::launch::{Purpose, probe_context};
 pub use self::{
     preverify::PreVerification,
     sides::{Select, Worlds},
     staging_progress::StagingProgress,
     world::{Site, World},
 };
-use crate::{clock, ledger, state_file::FileError};
+use crate::{clock, current_link, ledger, state_file::FileError};
 
 /// Delay before the supervisor is called again after an error.
 const WATCH_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -112,6 +112,7 @@ pub async fn run(
     if let Some(rule) = &world.metadata {
         running.spawn(rule.clone().keep_installed());
     }
+    current_link::update(&world.site.directories, &service, machine.ledger());
     let mut staging = world.staging.subscribe();
     assignments.mark_changed();
     let mut next = Event::Booted;
@@ -127,7 +128,10 @@ pub async fn run(
                 break 'events;
             }
             match effect {
-                Effect::Persist(new_ledger) => ledger::save(&dir, *new_ledger)?,
+                Effect::Persist(new_ledger) => {
+                    ledger::save(&dir, (*new_ledger).clone())?;
+                    current_link::update(&world.site.directories, &service, &new_ledger);
+                }
                 Effect::Log(text) => info!(%service, "{text}"),
                 Effect::Propose { id, report } => {
                     debug!(%service, ?report, "reports");

@@ -16,6 +16,7 @@ use supervisor::responder::ResponderClient;
 use super::{preverify::PreVerification, staging_progress::StagingProgress};
 use crate::{
     checks::{Directories, Listener},
+    environment::ReleaseVariables,
     instances::Selection,
     masking::{Mask, Masks},
     metadata_firewall::MetadataRule,
@@ -78,6 +79,7 @@ impl World {
 #[derive(Debug)]
 pub struct Site {
     pub(crate) side: Side,
+    pub(crate) release_variables: ReleaseVariables,
     pub(crate) directories: Directories,
     /// The listen addresses of the instances.
     pub(crate) addresses: Vec<SocketAddr>,
@@ -108,6 +110,7 @@ impl Site {
     pub(crate) fn new(releases: PathBuf, state: PathBuf, addresses: Vec<SocketAddr>) -> Self {
         Self {
             side: Side::A,
+            release_variables: ReleaseVariables::default(),
             directories: Directories { releases, state },
             addresses,
             keepers: None,

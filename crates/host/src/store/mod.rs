@@ -24,6 +24,7 @@ use tokio::sync::watch;
 #[derive(Clone)]
 pub struct HostStore {
     kind: Kind,
+    state_dir: PathBuf,
     user: Option<User>,
 }
 
@@ -98,7 +99,7 @@ impl HostStore {
             }
             Store::Nix(settings) => nixstore::Store::open(options(settings, nix)).map(Kind::Nix),
         };
-        Ok(Self { kind: kind?, user: None })
+        Ok(Self { kind: kind?, state_dir: settings.agent.state_dir.clone(), user: None })
     }
 
     fn port(&self) -> &dyn ReleaseStore {
@@ -138,7 +139,7 @@ impl HostStore {
             sources: configured.sources.clone(),
             own,
         };
-        Arc::new(Self { kind: self.kind.clone(), user: Some(user) })
+        Arc::new(Self { user: Some(user), ..self.clone() })
     }
 }
 
@@ -211,6 +212,9 @@ impl ReleaseStore for HostStore {
 
     /// Removes failed and unfinished releases before completed ones, which an operator may want to roll back to.
     async fn collect(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, Fault> {
+        let in_use = crate::runs::releases_in_use(&self.state_dir)
+            .map_err(|error| Fault::new(FaultKind::Transient, "list the running commands", error))?;
+        let keep = &(keep | &in_use);
         let completed = self.user.as_ref().map(|user| user.assignments.borrow().completed.clone());
         let mut removed = Vec::new();
         for keep in [&(keep | &completed.unwrap_or_default()), keep] {

@@ -1,6 +1,6 @@
 //! What the files say of how a service's programs are run.
 
-use std::path::PathBuf;
+use std::path::{Component, Path, PathBuf};
 
 use ports::supervisor::{EnvironmentFile, KillMode, StopSignal};
 use toml::Value;
@@ -8,10 +8,13 @@ use toml::Value;
 use crate::{
     fragment::absolute_path,
     section::{Field, Section},
-    values::{expand_home, number, one_of, switch, text, texts},
+    values::{command, expand_home, host_command, number, one_of, switch, text, texts},
 };
 
 pub(crate) struct ProgramsFragment {
+    pub(crate) command: Field<Vec<String>>,
+    pub(crate) before_migrate: Field<Vec<String>>,
+    pub(crate) run: Field<bool>,
     pub(crate) user: Field<String>,
     pub(crate) group: Field<String>,
     pub(crate) working_directory: Field<PathBuf>,
@@ -40,6 +43,9 @@ const MOST: u64 = 1 << 40;
 
 pub(super) fn read(section: &mut Section<'_>) -> ProgramsFragment {
     ProgramsFragment {
+        command: section.read("command", release_command),
+        before_migrate: section.read("before_migrate", hook),
+        run: section.read("run", switch),
         user: section.read("user", account),
         group: section.read("group", account),
         working_directory: section.read("working_directory", absolute_path),
@@ -62,6 +68,24 @@ fn limits(mut section: Section<'_>) -> LimitsFragment {
     };
     section.finish(|_| None);
     fragment
+}
+
+fn release_command(value: &Value) -> Result<Vec<String>, String> {
+    let words = command(value)?;
+    let program = Path::new(&words[0]);
+    let is_inside = program.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir));
+    if is_inside && program.file_name().is_some() {
+        return Ok(words);
+    }
+    Err("the program must be a path relative to the release, without `..`, such as \"bin/worker\"".into())
+}
+
+/// A relative path or a `PATH` search could find a program of the release, which a push can replace.
+fn hook(value: &Value) -> Result<Vec<String>, String> {
+    if !command(value)?[0].starts_with('/') {
+        return Err("the program must be an absolute path, such as \"/usr/local/bin/backup-db\"".into());
+    }
+    host_command(value)
 }
 
 /// A user or a group, by name or number. Whether it is there is known on the host only.

@@ -14,7 +14,7 @@ use ports::{
 };
 use tokio::time::timeout;
 
-use super::{convert, world::World};
+use super::{convert, launch::Purpose, world::World};
 use crate::clock;
 
 /// Timeout for one call to the balancer, including its retries.
@@ -194,7 +194,11 @@ impl World {
         };
         let root = with_timeout(STAGE_TIMEOUT, "verify the release", verified).await;
         let root = root.map_err(|error| Denied::Fault(convert::fault(&error)))?;
-        let launch = self.describe(fence, release, root, migrate).await?;
+        let purpose = if migrate { Purpose::Migrate } else { Purpose::Serve };
+        let launch = self
+            .describe(fence, release, root, purpose)
+            .await
+            .map_err(|fault| Denied::Fault(convert::fault(&fault)))?;
         if !migrate {
             self.record_foreign_listeners().await?;
         }
@@ -210,7 +214,10 @@ impl World {
     pub(crate) async fn rescue(&self, fence: Fence, release: &Release) -> Result<Observation, Denied> {
         let root = with_timeout(STAGE_TIMEOUT, "verify the release", self.store.verify(&release.id)).await;
         let root = root.map_err(|error| Denied::Fault(convert::fault(&error)))?;
-        let launch = self.describe(fence, release, root, false).await?;
+        let launch = self
+            .describe(fence, release, root, Purpose::Serve)
+            .await
+            .map_err(|fault| Denied::Fault(convert::fault(&fault)))?;
         observed(self.keeper(Duration::ZERO, self.supervisor.rescue(&launch)).await)
     }
 

@@ -47,7 +47,7 @@ fn world(
 async fn start(world: &World) {
     let fence = Fence { incarnation: Incarnation(1), revision: Revision(1) };
     let release = Release { id: "a".parse().unwrap(), source: "a".into(), migrates: false };
-    let launch = world.describe(fence, &release, "/a".into(), false).await.unwrap();
+    let launch = world.describe(fence, &release, "/a".into(), crate::driver::Purpose::Serve).await.unwrap();
     world.supervisor.start(&launch).await.unwrap();
 }
 

@@ -50,6 +50,7 @@ impl World {
         let (programs, variables) = (self.programs.clone(), self.environment.clone());
         let (directories, listens) = (self.site.directories.clone(), self.listens());
         let (keepers, masks) = (self.site.keepers.clone(), self.masks.clone());
+        let release_variables = self.site.release_variables.clone();
         let check = move || {
             let _guard = guard;
             // The keeper may restart the service with newer values.
@@ -61,7 +62,8 @@ impl World {
                 checks::check_host(&programs, &directories).and(checks::check_directories(&directories));
             let of_release = |release: Release| {
                 let root = directories.releases.join(release.id.as_str());
-                let found = checks::check_release(&programs, &variables, &root, release.migrates);
+                let found =
+                    checks::check_release(&programs, &variables, &release_variables, &root, release.migrates);
                 Some((release.id, found.obstacles.into_iter().next()?))
             };
             Outlook {

@@ -1,0 +1,51 @@
+//! Maintains `STATE_DIR/current/SERVICE`, a link to the service's current release.
+//!
+//! The link moves only when a change has succeeded. Before that, it could make cron run a broken or unsigned release.
+
+use std::{
+    fs::{self, Permissions},
+    io,
+    os::unix::fs::{PermissionsExt as _, symlink},
+    path::Path,
+};
+
+use model::{ServiceName, host::Ledger};
+
+use crate::checks::Directories;
+
+/// Makes the link match the ledger. A failure must not stop the service, and is retried at the next ledger write.
+pub(crate) fn update(directories: &Directories, service: &ServiceName, ledger: &Ledger) {
+    let target = ledger.serving.as_ref().map(|release| directories.releases.join(release.id.as_str()));
+    if let Err(error) = set(&directories.state.join("current"), service, target.as_deref()) {
+        tracing::warn!(%service, %error, "cannot update the link to the current release");
+    }
+}
+
+fn set(dir: &Path, service: &ServiceName, target: Option<&Path>) -> io::Result<()> {
+    let link = dir.join(service.as_str());
+    if fs::read_link(&link).ok().as_deref() == target {
+        return Ok(());
+    }
+    let Some(target) = target else { return fs::remove_file(link) };
+    fs::create_dir_all(dir)?;
+    fs::set_permissions(dir, Permissions::from_mode(0o755))?;
+    // Renamed into place, so that readers never miss the link. A crash may have left a draft.
+    let draft = dir.join(format!(".{service}~"));
+    let _ = fs::remove_file(&draft);
+    symlink(target, &draft)?;
+    fs::rename(draft, link)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_link_is_created_replaced_and_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        for target in [None, Some("/a"), Some("/b"), None].map(|it| it.map(Path::new)) {
+            set(dir.path(), &"web".parse().unwrap(), target).unwrap();
+            assert_eq!(fs::read_link(dir.path().join("web")).ok().as_deref(), target);
+        }
+    }
+}

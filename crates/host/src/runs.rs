@@ -1,0 +1,132 @@
+//! Starts operators' commands with a service's release and settings, and limits how many are kept.
+
+use std::{
+    collections::BTreeSet,
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use model::{Fence, Incarnation, ReleaseId, Revision, ServiceName};
+use ports::Fault;
+use supervisor::runs::{self, About, Attachment, Mode, Request, Run};
+
+use crate::{
+    clock,
+    driver::{Purpose, World},
+    ledger, own_program,
+    state_file::FileError,
+};
+
+const FOLDER: &str = "runs";
+const MAX_RUNNING: usize = 64;
+/// Applies to detached and attached runs separately, so that consoles do not displace the result of a job.
+const MAX_FINISHED: usize = 32;
+
+/// An operator's command.
+#[derive(Debug)]
+pub struct Command {
+    /// The run's unique id.
+    pub id: String,
+    /// The program and its arguments.
+    pub words: Vec<String>,
+    /// The authenticated caller.
+    pub by: String,
+    /// Its standard streams.
+    pub mode: Mode,
+    /// The value of `TERM`.
+    pub term: Option<String>,
+    /// The most output to keep if it is detached.
+    pub log_limit_bytes: u64,
+    /// The default limit of open files, if the agent has raised its own.
+    pub open_files: Option<u64>,
+}
+
+/// Why a command was not started.
+#[derive(Debug, thiserror::Error)]
+pub enum RunError {
+    /// It names no program.
+    #[error("the command is empty")]
+    Empty,
+    /// No rollout has succeeded on this host.
+    #[error("the service has no current release on this host")]
+    NoRelease,
+    /// Too many commands are running.
+    #[error("{MAX_RUNNING} commands of the service are running on this host, which is the limit")]
+    TooMany,
+    /// The ledger is unreadable.
+    #[error(transparent)]
+    Ledger(#[from] FileError),
+    /// The release, account or secrets are unavailable.
+    #[error(transparent)]
+    Prepare(#[from] Fault),
+    /// The keeper or the program could not be started.
+    #[error(transparent)]
+    Start(#[from] io::Error),
+}
+
+/// The directory of a service's runs.
+#[must_use]
+pub fn dir(state_dir: &Path, service: &ServiceName) -> PathBuf {
+    ledger::service_dir(state_dir, service).join(FOLDER)
+}
+
+/// Starts a command in the service's current release.
+pub async fn start(
+    world: &World,
+    service: &ServiceName,
+    command: Command,
+) -> Result<(Run, Option<Attachment>), RunError> {
+    let Command { id, words, by, mode, term, log_limit_bytes, open_files } = command;
+    let (program, arguments) = words.split_first().ok_or(RunError::Empty)?;
+    let state_dir = &world.site.directories.state;
+    let ledger = ledger::load(&ledger::service_dir(state_dir, service))?;
+    let release = ledger.serving.ok_or(RunError::NoRelease)?;
+    let root = world.store.verify(&release.id).await?;
+    let fence = ledger.fence.unwrap_or(Fence { incarnation: Incarnation::default(), revision: Revision(0) });
+    let mut launch = world.describe(fence, &release, root, Purpose::Command(program, arguments)).await?;
+    launch.environment.insert("DEPLOYINATOR_RUN".into(), id.clone());
+    launch.environment.extend(term.map(|term| ("TERM".into(), term)));
+
+    let parent = dir(state_dir, service);
+    make_room(&parent)?;
+    let run = Run::at(parent.join(id));
+    let about = About {
+        release: release.id,
+        command: words,
+        by,
+        began_ms: clock::wall().0,
+        detached: mode == Mode::Detached,
+    };
+    let request = Request { launch, mode, log_limit_bytes, open_files };
+    let attachment = run.start(&own_program::keeper(), about, &request).await?;
+    Ok((run, attachment))
+}
+
+fn make_room(parent: &Path) -> Result<(), RunError> {
+    let (running, finished): (Vec<_>, Vec<_>) =
+        runs::list(parent)?.into_iter().partition(|(_, it)| it.exit.is_none());
+    for detached in [false, true] {
+        for (run, _) in
+            finished.iter().rev().filter(|(_, it)| it.about.detached == detached).skip(MAX_FINISHED)
+        {
+            if let Err(error) = run.remove() {
+                tracing::debug!(%error, run = run.id(), "cannot remove a finished run");
+            }
+        }
+    }
+    if running.len() < MAX_RUNNING { Ok(()) } else { Err(RunError::TooMany) }
+}
+
+/// The releases of all running commands. Services share the store, so this covers all of them, including removed ones.
+pub(crate) fn releases_in_use(state_dir: &Path) -> io::Result<BTreeSet<ReleaseId>> {
+    let services = match fs::read_dir(state_dir.join("services")) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeSet::new()),
+        services => services?,
+    };
+    let mut releases = BTreeSet::new();
+    for service in services {
+        let runs = runs::list(&service?.path().join(FOLDER))?;
+        releases.extend(runs.into_iter().filter(|(_, it)| it.exit.is_none()).map(|(_, it)| it.about.release));
+    }
+    Ok(releases)
+}
