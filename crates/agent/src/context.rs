@@ -27,6 +27,7 @@ use crate::{
     distribution::Distribution,
     grpc::listener::stream_limits::StreamLimits,
     leader::Leadership,
+    services::RunningServices,
     startup::state_dir::StateDir,
     tasks::Tasks,
     trust::keys::Trust,
@@ -76,6 +77,7 @@ pub(crate) struct Context {
 pub(crate) struct Membership {
     pub(crate) link: Link,
     pub(crate) distribution: Arc<Distribution>,
+    pub(crate) services: watch::Receiver<RunningServices>,
     /// Serves incoming Raft messages.
     pub(crate) peer: PeerService<Fleet>,
     /// Whether the fleet has accepted this host's enrolment.

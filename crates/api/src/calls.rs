@@ -95,6 +95,10 @@ table! {
     History            Viewer    LeaderOrStale  Question  false   4
     Events             Viewer    Member         Question  false   5
     Logs               Viewer    Asked          Question  false   5
+    Run                Operator  Asked          Never     false   120
+    ListRuns           Operator  Asked          Question  false   5
+    ReadRun            Operator  Asked          Question  false   5
+    StopRun            Operator  Asked          Freely    false   30
     Pause              Deployer  Leader         Never     false   5
     Resume             Deployer  Leader         Never     false   5
     Abort              Deployer  Leader         Never     false   5

@@ -280,6 +280,25 @@ impl v1::deployinator_server::Deployinator for Playing {
         play(plays, |item| v1::LogsResponse { item })
     }
 
+    type RunStream = Messages<v1::RunResponse>;
+    type ReadRunStream = Messages<v1::RunResponse>;
+
+    async fn run(&self, _: Request<Streaming<v1::RunRequest>>) -> Answer<Self::RunStream> {
+        Err(unscripted())
+    }
+
+    async fn list_runs(&self, _: Request<v1::ListRunsRequest>) -> Answer<v1::ListRunsResponse> {
+        Err(unscripted())
+    }
+
+    async fn read_run(&self, _: Request<v1::ReadRunRequest>) -> Answer<Self::ReadRunStream> {
+        Err(unscripted())
+    }
+
+    async fn stop_run(&self, _: Request<v1::StopRunRequest>) -> Answer<v1::RunStatus> {
+        Err(unscripted())
+    }
+
     async fn restart(&self, request: Request<v1::RestartRequest>) -> Answer<v1::PushResponse> {
         self.script().operated.push(Operated::Restart(request.into_inner()));
         self.pushed()

@@ -29,7 +29,7 @@ mod words;
 pub use answers::{Dated, Stale};
 pub use calls::Call;
 pub use client::{
-    Address, Attempt, Client, ClientError, DEFAULT_PORT, Events, InvalidAddress, Logs, Patience,
+    Address, Attempt, Client, ClientError, DEFAULT_PORT, Events, InvalidAddress, Logs, Patience, RunOutput,
     SHOW_WHO_YOU_ARE, Step, Waits, Watch,
 };
 pub use condition::{Capacity, Condition};

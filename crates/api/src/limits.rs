@@ -63,7 +63,9 @@ where
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let Self { mut service, on_refusal } = std::mem::replace(self, self.clone());
         // A recovery is a stream, which is read only after the caller's role was checked.
-        let call = Call::at(request.uri().path()).filter(|call| *call != Call::ClusterRecover);
+        // A run is a stream too. Its messages have no lists, so they do not grow when decoded.
+        let call =
+            Call::at(request.uri().path()).filter(|call| !matches!(call, Call::ClusterRecover | Call::Run));
         Box::pin(async move {
             let Some(call) = call else { return service.call(request).await };
             let (head, body) = request.into_parts();

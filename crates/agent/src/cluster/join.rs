@@ -115,7 +115,7 @@ async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<M
     tasks.spawn(runner.run("status reports".into(), |task| {
         after_enrolment(
             enrolled.clone(),
-            status_reports::send(task, context.clone(), link.clone(), running, moved),
+            status_reports::send(task, context.clone(), link.clone(), running.clone(), moved),
         )
     }));
     tasks.spawn(runner.run("raft watchdog".into(), |_| watch_node(node.clone(), context.failed.clone())));
@@ -126,7 +126,15 @@ async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<M
         tasks.spawn(runner.run("keys".into(), |_| keys::keep(trust.clone(), link.clone())));
     }
     let predecessors = context.predecessors.clone();
-    Ok(Membership { peer: node.peer(), link, distribution, enrolled, predecessors, tasks: Mutex::new(tasks) })
+    Ok(Membership {
+        peer: node.peer(),
+        link,
+        distribution,
+        services: running,
+        enrolled,
+        predecessors,
+        tasks: Mutex::new(tasks),
+    })
 }
 
 async fn open_node(context: &Context, cluster: &ClusterId) -> Result<Node<Fleet>, JoinError> {

@@ -22,7 +22,8 @@ impl Scope {
     /// The scope of a key below `service.NAME`.
     pub(crate) fn of(key: &str) -> Self {
         match key.split('.').next().unwrap_or_default() {
-            "after" | "after_limit" | "channel" | "signatures" | "sources" | "log_limit_bytes" => Self::Agent,
+            "after" | "after_limit" | "before_migrate" | "channel" | "run" | "signatures" | "sources"
+            | "log_limit_bytes" => Self::Agent,
             "probe" | "ready" => Self::Checks,
             "port" | "address" | "beside" | "instances" | "balancer" | "socket" => Self::Placement,
             _ => Self::Launch,

@@ -50,9 +50,11 @@ pub(crate) enum ServiceError {
 pub(crate) struct Running {
     /// Its status report and balancer targets.
     pub(crate) exit: Drainable,
+    /// Its adapters, with which commands are started.
+    pub(crate) world: Arc<host::driver::World>,
     responder: Option<Arc<ResponderClient>>,
     /// The settings in use.
-    table: Table,
+    pub(crate) table: Table,
     /// The keys with which its process was started.
     started: Keys,
 }

@@ -181,6 +181,7 @@ impl ServiceSettings {
         };
         let running = Running {
             exit,
+            world: worlds.first.clone(),
             responder: responder.clone(),
             table: table.clone(),
             started: self.started.clone(),

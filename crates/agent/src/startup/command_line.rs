@@ -76,6 +76,13 @@ enum Command {
         #[arg(long)]
         dir: PathBuf,
     },
+    /// Run one command for an operator. The agent starts this process, which outlives it.
+    #[command(hide = true, name = "command")]
+    RunKeeper {
+        /// The run's directory.
+        #[arg(long)]
+        dir: PathBuf,
+    },
     /// Answer a load balancer's health checks for one service. The agent starts this process, which outlives it.
     #[command(hide = true)]
     Responder {
@@ -122,6 +129,10 @@ pub fn main(version: &'static str) -> ExitCode {
             Err(error) => fail(&error),
         },
         Command::Responder { dir } => match supervisor::responder::run(&dir) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => fail(&error),
+        },
+        Command::RunKeeper { dir } => match supervisor::keeper::command::run(&dir) {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => fail(&error),
         },

@@ -20,6 +20,8 @@ use crate::{MESSAGE_LIMIT_BYTES, Signing, v1::deployinator_client::DeployinatorC
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest wait for the answer to that.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The same for a connection that no other agent can replace.
+const PINNED_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Time for STS, or the issuer of a token, to answer both ends.
 const PROVING: Duration = Duration::from_secs(15);
@@ -30,13 +32,28 @@ pub(super) struct Agents {
     first: AtomicUsize,
     answered: AtomicBool,
     tls: Option<Credentials>,
+    keepalive_timeout: Duration,
     pub(super) patience: Patience,
 }
 
 impl Agents {
     pub(super) fn new(addresses: Vec<Address>, patience: Patience, tls: Option<Credentials>) -> Self {
         let agents = addresses.into_iter().map(|address| (address, Mutex::new(None))).collect();
-        Self { agents, first: AtomicUsize::new(0), answered: AtomicBool::new(false), tls, patience }
+        Self {
+            agents,
+            first: AtomicUsize::new(0),
+            answered: AtomicBool::new(false),
+            tls,
+            keepalive_timeout: KEEPALIVE_TIMEOUT,
+            patience,
+        }
+    }
+
+    /// Only the agent at `address`, or else the preferred one.
+    pub(super) fn pinned(&self, address: Option<Address>) -> Self {
+        let address = address.or_else(|| self.in_turn().next().map(|agent| self.address(agent).clone()));
+        let agents = Self::new(address.into_iter().collect(), self.patience, self.tls.clone());
+        Self { keepalive_timeout: PINNED_KEEPALIVE_TIMEOUT, ..agents }
     }
 
     /// How much longer a first connection may take, while the two ends prove to each other who they are.
@@ -114,7 +131,7 @@ impl Agents {
             .map_err(|error| self.attempt(agent, root(&error)))?
             .tcp_nodelay(true)
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-            .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+            .keep_alive_timeout(self.keepalive_timeout)
             .keep_alive_while_idle(true);
         let connected = match &self.tls {
             Some(tls) if !self.address(agent).is_socket() => {

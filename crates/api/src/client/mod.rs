@@ -8,6 +8,7 @@ mod error;
 mod logs;
 mod reading;
 mod recovery;
+mod runs;
 mod source;
 mod stream;
 #[cfg(test)]
@@ -23,6 +24,7 @@ pub use self::{
     address::{Address, DEFAULT_PORT, InvalidAddress},
     error::{Attempt, ClientError, SHOW_WHO_YOU_ARE},
     logs::Logs,
+    runs::RunOutput,
     stream::{Events, Step, Waits, Watch},
 };
 use crate::Texts;

@@ -11,6 +11,7 @@ const MEANT: &[(&[&str], &[&str])] = &[
     (&["up", "continue", "unpause", "unfreeze", "retry"], &["resume", "start", "restart"]),
     (&["freeze", "hold", "wait"], &["pause", "watch"]),
     (&["follow", "tail"], &["watch", "logs -f"]),
+    (&["exec", "ssh", "console", "shell"], &["run"]),
     (&["unlock", "lock"], &["locks list", "locks break"]),
     (&["host", "nodes", "node", "agents", "members"], &["hosts list", "cluster show"]),
     (&["migrate", "migrations"], &["migration show"]),

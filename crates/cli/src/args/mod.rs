@@ -15,6 +15,7 @@ mod private;
 mod rollouts;
 #[cfg(test)]
 mod runbooks;
+mod runs;
 mod setup;
 mod sign;
 mod which;
@@ -22,7 +23,8 @@ mod which;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 pub(crate) use self::{
-    ban::*, ca::*, fleets::*, logs::*, meant::explain, operators::*, rollouts::*, setup::*, sign::*, which::*,
+    ban::*, ca::*, fleets::*, logs::*, meant::explain, operators::*, rollouts::*, runs::*, setup::*, sign::*,
+    which::*,
 };
 
 /// Roll out releases to a fleet of Linux hosts.
@@ -151,6 +153,11 @@ pub(crate) enum Command {
     /// Show the output of a service and its migrations.
     #[command(alias = "log")]
     Logs(Logs),
+    /// Run a command with the release, user and variables of a service.
+    Run(Run),
+    /// List or stop such commands, or show their output.
+    #[command(subcommand)]
+    Runs(Runs),
     /// List or force-release slots and migration locks.
     #[command(subcommand)]
     Locks(Locks),

@@ -22,6 +22,7 @@ mod provenance;
 mod quarantine;
 mod recovery;
 mod rollouts;
+mod runs;
 mod scripts;
 mod service;
 mod setup;
@@ -85,6 +86,8 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
         Command::History(args) => asking::history(context, args).await,
         Command::Events(args) => events::events(context, args).await,
         Command::Logs(args) => logs::logs(context, args).await,
+        Command::Run(args) => runs::start(context, args).await,
+        Command::Runs(args) => runs::manage(context, args).await,
         Command::Pause(args) => stopping::pause(context, args).await,
         Command::Resume(args) => stopping::resume(context, args).await,
         Command::Abort(args) => stopping::abort(context, args).await,

@@ -18,6 +18,7 @@ mod paint;
 mod policies;
 mod preview;
 mod recovery;
+mod runs;
 mod status;
 mod table;
 mod text;

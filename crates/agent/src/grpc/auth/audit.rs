@@ -11,7 +11,7 @@ use model::{
     fleet::{Act, Caller},
     key::KeyId,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 use tonic::Status;
 
 use crate::startup::logging::Record;
@@ -27,7 +27,11 @@ pub(crate) struct Subject {
 
 impl Subject {
     pub(crate) fn write_line(&self, call: &str, act: Option<&Act>, source: Option<&str>, result: &str) {
-        let line = json!({
+        write(&self.line(call, act, source, result));
+    }
+
+    fn line(&self, call: &str, act: Option<&Act>, source: Option<&str>, result: &str) -> Value {
+        json!({
             "audit": call,
             "at_ms": clock::wall().0,
             "name": self.caller.name,
@@ -37,9 +41,12 @@ impl Subject {
             "source": source,
             "act": act,
             "result": result,
-        });
-        let _ = write!(Record::new(LogFormat::Json), "{line}");
+        })
     }
+}
+
+fn write(line: &Value) {
+    let _ = write!(Record::new(LogFormat::Json), "{line}");
 }
 
 /// The audit line of one call, shared by clones. It is written once, at the latest when the last clone is dropped, so
@@ -52,6 +59,7 @@ struct Pending {
     call: &'static str,
     subject: Subject,
     source: Option<String>,
+    run: Option<Value>,
     state: State,
 }
 
@@ -67,12 +75,17 @@ impl Audit {
     /// A call that is not `is_audited` gets no line.
     pub(crate) fn new(call: &'static str, subject: Subject, is_audited: bool) -> Self {
         let state = if is_audited { State::Due } else { State::Closed };
-        Self(Arc::new(Mutex::new(Pending { call, subject, source: None, state })))
+        Self(Arc::new(Mutex::new(Pending { call, subject, source: None, run: None, state })))
     }
 
     /// Records the directory or URL that the call makes the agent read.
     pub(crate) fn set_source(&self, source: &str) {
         self.lock().source = Some(source.to_owned());
+    }
+
+    /// Records the run that the call starts, reads or stops.
+    pub(crate) fn set_run(&self, service: &str, id: &str, command: Option<&[String]>) {
+        self.lock().run = Some(json!({ "service": service, "id": id, "command": command }));
     }
 
     /// Writes the line before the result is known, for a call that may outlast this process.
@@ -105,7 +118,11 @@ impl Audit {
 impl Pending {
     fn write(&mut self, act: Option<&Act>, result: &str, next_state: State) {
         if self.state != State::Closed {
-            self.subject.write_line(self.call, act, self.source.as_deref(), result);
+            let mut line = self.subject.line(self.call, act, self.source.as_deref(), result);
+            if let Some(run) = &self.run {
+                line["run"] = run.clone();
+            }
+            write(&line);
             self.state = next_state;
         }
     }

@@ -12,6 +12,7 @@ pub(crate) mod recover;
 pub(crate) mod refusals;
 pub(crate) mod resolve_release;
 pub(crate) mod routing;
+pub(crate) mod runs;
 pub(crate) mod service;
 pub(crate) mod signatures;
 pub(crate) mod staleness;

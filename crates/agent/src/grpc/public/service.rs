@@ -16,7 +16,7 @@ use super::{
     dry_run, logs, recover,
     resolve_release::check_joined,
     routing::Streamed,
-    streams,
+    runs, streams,
 };
 use crate::cluster::forming::request::FormingRequest;
 use crate::grpc::auth::principal::Principal;
@@ -282,6 +282,27 @@ impl Deployinator for Dispatcher {
 
     async fn logs(&self, request: Request<v1::LogsRequest>) -> RpcResult<Self::LogsStream> {
         self.handle(Call::Logs, request, |incoming| logs::all_hosts(self, incoming.message)).await
+    }
+
+    type RunStream = Streamed<v1::RunResponse>;
+
+    async fn run(&self, request: Request<Streaming<v1::RunRequest>>) -> RpcResult<Self::RunStream> {
+        let (request, input) = runs::split_start(request).await;
+        self.handle_for(Call::Run, request, |it| Some(&it.service), |it| runs::start(self, it, input)).await
+    }
+
+    async fn list_runs(&self, request: Request<v1::ListRunsRequest>) -> RpcResult<v1::ListRunsResponse> {
+        self.handle_for(Call::ListRuns, request, |it| Some(&it.service), |it| runs::list(self, it)).await
+    }
+
+    type ReadRunStream = Streamed<v1::RunResponse>;
+
+    async fn read_run(&self, request: Request<v1::ReadRunRequest>) -> RpcResult<Self::ReadRunStream> {
+        self.handle_for(Call::ReadRun, request, |it| Some(&it.service), |it| runs::read(self, it)).await
+    }
+
+    async fn stop_run(&self, request: Request<v1::StopRunRequest>) -> RpcResult<v1::RunStatus> {
+        self.handle_for(Call::StopRun, request, |it| Some(&it.service), |it| runs::stop(self, it)).await
     }
 
     api::operations!(serve_operations);

@@ -1,0 +1,112 @@
+//! The calls for operators' commands. Each concerns the host of the agent that answers, so use a [pinned](Client::pinned) client.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::sync::mpsc;
+use tokio_stream::{StreamExt as _, wrappers::ReceiverStream};
+use tonic::{Status, Streaming};
+
+use super::{Address, Client, ClientError, calls::Attempted};
+use crate::{
+    Call, Edit, Signing, Texts,
+    v1::{self, deployinator_client::DeployinatorClient as Wire, run_request, run_response},
+};
+
+/// A command's output and state.
+pub struct RunOutput {
+    stream: Streaming<v1::RunResponse>,
+    edit: Option<Edit>,
+}
+
+impl RunOutput {
+    fn new(stream: Streaming<v1::RunResponse>) -> Self {
+        Self { stream, edit: None }
+    }
+
+    /// The next item, or `None` at the end.
+    ///
+    /// # Errors
+    /// The reason why the stream broke.
+    pub async fn next(&mut self) -> Result<Option<run_response::Item>, String> {
+        while let Some(mut message) = self.stream.message().await.map_err(|it| it.message().to_owned())? {
+            if let Some(edit) = self.edit {
+                message.edit_texts("", edit);
+            }
+            if message.item.is_some() {
+                return Ok(message.item);
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// The edit applies to each message as it arrives.
+impl Texts for RunOutput {
+    fn edit_texts(&mut self, _: &str, edit: Edit) {
+        self.edit = Some(edit);
+    }
+}
+
+impl Client {
+    /// A client that calls only the agent at `address`, or else the one that answered last.
+    #[must_use]
+    pub fn pinned(&self, address: Option<Address>) -> Self {
+        Self { agents: Arc::new(self.agents.pinned(address)), neutralizes: self.neutralizes }
+    }
+
+    /// Starts a command, at most once, and sends it `input`.
+    ///
+    /// # Errors
+    /// Refused, the agent does not answer, or the answer was lost.
+    pub async fn run(
+        &self,
+        start: v1::RunStart,
+        input: mpsc::Receiver<run_request::Item>,
+    ) -> Result<RunOutput, ClientError> {
+        let what = format!("run a command of {} on {}", start.service, start.host);
+        let attempted = Attempted::change(Call::Run, what, list_command(&start.service));
+        let items = tokio_stream::once(run_request::Item::Start(start)).chain(ReceiverStream::new(input));
+        let requests = Mutex::new(Some(items.map(|item| v1::RunRequest { item: Some(item) })));
+        let call = async |mut wire: Wire<Signing>| {
+            let requests = requests.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let requests =
+                requests.ok_or_else(|| Status::unavailable("not tried: a command is sent only once"))?;
+            Ok(wire.run(requests).await?.map(RunOutput::new))
+        };
+        self.call(attempted, call).await
+    }
+
+    /// Lists a service's commands.
+    ///
+    /// # Errors
+    /// Refused, or the agent does not answer.
+    pub async fn list_runs(&self, request: v1::ListRunsRequest) -> Result<Vec<v1::RunStatus>, ClientError> {
+        let call = async |mut wire: Wire<Signing>| wire.list_runs(request.clone()).await;
+        let what = format!("list the runs of {}", request.service);
+        Ok(self.call(Attempted::question(Call::ListRuns, what), call).await?.runs)
+    }
+
+    /// Reads a detached command's output.
+    ///
+    /// # Errors
+    /// Refused, or the agent does not answer.
+    pub async fn read_run(&self, request: v1::ReadRunRequest) -> Result<RunOutput, ClientError> {
+        let call =
+            async |mut wire: Wire<Signing>| Ok(wire.read_run(request.clone()).await?.map(RunOutput::new));
+        self.call(Attempted::question(Call::ReadRun, format!("read run {}", request.run)), call).await
+    }
+
+    /// Stops a command, and waits until it has exited.
+    ///
+    /// # Errors
+    /// Refused, the agent does not answer, or the answer was lost.
+    pub async fn stop_run(&self, request: v1::StopRunRequest) -> Result<v1::RunStatus, ClientError> {
+        let call = async |mut wire: Wire<Signing>| wire.stop_run(request.clone()).await;
+        let what = format!("stop run {}", request.run);
+        self.call(Attempted::change(Call::StopRun, what, list_command(&request.service)), call).await
+    }
+}
+
+fn list_command(service: &str) -> String {
+    format!("`deployinator runs list --service {service}`")
+}

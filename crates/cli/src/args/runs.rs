@@ -1,0 +1,54 @@
+//! The arguments of `run` and `runs`.
+
+use clap::{Args, Subcommand};
+use model::HostId;
+
+use super::Which;
+
+#[derive(Debug, Args)]
+pub(crate) struct Run {
+    #[command(flatten)]
+    pub(crate) which: Which,
+    /// Host to run on. Default: that of the agent you connect to, or another one that has a release.
+    #[arg(long)]
+    pub(crate) host: Option<HostId>,
+    /// Print the run's id and return. The command keeps running, and its output is saved.
+    #[arg(short, long)]
+    pub(crate) detach: bool,
+    /// Do not allocate a terminal. By default there is one if standard input, output and error are terminals.
+    #[arg(short = 'T', long)]
+    pub(crate) no_tty: bool,
+    /// Program and arguments. A name is looked up in the service's PATH; a relative path starts at the release.
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    pub(crate) words: Vec<String>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Runs {
+    /// List running and recent commands.
+    #[command(alias = "ls")]
+    List {
+        #[command(flatten)]
+        which: Which,
+        /// Show only this host.
+        #[arg(long)]
+        host: Option<HostId>,
+    },
+    /// Print the output of a detached command, and exit with its exit code, or with 75 while it runs.
+    Logs {
+        /// The run's id.
+        run: String,
+        #[command(flatten)]
+        which: Which,
+        /// Keep printing until the command exits.
+        #[arg(short, long)]
+        follow: bool,
+    },
+    /// Stop a command, and wait until it has exited.
+    Stop {
+        /// The run's id.
+        run: String,
+        #[command(flatten)]
+        which: Which,
+    },
+}
