@@ -273,7 +273,17 @@ async fn older_agents_go_back_as_often_as_todays_command_line_asks(release: Rele
     Ok(())
 }
 
+async fn an_older_keeper_is_replaced_for_a_command_with_arguments(release: Released) -> Result<()> {
+    let (mut stage, _) = released(release, 1).await?;
+    tests::OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config)
+        .replace("[service.web]", "[service.web]\ncommand = ['bin/serve', 'argument']")?;
+    replace(&mut stage, 0, Kind::Today).await?;
+    let first = "[ \"$1\" = argument ] || exit 1".into();
+    stage.serve(&Recipe { first, ..Recipe::good("release-2") }).await.map(drop)
+}
+
 for_each_release!(
+    an_older_keeper_is_replaced_for_a_command_with_arguments,
     agents_of_two_releases_work_together_and_the_newer_behaviour_begins_once_all_know_it,
     a_fleet_of_both_releases_takes_pushes_through_each_and_goes_back_to_the_older,
     an_older_agent_ends_with_what_to_do_and_disturbs_nothing_once_the_fleet_has_moved_on,
