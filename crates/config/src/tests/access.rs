@@ -9,7 +9,7 @@ fn a_restriction_that_would_have_no_effect_is_refused() {
         ("service.job.metadata = false", "needs a `user`"),
         ("service.job = { metadata = false, user = 'root' }", "needs a `user`"),
         ("people.ann = { role = 'admin', lifetime = '1h' }", "requires `aws` or `oidc`"),
-        ("service.web.sources = ['srv/web']", "must be an absolute directory"),
+        ("service.web.sources = ['srv/web']", "an absolute directory"),
         ("service.web.sources = []", "must not be empty"),
         ("store.headers = [{ url = 'http://files.example/', file = '/h' }]", "must be https"),
         ("store.headers = [{ url = 'https://files.example', file = '/h' }]", "with a path"),
