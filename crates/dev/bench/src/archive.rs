@@ -1,9 +1,9 @@
-//! What it costs a host to fetch a release as an archive, beside `curl | tar` with the same one.
+//! The time that the first host takes to fetch an archive from its web server, compared with `curl | tar`.
 
 use std::{
     fs::{self, File},
-    io::{BufRead as _, BufReader, BufWriter, Read as _, Write as _},
-    net::{TcpListener, TcpStream},
+    io::{BufReader, BufWriter, Read as _, Write as _},
+    net::TcpListener,
     path::{Path, PathBuf},
     process::{Command, Stdio},
     thread,
@@ -20,7 +20,7 @@ use demo::{
 use tokio::task::spawn_blocking;
 
 use crate::{
-    Run,
+    Run, origin,
     report::{Figure, Section, Table},
     stage::Stage,
     stats::{Samples, median, ms},
@@ -46,13 +46,13 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let (files, rounds) = (run.size(2, FILES), run.size(1, 9));
     let dir = tempfile::Builder::new().prefix("deployinator-bench-").tempdir_in(&run.dir);
     let dir = dir.with_context(|| format!("make a directory below {}", run.dir.display()))?;
-    let archive = pack(dir.path(), files)?;
+    let archive = pack(&write_release(dir.path(), files)?, dir.path())?;
     let packed = fs::metadata(&archive).context("look at the archive")?.len() / 1_000_000;
     let address = serve(&archive, 2 * rounds)?;
     let (mut bare, mut flushed, mut ours) = (Samples::default(), Samples::default(), Samples::default());
     let mut ratios = Vec::new();
     for round in 0..rounds {
-        // A fleet of its own: one that has a release does not fetch it.
+        // A new fleet, so that the release is not staged yet. One host, so that nothing is passed on.
         let stage = Stage::formed(&run.dir, Shape { hosts: 1, ..Shape::default() }).await?;
         let (from, to) = (address.clone(), dir.path().join(round.to_string()));
         let (alone, on_disk) = spawn_blocking(move || by_hand(&from, &to)).await.context("unpack")??;
@@ -79,8 +79,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     Ok(section)
 }
 
-/// Packs a release of so many files, as people do.
-fn pack(dir: &Path, files: usize) -> Result<PathBuf> {
+fn write_release(dir: &Path, files: usize) -> Result<PathBuf> {
     let programs = Programs::find()?;
     let (recipe, runs) = (Recipe::good("archived"), dir.join("migrations"));
     let root = releases::write(dir, &recipe, &programs.service, &runs).context("write a release")?;
@@ -95,8 +94,13 @@ fn pack(dir: &Path, files: usize) -> Result<PathBuf> {
         }
         file.flush().context("fill a file")?;
     }
-    let mut pack = Command::new(&programs.cli);
-    let said = pack.arg("pack").arg(&root).arg("-o").arg(dir).output().context("start deployinator")?;
+    Ok(root)
+}
+
+/// Packs the release at `root` into an archive in `dir`.
+pub(crate) fn pack(root: &Path, dir: &Path) -> Result<PathBuf> {
+    let mut pack = Command::new(Programs::find()?.cli);
+    let said = pack.arg("pack").arg(root).arg("-o").arg(dir).output().context("start deployinator")?;
     ensure!(said.status.success(), "pack: {}", String::from_utf8_lossy(&said.stderr));
     Ok(String::from_utf8(said.stdout).context("the archive's name")?.trim().into())
 }
@@ -107,21 +111,8 @@ fn serve(archive: &Path, times: usize) -> Result<String> {
     let name = archive.file_name().and_then(|name| name.to_str()).context("the archive's name")?;
     let address = format!("http://{}/{name}", listener.local_addr().context("its address")?);
     let bytes = fs::read(archive).context("read the archive")?;
-    thread::spawn(move || {
-        // Whoever is not answered says so.
-        listener.incoming().take(times).flatten().for_each(|stream| drop(answer(&stream, &bytes)));
-    });
+    thread::spawn(move || origin::serve(&listener, &bytes, times));
     Ok(address)
-}
-
-fn answer(mut stream: &TcpStream, bytes: &[u8]) -> std::io::Result<()> {
-    for line in BufReader::new(stream).lines() {
-        if line?.is_empty() {
-            break;
-        }
-    }
-    write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n", bytes.len())?;
-    stream.write_all(bytes)
 }
 
 /// How long it takes by hand, and how long until the disk has it.

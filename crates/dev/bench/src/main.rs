@@ -16,12 +16,14 @@ mod floor;
 mod handoff;
 mod idle;
 mod leader;
+mod origin;
 mod overhead;
 mod peers;
 mod push;
 mod report;
 mod responder;
 mod scale;
+mod spread;
 mod stage;
 mod stats;
 mod tls;
@@ -75,6 +77,9 @@ enum Role {
     /// A bare Raft node, as a floor.
     #[command(hide = true)]
     Node(floor::node::Options),
+    /// A web server, as a process that can run in another network namespace.
+    #[command(hide = true)]
+    Origin(origin::Options),
 }
 
 /// What can be measured.
@@ -105,10 +110,12 @@ enum Part {
     Peers,
     /// A thousand agents on this machine.
     Scale,
+    /// Uploads and transfers between hosts, compared with one origin and with rsync. Needs root.
+    Spread,
 }
 
 impl Part {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 13] = [
         Self::Overhead,
         Self::Handoff,
         Self::Push,
@@ -121,6 +128,7 @@ impl Part {
         Self::Beside,
         Self::Peers,
         Self::Scale,
+        Self::Spread,
     ];
 
     fn title(self) -> &'static str {
@@ -137,6 +145,7 @@ impl Part {
             Self::Beside => "Starting beside the old release",
             Self::Peers => "Beside a script and Ansible",
             Self::Scale => "Many agents",
+            Self::Spread => "Uploads and transfers between hosts",
         }
     }
 }
@@ -183,6 +192,7 @@ impl Run {
             Part::Beside => beside::measure(self).await,
             Part::Peers => peers::measure(self).await,
             Part::Scale => scale::measure(self).await,
+            Part::Spread => spread::measure(self).await,
         }?;
         section.load[1] = report::load();
         section.took_s = began.elapsed().as_secs_f64();
@@ -192,10 +202,11 @@ impl Run {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    if let Some(Role::Node(options)) = &arguments.role {
-        return floor::node::run(options);
+    match &arguments.role {
+        Some(Role::Node(options)) => floor::node::run(options),
+        Some(Role::Origin(options)) => origin::run(options),
+        None => run::to_the_end("bench", EXIT_FAILED, async { bench(arguments).await.map(|()| 0) }),
     }
-    run::to_the_end("bench", EXIT_FAILED, async { bench(arguments).await.map(|()| 0) })
 }
 
 async fn bench(arguments: Arguments) -> Result<()> {

@@ -9,7 +9,7 @@ use std::{
 use serde_json::Value;
 
 /// Every part, with how many figures it has at least.
-const PARTS: [(&str, usize); 12] = [
+const PARTS: [(&str, usize); 13] = [
     ("overhead", 6),
     ("handoff", 1),
     ("push", 2),
@@ -23,6 +23,8 @@ const PARTS: [(&str, usize); 12] = [
     ("beside", 4),
     ("peers", 2),
     ("scale", 4),
+    // Needs root and rsync.
+    ("spread", 0),
 ];
 
 #[test]

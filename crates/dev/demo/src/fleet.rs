@@ -44,6 +44,8 @@ pub const SERVICE: &str = "web";
 pub struct Shape {
     /// How many hosts.
     pub hosts: usize,
+    /// The hosts get the addresses after this one. The default is a random loopback address.
+    pub base_address: Option<Ipv4Addr>,
     /// The admin API of the balancer; a headless service without.
     pub balancer: Option<String>,
     /// The account that the hosts are instances of; without one they are listed in their configuration.
@@ -128,7 +130,7 @@ impl Fleet {
         let expected = self.shape.hosts.min(listed.len());
         let [second, third] = self.net;
         let address = |number: usize| {
-            let first = Ipv4Addr::new(127, second, third, 10).to_bits();
+            let first = self.shape.base_address.unwrap_or(Ipv4Addr::new(127, second, third, 10)).to_bits();
             IpAddr::V4(Ipv4Addr::from_bits(first + u32::try_from(number).unwrap_or_default()))
         };
         let hosts: Vec<(String, SocketAddr)> = listed

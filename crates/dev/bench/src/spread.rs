@@ -1,0 +1,48 @@
+//! Uploads and transfers between hosts, measured with real agents in network namespaces.
+
+mod baseline;
+mod change;
+mod cluster;
+mod memory;
+mod network;
+mod payload;
+mod process;
+mod speed;
+
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use tempfile::TempDir;
+
+use self::network::Network;
+use crate::{Run, report::Section};
+
+const TOOLS: [&str; 6] = ["ip", "tc", "unshare", "nsenter", "curl", "rsync"];
+
+pub(crate) async fn measure(run: &Run) -> Result<Section> {
+    let mut section = run.section();
+    if let Err(error) = check_requirements().await {
+        let tools = TOOLS.join(", ");
+        section.notes.push(format!(
+            "Not measured: {error:#}. This part needs root, a kernel with veth, bridge and tbf, and these programs: {tools}."
+        ));
+        return Ok(section);
+    }
+    speed::measure(run, &mut section).await.context("measure the transfer time")?;
+    change::measure(run, &mut section).await.context("measure a small change")?;
+    memory::measure(run, &mut section).await.context("measure memory")?;
+    Ok(section)
+}
+
+async fn check_requirements() -> Result<()> {
+    for tool in TOOLS {
+        Command::new(tool).arg("-V").output().with_context(|| format!("run {tool}"))?;
+    }
+    // Root in a container may still lack the capabilities, so the user id is not enough.
+    Network::new(0).await?.limit(speed::LINK_MBIT).await
+}
+
+fn scratch_dir(run: &Run) -> Result<TempDir> {
+    let dir = tempfile::Builder::new().prefix("deployinator-bench-").tempdir_in(&run.dir);
+    dir.with_context(|| format!("create a directory in {}", run.dir.display()))
+}

@@ -1,0 +1,143 @@
+//! Agents with TLS, one in each host's namespace. This process is outside their network, so it uses the command line and their logs.
+
+use std::{
+    ffi::OsStr,
+    fs,
+    process::Stdio,
+    time::{Duration, SystemTime},
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use demo::{
+    fleet::{Agent, Fleet, SERVICE, Shape},
+    programs::Programs,
+    reaper,
+};
+use serde_json::Value;
+use tempfile::TempDir;
+use tokio::{
+    io::{AsyncBufReadExt as _, BufReader},
+    process::Command,
+    time::sleep,
+};
+
+use super::{
+    network::{CLIENT_ADDRESS, Network},
+    process::{output, wait_until},
+    scratch_dir,
+};
+use crate::{Run, agentlog};
+
+/// Log messages.
+pub(super) const RECEIVED: &str = "received a release from other hosts";
+pub(super) const ELECTED: &str = "this agent leads";
+pub(super) const INTERRUPTED: &str = "a transfer from another host was interrupted";
+/// The start of a logged report.
+pub(super) const STAGED: &str = "Staged {";
+
+/// A new cluster is still adding voters when all hosts have enrolled.
+const SETTLE_TIME: Duration = Duration::from_secs(3);
+
+/// Dropping it ends its processes and removes its files.
+pub(super) struct Cluster<'a> {
+    pub(super) fleet: Fleet,
+    network: &'a Network,
+    dir: TempDir,
+}
+
+impl<'a> Cluster<'a> {
+    pub(super) async fn start(run: &Run, network: &'a Network) -> Result<Self> {
+        let shape = Shape {
+            hosts: network.hosts.len(),
+            base_address: Some(CLIENT_ADDRESS),
+            unprobed: true,
+            agent: "log = \"info,host::driver=debug\"\nlog_format = \"json\"\n".into(),
+            // The hosts share the client's file system, and would otherwise read the release in place.
+            service: format!("sources = [\"upload\", \"http://{CLIENT_ADDRESS}/\"]\n"),
+            ..Shape::default()
+        };
+        let dir = scratch_dir(run)?;
+        let mut cluster = Self { fleet: Fleet::new(dir.path(), &shape, Programs::find()?)?, network, dir };
+        for (agent, host) in cluster.fleet.agents.iter_mut().zip(&network.hosts) {
+            agent.under = host.prefix().into();
+            // A proxy of this machine is not reachable from the namespace.
+            agent.environment.extend(["NO_PROXY", "no_proxy"].map(|name| (name.into(), "*".into())));
+        }
+        cluster.fleet.start_all()?;
+        wait_until("every host has enrolled", async || cluster.has_formed().await).await?;
+        if !run.quick {
+            sleep(SETTLE_TIME).await;
+        }
+        Ok(cluster)
+    }
+
+    async fn has_formed(&mut self) -> Result<bool> {
+        if let Some((host, status)) = self.fleet.ended() {
+            bail!("the agent of {host} exited: {status}\n{}", self.fleet.log_tail(&host));
+        }
+        let Ok(status) = output(self.cli("status").args(["--output", "json"])).await else {
+            return Ok(false);
+        };
+        let status: Value = serde_json::from_str(&status).context("parse the status")?;
+        Ok(status["services"][0]["hosts"].as_array().map(Vec::len) == Some(self.fleet.agents.len()))
+    }
+
+    /// The command line, in the client's namespace.
+    pub(super) fn cli(&self, subcommand: &str) -> Command {
+        let cli = self.fleet.cli();
+        let mut command = self.network.client.command(cli.get_program());
+        command.envs(cli.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        command.env("TMPDIR", self.dir.path()).args([subcommand, "--service", SERVICE]);
+        command
+    }
+
+    /// Pushes a release. Returns when the upload ended, if there was one.
+    pub(super) async fn push(&self, source: impl AsRef<OsStr>) -> Result<Option<SystemTime>> {
+        let mut command = self.cli("push");
+        command.arg(source).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn().context("start the push")?;
+        let mut lines = BufReader::new(child.stdout.take().context("read the push's output")?).lines();
+        let uploaded = async {
+            let mut at = None;
+            while let Some(line) = lines.next_line().await? {
+                at = at.or(line.starts_with("uploaded ").then(SystemTime::now));
+            }
+            Ok(at)
+        };
+        let (uploaded, ended) = tokio::try_join!(uploaded, child.wait_with_output())?;
+        ensure!(ended.status.success(), "push: {}", String::from_utf8_lossy(&ended.stderr));
+        Ok(uploaded)
+    }
+
+    /// Waits until every agent has logged one of these texts. Unlike a call, this adds no traffic.
+    pub(super) async fn wait_for_logs(&self, texts: &[&str]) -> Result<()> {
+        for agent in &self.fleet.agents {
+            let logged = async || {
+                let log = fs::read_to_string(&agent.log)?;
+                Ok(texts.iter().any(|text| log.contains(&format!("\"{text}"))))
+            };
+            let what = format!("{} has the release", agent.host);
+            wait_until(&what, logged).await.with_context(|| self.fleet.log_tail(&agent.host))?;
+        }
+        Ok(())
+    }
+
+    /// The times at which any agent logged this message or report.
+    pub(super) fn logged(&self, text: &str) -> Result<Vec<SystemTime>> {
+        let times = self.fleet.agents.iter().map(|agent| logged_by(agent, text));
+        Ok(times.collect::<Result<Vec<_>>>()?.concat())
+    }
+}
+
+/// The times at which one agent logged this message or report.
+pub(super) fn logged_by(agent: &Agent, text: &str) -> Result<Vec<SystemTime>> {
+    let mut lines = agentlog::read(&agent.log)?;
+    lines.retain(|line| line.fields.report.as_ref().unwrap_or(&line.fields.message).starts_with(text));
+    Ok(lines.iter().map(|line| line.at).collect())
+}
+
+impl Drop for Cluster<'_> {
+    fn drop(&mut self) {
+        reaper::kill_of(self.dir.path());
+    }
+}

@@ -1,0 +1,31 @@
+//! Runs programs and waits for conditions, with a deadline.
+
+use std::{process::Stdio, time::Duration};
+
+use anyhow::{Context, Result, ensure};
+use tokio::{
+    process::Command,
+    time::{Instant, sleep, timeout},
+};
+
+const TIMEOUT: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Returns the standard output of a command that must succeed.
+pub(super) async fn output(command: &mut Command) -> Result<String> {
+    let what = format!("run {:?}", command.as_std());
+    let output = timeout(TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output()).await;
+    let output = output.context(what.clone())?.context(what.clone())?;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{what}: {}: {}", output.status, errors.trim());
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+pub(super) async fn wait_until(what: &str, mut holds: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
+    let deadline = Instant::now() + TIMEOUT;
+    while !holds().await? {
+        ensure!(Instant::now() < deadline, "waited {TIMEOUT:?} until {what}");
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
