@@ -9,6 +9,10 @@ use crate::{HostId, ReleaseId, ServiceName, fleet::Verdict};
 /// What somebody can do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Remedy {
+    /// Run the waiting contract.
+    Contract(ServiceName),
+    /// Set the schema floor after a restore.
+    SetSchema(u32, ServiceName),
     /// Give the rollout up.
     Abort(ServiceName),
     /// End a pause or a halt.
@@ -94,6 +98,8 @@ impl fmt::Display for Remedy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let named = |host: &Option<HostId>| host.as_ref().map_or("a host".to_owned(), HostId::to_string);
         match self {
+            Self::Contract(service) => write!(f, "contract {service}"),
+            Self::SetSchema(generation, service) => write!(f, "set the schema of {service} to {generation}"),
             Self::Abort(service) => write!(f, "abort {service}"),
             Self::Resume(service) => write!(f, "resume {service}"),
             Self::ListLocks(service) => write!(f, "list the locks of {service}"),

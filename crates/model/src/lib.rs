@@ -27,6 +27,11 @@ pub mod time;
 pub use backoff::Backoff;
 pub use ids::{ClusterId, Fence, HostId, Incarnation, Revision, RolloutId, ServiceName};
 pub use policy::Policy;
-pub use release::{Release, ReleaseId, StageProgress};
+pub use release::{Release, ReleaseId, Schema, StageProgress};
 pub use role::Role;
 pub use time::Timestamp;
+
+/// For serde: a field that older agents do not know is written only when it is used.
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}

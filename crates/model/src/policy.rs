@@ -4,6 +4,8 @@ use std::{num::NonZeroU32, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
+use crate::ServiceName;
+
 /// How a service is rolled. All durations are measured by whoever waits, on its boot-time clock.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -35,6 +37,38 @@ pub struct Policy {
     /// Whether hosts with a second port start the new release beside the old one.
     #[serde(skip_serializing_if = "Clone::clone")]
     pub beside: bool,
+    /// Whether to stop all hosts before a push's migration.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub downtime: bool,
+    /// When `bin/contract` runs.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub contract_after: ContractAfter,
+    /// A service whose database this one uses. Omitting it later does not separate them; the service's own name does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schema_of: Option<ServiceName>,
+}
+
+impl Policy {
+    /// Whether it has keys that agents below fleet level 3 would drop.
+    pub(crate) fn has_database_keys(&self) -> bool {
+        self.downtime || self.schema_of.is_some() || !crate::is_default(&self.contract_after)
+    }
+}
+
+/// When `bin/contract` runs, once no older generation does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ContractAfter {
+    /// This long after the rollout has completed.
+    Wait(Duration),
+    /// Only on request.
+    Manual,
+}
+
+impl Default for ContractAfter {
+    fn default() -> Self {
+        DEFAULTS.contract_after
+    }
 }
 
 /// Longest wait for each step, from the step's start.
@@ -101,6 +135,9 @@ pub const DEFAULTS: Policy = Policy {
     settle: Duration::ZERO,
     stop_grace: Duration::from_secs(10),
     beside: true,
+    downtime: false,
+    contract_after: ContractAfter::Wait(Duration::from_secs(24 * 3600)),
+    schema_of: None,
 };
 
 impl Default for Policy {

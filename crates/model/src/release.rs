@@ -93,9 +93,35 @@ pub struct Release {
     pub source: String,
     /// Whether it brings `bin/migrate`.
     pub migrates: bool,
+    /// Present if its `deployinator.toml` has any of our tables, which older agents would ignore. All zero without `[schema]`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schema: Option<Schema>,
+}
+
+/// A release's relation to its database.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+pub struct Schema {
+    /// The generation of this code.
+    pub generation: u32,
+    /// The oldest generation that still works after `bin/migrate`.
+    pub tolerates: u32,
+    /// Whether it has `bin/contract`, after which no older generation works.
+    pub contracts: bool,
 }
 
 impl Release {
+    /// Its schema generation; 0 without `[schema]`.
+    #[must_use]
+    pub fn generation(&self) -> u32 {
+        self.schema.unwrap_or_default().generation
+    }
+
+    /// The oldest generation that still works after its migration.
+    #[must_use]
+    pub fn tolerates(&self) -> u32 {
+        self.schema.unwrap_or_default().tolerates
+    }
+
     /// Whether it was uploaded, and so exists only on the fleet's hosts.
     #[must_use]
     pub fn is_uploaded(&self) -> bool {

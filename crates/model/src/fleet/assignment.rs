@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use super::{
     Fleet,
     command::Operator,
+    database::Task,
     host::{Availability, HostService, PhaseKind},
     levels::LEVEL_3,
-    migration::MigrationState,
     overlap::{OVERLAPS, Order, Overlap},
     service::Service,
 };
@@ -44,6 +44,9 @@ pub struct Assignment {
     /// Releases to copy from other hosts in the background, so that they outlive those hosts. No rollout waits for them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub spares: Vec<(ServiceName, Release)>,
+    /// The services for which the fleet has not recorded a `before_migrate` of this host. Empty below fleet level 3, where it cannot.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub without_backup: BTreeSet<ServiceName>,
     /// One for each service that it declares.
     pub services: BTreeMap<ServiceName, ServiceAssignment>,
 }
@@ -93,6 +96,20 @@ pub struct MigrationGrant {
     pub release: Release,
     /// Whether this host has reported that it was started.
     pub started: bool,
+    /// The program to run.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub step: TaskStep,
+}
+
+/// A program to run under the migration lock, and its circumstances.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct TaskStep {
+    /// The program.
+    pub task: Task,
+    /// Whether this host's `before_migrate` has just succeeded. A host that has one runs no migration or contract otherwise.
+    pub backed_up: bool,
+    /// For a backup: whether the program after it will raise the floor.
+    pub raises_floor: bool,
 }
 
 /// The right to be out of service, once.
@@ -155,7 +172,10 @@ impl Fleet {
             .keys()
             .filter_map(|name| Some((name.clone(), self.for_service(host, name, keep.clone())?)));
         let good = record.services.keys().filter_map(|name| self.services.get(name)).flat_map(good);
+        let without_backup =
+            record.services.iter().filter(|(_, here)| LEVEL_3 <= self.level && !here.declaration.backs_up);
         Assignment {
+            without_backup: without_backup.map(|(name, _)| name.clone()).collect(),
             revision: self.revision,
             completed: good.map(|release| release.id.clone()).collect(),
             spares: self.spares(&record.services),
@@ -176,6 +196,7 @@ impl Fleet {
                 (&now.policy, &now.completed, &now.signatures, &now.stopped)
                     == (&then.policy, &then.completed, &then.signatures, &then.stopped)
                     && now.quarantine.keys().eq(then.quarantine.keys())
+                    && now.database.floor == then.database.floor
                     && now.wanted() == then.wanted()
                     && queued_upload(now) == queued_upload(then)
             });
@@ -193,7 +214,8 @@ impl Fleet {
         hosts.extend(earlier.map(|(forgotten, _)| forgotten));
         let locks = services()
             .filter(|(now, then)| {
-                (&now.migration_lock, &now.migrations) != (&then.migration_lock, &then.migrations)
+                (&now.migration_lock, &now.migrations, &now.contract)
+                    != (&then.migration_lock, &then.migrations, &then.contract)
             })
             .flat_map(|(now, then)| [&now.migration_lock, &then.migration_lock]);
         hosts.extend(locks.flatten().map(|lock| &lock.host));
@@ -238,17 +260,25 @@ impl Fleet {
         let here = self.hosts.get(host)?.services.get(name)?;
         let service = self.services.get(name)?;
         let wanted = service.wanted();
-        let migrate = service.migration_lock.as_ref().filter(|lock| lock.host == *host).and_then(|lock| {
-            let state = service.migrations.get(&lock.release.id)?.of(host);
-            let started = matches!(state, MigrationState::Running { started: true, .. });
-            Some(MigrationGrant { fence: lock.fence, release: lock.release.clone(), started })
+        let migrate = service.migration_lock.as_ref().filter(|lock| lock.host == *host).map(|lock| {
+            let raises_floor = service.database.floor.generation < lock.task.floor(&lock.release);
+            let step = TaskStep { task: lock.task, backed_up: lock.backed_up, raises_floor };
+            MigrationGrant {
+                fence: lock.fence,
+                release: lock.release.clone(),
+                started: service.has_started(lock),
+                step,
+            }
         });
         let change = here.change.as_ref().map(|change| ChangeGrant {
             fence: change.fence,
             rollout: change.purpose.rollout(),
             to: change.to.clone(),
             from: change.from.clone(),
-            fallback: change.from.as_ref().is_some_and(|from| !service.quarantine.contains_key(&from.id)),
+            fallback: change
+                .from
+                .as_ref()
+                .is_some_and(|from| !service.quarantine.contains_key(&from.id) && service.allows(from)),
             park: change.purpose == super::host::Purpose::Park,
             revert: change.revert,
             phase: change.phase,

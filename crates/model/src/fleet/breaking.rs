@@ -51,6 +51,14 @@ impl ServiceContext<'_> {
     }
 
     pub(super) fn break_slot(&mut self, host: &HostId, by: &Operator) -> Result<Reply, Refusal> {
+        let here = self.host(host)?;
+        let is_barred =
+            |old| !self.service.allows(old) || here.change.as_ref().is_some_and(|change| change.to.is_none());
+        if here.is_parked() && here.current.as_ref().is_some_and(is_barred) {
+            return Err(Refusal::NotNow(format!(
+                "{host} would start a release that the database has outgrown; use `deployinator hosts admit {host}`"
+            )));
+        }
         let change = self.host_mut(host)?.change.take();
         let change = change.ok_or_else(|| Refusal::NotNow(format!("{host} holds no slot")))?;
         let rollout = change.purpose.rollout();
@@ -75,7 +83,7 @@ impl ServiceContext<'_> {
         self.note(None, Some(&lock.host), EventKind::LockBroken { lock: name, by: by.clone() });
         let reason = "the lock of its host was broken".to_owned();
         let state = MigrationState::Unknown { host: lock.host.clone(), reason, tail: "".into() };
-        self.migration_became(&lock.release, &lock.host, state);
+        self.task_ended(&lock, state, "");
         Ok(Reply::Done)
     }
 }

@@ -11,6 +11,7 @@ use super::{
     event::EventKind,
     levels::LEVEL_3,
     provenance::Provenance,
+    pushes::{Push, PushOptions},
     rollout::{Rollout, RolloutKind},
 };
 use crate::{Release, ReleaseId, Revision};
@@ -98,12 +99,23 @@ impl ServiceContext<'_> {
                 self.touch();
                 Ok(Reply::Done)
             }
-            Found::Release { release, provenance } => match self.push(release, None, provenance, by) {
+            Found::Release { release, provenance } => match self.push(&Push {
+                release,
+                policy: None,
+                provenance,
+                options: &PushOptions::default(),
+                by,
+            }) {
                 Ok(reply) => {
                     self.hear(word, None, false);
                     Ok(reply)
                 }
-                Err(refusal @ Refusal::Quarantined { .. }) => {
+                Err(
+                    refusal @ (Refusal::Quarantined { .. }
+                    | Refusal::BelowFloor { .. }
+                    | Refusal::NotTolerated { .. }
+                    | Refusal::NotNow(_)),
+                ) => {
                     self.refuse(word, refusal.to_string(), false);
                     Ok(Reply::Done)
                 }

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Ban, channel::ChannelWord, keyring::KeyChange, migration::Verdict, provenance::Provenance, rollout::Halt,
+    Ban, PushOptions, channel::ChannelWord, keyring::KeyChange, migration::Verdict, provenance::Provenance,
+    rollout::Halt,
 };
 pub use super::{
     enrolment::Enrolment,
@@ -34,6 +35,7 @@ pub struct Command {
 /// What is asked of the fleet machine.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[expect(clippy::large_enum_variant, reason = "few acts are in memory at a time")]
 pub enum Act {
     /// A host says who it is and which services it declares. Done at each start of its agent.
     Enrol(Enrolment),
@@ -183,6 +185,9 @@ pub enum Request {
         /// Where the release comes from.
         #[serde(default, skip_serializing_if = "Provenance::is_empty")]
         provenance: Provenance,
+        /// Further services, and downtime.
+        #[serde(default, skip_serializing_if = "crate::is_default")]
+        options: PushOptions,
     },
     /// Move the service to what its channel says now, if that was not answered before.
     Follow(ChannelWord),
@@ -254,6 +259,13 @@ pub enum Request {
     Stop,
     /// End a stop.
     Start,
+    /// Run the waiting `bin/contract` without further delay.
+    Contract,
+    /// The database is at this generation, as after a restore.
+    SetSchema {
+        /// The new floor.
+        generation: u32,
+    },
     /// Pass a signature on to the hosts.
     Sign {
         /// The release that it is for.
@@ -276,6 +288,7 @@ impl Request {
                 | Self::BreakGrant { .. }
                 | Self::Exclude { .. }
                 | Self::Stop
+                | Self::SetSchema { .. }
         )
     }
 }
@@ -294,6 +307,18 @@ pub enum Lock {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Step {
+    /// Take a host's service away for a rollout with downtime.
+    StopHost {
+        /// The rollout.
+        rollout: RolloutId,
+        /// The host.
+        host: HostId,
+    },
+    /// Give a host the migration lock for the waiting `bin/contract`.
+    GrantContract {
+        /// The host.
+        host: HostId,
+    },
     /// Staging is over. Hosts that fell silent before are dropped from the rollout, visibly.
     EndStaging {
         /// The rollout.

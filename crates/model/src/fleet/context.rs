@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use super::{
     command::Refusal,
     event::{Event, EventKind, Settled},
-    host::{Availability, Host, HostService, PhaseKind},
+    host::{Availability, Host, HostService, PhaseKind, Purpose},
     rollout::{PartState, Rollout},
     service::Service,
 };
@@ -46,6 +46,7 @@ impl EventWriter {
 pub(super) struct ServiceContext<'a> {
     pub(super) name: &'a ServiceName,
     pub(super) service: &'a mut Service,
+    pub(super) others: Vec<(&'a ServiceName, &'a mut Service)>,
     pub(super) hosts: &'a mut BTreeMap<HostId, Arc<Host>>,
     /// The fleet level.
     pub(super) level: u32,
@@ -53,6 +54,43 @@ pub(super) struct ServiceContext<'a> {
 }
 
 impl ServiceContext<'_> {
+    /// Runs `work` for the service `name`, which may be this one.
+    pub(super) fn switch_to<T>(
+        &mut self,
+        name: &ServiceName,
+        work: impl FnOnce(&mut Self) -> T,
+    ) -> Result<T, Refusal> {
+        if name == self.name {
+            return Ok(work(self));
+        }
+        let Some(at) = self.others.iter().position(|(other, _)| *other == name) else {
+            let declared = self.others.iter().map(|(other, _)| *other).chain([self.name]).cloned().collect();
+            return Err(Refusal::UnknownService { service: name.clone(), declared });
+        };
+        let swap = |this: &mut Self| {
+            std::mem::swap(&mut this.name, &mut this.others[at].0);
+            std::mem::swap(&mut this.service, &mut this.others[at].1);
+        };
+        swap(self);
+        let result = work(self);
+        swap(self);
+        Ok(result)
+    }
+
+    /// Undoes the changes and events of `work` if it ends with a refusal.
+    pub(super) fn atomically<T>(
+        &mut self,
+        work: impl FnOnce(&mut Self) -> Result<T, Refusal>,
+    ) -> Result<T, Refusal> {
+        let others: Vec<Service> = self.others.iter().map(|(_, service)| (**service).clone()).collect();
+        let (service, hosts, events) = (self.service.clone(), self.hosts.clone(), self.writer.events.len());
+        work(self).inspect_err(|_| {
+            (*self.service, *self.hosts) = (service, hosts);
+            self.others.iter_mut().zip(others).for_each(|((_, now), before)| **now = before);
+            self.writer.events.truncate(events);
+        })
+    }
+
     /// Writes an event of this service, and marks the service as changed.
     pub(super) fn note(&mut self, rollout: Option<RolloutId>, host: Option<&HostId>, kind: EventKind) {
         self.touch();
@@ -106,11 +144,14 @@ impl ServiceContext<'_> {
 
     /// Takes back the grants of a rollout that its hosts have not begun; nothing was touched under them.
     pub(super) fn revoke_unbegun(&mut self, rollout: RolloutId) {
+        let stops = self.rollout(rollout).is_ok_and(|it| it.downtime.stopped);
         let unbegun: Vec<HostId> = self
             .members()
             .filter(|(_, here)| {
                 here.change.as_ref().is_some_and(|change| {
-                    change.phase == PhaseKind::Granted && change.purpose.rollout() == Some(rollout)
+                    let is_stop = stops && change.purpose == Purpose::Converge && change.to.is_none();
+                    change.phase == PhaseKind::Granted
+                        && (is_stop || change.purpose.rollout() == Some(rollout))
                 })
             })
             .map(|(host, _)| host.clone())
@@ -123,7 +164,8 @@ impl ServiceContext<'_> {
     /// P1 holds at the first effect, not only at the grant: when others fell out meanwhile, grants that nobody has begun are taken
     /// back, the newest first. A host that is known to be out takes nothing from the budget and keeps its own.
     pub(super) fn recall_unaffordable(&mut self) {
-        while self.service.stopped.is_none() && self.service.policy.max_unavailable.get() < self.out() {
+        let is_limited = self.service.stopped.is_none() && !self.service.is_stopping();
+        while is_limited && self.service.policy.max_unavailable.get() < self.out() {
             let granted = self
                 .members()
                 .filter(|(_, here)| here.counts_toward_capacity() && here.availability != Availability::Out);

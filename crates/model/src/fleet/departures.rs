@@ -108,7 +108,7 @@ impl ServiceContext<'_> {
         if let Some(lock) = self.service.migration_lock.take_if(|_| holds) {
             let reason = "its host departed while it had the migration lock".to_owned();
             let state = MigrationState::Unknown { host: host.clone(), reason, tail: "".into() };
-            self.migration_became(&lock.release, host, state);
+            self.task_ended(&lock, state, "");
         }
     }
 }

@@ -110,7 +110,11 @@ impl Fleet {
                 .services
                 .entry(name.clone())
                 .or_insert_with(|| Box::new(HostService::new(declaration.clone())));
-            here.declaration = declaration.clone();
+            // Older voters drop the field. The host enrols again when the level has risen.
+            here.declaration = Declaration {
+                backs_up: declaration.backs_up && LEVEL_3 <= self.level,
+                ..declaration.clone()
+            };
             self.services.entry(name.clone()).or_default();
         }
         for service in self.services.values_mut() {

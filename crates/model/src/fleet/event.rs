@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     command::{Evidence, Failure, Operator},
+    database::Task,
     host::{Availability, PhaseKind},
     migration::MigrationState,
     rollout::{Outcome, RolloutKind, RolloutPhase},
@@ -97,6 +98,20 @@ pub enum EventKind {
     Dropped {
         /// Why.
         reason: String,
+    },
+    /// The state of a backup or a contract.
+    Task {
+        /// The program.
+        task: Task,
+        /// The release.
+        release: ReleaseId,
+        /// Its state.
+        state: MigrationState,
+    },
+    /// The schema floor has changed.
+    Floor {
+        /// The new floor.
+        generation: u32,
     },
     /// What is known of a migration.
     Migration {
@@ -250,6 +265,9 @@ impl EventKind {
             Self::NotStaged { .. } => "not_staged",
             Self::Dropped { .. } => "dropped",
             Self::Migration { .. } => "migration",
+            Self::Task { task: Task::Contract, .. } => "contract",
+            Self::Task { .. } => "backup",
+            Self::Floor { .. } => "floor",
             Self::Granted { .. } => "granted",
             Self::HostMoved { .. } => "host_moved",
             Self::Retiring { .. } => "retiring",
@@ -276,6 +294,10 @@ impl EventKind {
         match self {
             Self::HostFailed { failure, .. } => &failure.tail,
             Self::Availability { tail, .. }
+            | Self::Task {
+                state: MigrationState::Failed { tail, .. } | MigrationState::Unknown { tail, .. },
+                ..
+            }
             | Self::Migration {
                 state: MigrationState::Failed { tail, .. } | MigrationState::Unknown { tail, .. },
                 ..
@@ -321,6 +343,19 @@ impl fmt::Display for EventKind {
             Self::Staged { release } => write!(f, "staged {release}"),
             Self::NotStaged { release, reason } => write!(f, "could not stage {release}: {reason}"),
             Self::Dropped { reason } => write!(f, "dropped from the rollout: {reason}"),
+            Self::Floor { generation } => {
+                write!(f, "the database needs schema generation {generation} or later")
+            }
+            Self::Task { task, release, state } => match state {
+                MigrationState::Failed { reason, .. } | MigrationState::Unknown { reason, .. } => {
+                    write!(f, "{task} for {release} {state}: {reason}")
+                }
+                MigrationState::Running { started: false, .. } => {
+                    write!(f, "migration lock granted for {task}")
+                }
+                MigrationState::Never => write!(f, "{task} for {release} will be retried"),
+                _ => write!(f, "{task} for {release} {state}"),
+            },
             Self::Migration { release, state } => match state {
                 MigrationState::Failed { reason, .. } | MigrationState::Unknown { reason, .. } => {
                     write!(f, "migration of {release} {state}: {reason}")

@@ -30,6 +30,7 @@ impl ServiceContext<'_> {
                 actual: format!("{}, wave {wave:?}, part {part:?}", rollout.phase),
             });
         }
+        self.view().check_turn(rollout)?;
         let to = rollout.target.clone();
         let slots = rollout.slots(&self.service.policy);
         self.give_slot(host, Purpose::Rollout(id), to, slots)?;
@@ -50,6 +51,9 @@ impl ServiceContext<'_> {
     /// A slot for a host outside any rollout to reach the last completed release (P7).
     pub(super) fn converge(&mut self, host: &HostId) -> Result<(), Refusal> {
         let to = self.service.last_completed().cloned().ok_or(Refusal::NothingBefore)?;
+        if self.service.is_down() {
+            return Err(Refusal::NotNow("the service was stopped for a migration".into()));
+        }
         let part = self.service.active.and_then(|active| self.part(active, host));
         if matches!(part, Some(PartState::Pending | PartState::Changing | PartState::Changed)) {
             return Err(Refusal::HostNotFree {
@@ -95,7 +99,12 @@ impl ServiceContext<'_> {
         self.record_slot(host, purpose, to)
     }
 
-    fn record_slot(&mut self, host: &HostId, purpose: Purpose, to: Option<Release>) -> Result<(), Refusal> {
+    pub(super) fn record_slot(
+        &mut self,
+        host: &HostId,
+        purpose: Purpose,
+        to: Option<Release>,
+    ) -> Result<(), Refusal> {
         let fence = self.writer.fence();
         let order = self.order(self.host(host)?, purpose, to.as_ref());
         let first_overlap = self.is_first_overlap(self.host(host)?, order);
@@ -149,8 +158,9 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// P3, P6 and P9: migrated, not condemned, and here.
+    /// P3, P6, P9 and P14: migrated, not quarantined, staged, and not below the floor.
     fn check_release(&self, host: &HostId, release: &Release) -> Result<(), Refusal> {
+        self.check_floor(release)?;
         if let Some(quarantine) = self.service.quarantine.get(&release.id) {
             return Err(Refusal::Quarantined {
                 release: release.id.clone(),

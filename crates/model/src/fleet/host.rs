@@ -26,6 +26,9 @@ pub struct Declaration {
     /// The address of the channel that it follows; none when it is pushed to only. Hosts may differ in it for a while.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub channel: Option<String>,
+    /// Whether the host has `before_migrate`. It is recorded from fleet level 3 on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub backs_up: bool,
 }
 
 /// A host of the fleet.

@@ -5,7 +5,7 @@
 //! replica that finds itself past what it knows stops.
 
 use super::{
-    Fleet, HANDS_OFF,
+    ChannelWord, Fleet, Found, HANDS_OFF,
     command::{Act, Refusal, Reply, Report, Request},
     context::EventWriter,
     event::EventKind,
@@ -34,11 +34,35 @@ pub struct Outgrown {
     pub at: u32,
 }
 
+impl Request {
+    fn database_feature(&self) -> Option<&'static str> {
+        Some(match self {
+            Self::Push { release, .. }
+            | Self::Follow(ChannelWord { found: Found::Release { release, .. }, .. })
+                if release.schema.is_some() =>
+            {
+                "releases with a deployinator.toml"
+            }
+            Self::Push { options, .. } if !crate::is_default(options) => {
+                "pushes with downtime or to several services"
+            }
+            Self::SetPolicy { policy } | Self::Push { policy: Some(policy), .. }
+                if policy.has_database_keys() =>
+            {
+                "the policy keys downtime, contract_after and schema_of"
+            }
+            Self::Contract | Self::SetSchema { .. } => "contract and schema set",
+            _ => return None,
+        })
+    }
+}
+
 impl Act {
     /// What in it older agents cannot read, and the level from which on all can.
     #[must_use]
     pub fn needs(&self) -> Option<(&'static str, u32)> {
         match self {
+            Self::Ask { request, .. } if let Some(what) = request.database_feature() => Some((what, LEVEL_3)),
             Self::Ask { request: Request::Sign { .. }, .. } => Some(("signatures", CARRIES_SIGNATURES)),
             Self::Ask {
                 request: Request::SetPolicy { policy } | Request::Push { policy: Some(policy), .. },

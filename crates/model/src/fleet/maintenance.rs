@@ -100,20 +100,21 @@ impl ServiceContext<'_> {
         }
         let to = self.host(host)?.change.as_ref().and_then(|change| change.to.as_ref());
         let condemned = to.is_some_and(|to| self.service.quarantine.contains_key(&to.id));
+        let is_barred = self.service.is_down() || to.is_some_and(|to| !self.service.allows(to));
         let back = self.service.active().filter(|active| active.is_rollback());
         let taken_back = back.is_some_and(|back| back.target.as_ref() != to);
         let here = self.host_mut(host)?;
         if let Some(change) = here.change.as_mut().filter(|change| change.purpose == Purpose::Park) {
             change.purpose = Purpose::Converge;
-            // A quarantined release is not started again (P6), nor one that is being rolled back (P12). The host then gets the completed
+            // A quarantined release is not started again (P6), nor one that is being rolled back (P12) or too old (P14). The host then gets the completed
             // release under a new slot.
-            change.to.take_if(|_| condemned || taken_back);
+            change.to.take_if(|_| condemned || taken_back || is_barred);
         }
         self.goes_back_too(host);
         Ok(())
     }
 
-    /// The planner then gives every host a grant to leave, whatever the budget: P1's one exception.
+    /// The planner then gives every host a grant to leave, whatever the budget: an exception to P1.
     pub(super) fn stop(&mut self, by: &Operator) -> Result<Reply, Refusal> {
         if let Some(active) = self.service.active() {
             return Err(Refusal::Busy { rollout: active.id, phase: active.phase.word().into() });

@@ -5,15 +5,34 @@ use std::sync::Arc;
 use super::{
     command::{MigrationEnd, Refusal},
     context::ServiceContext,
+    database::Task,
     event::EventKind,
     migration::{MigrationLock, MigrationState, Migrations},
     rollout::{Halt, Halting, Outcome, PartState, Rollout, RolloutPhase},
+    service::Service,
 };
 use crate::{Fence, HostId, Release, ReleaseId, RolloutId};
 
+impl Service {
+    /// Whether the lock's holder has reported the start. It is not recorded for a backup, which may run twice.
+    pub(super) fn has_started(&self, lock: &MigrationLock) -> bool {
+        let state = match lock.task {
+            Task::Migrate => self.migrations.get(&lock.release.id).map(|known| known.of(&lock.host)),
+            Task::Contract => self.contract.as_ref().map(|contract| &contract.state),
+            Task::BackupForMigrate | Task::BackupForContract => None,
+        };
+        matches!(state, Some(MigrationState::Running { started: true, .. }))
+    }
+}
+
 impl ServiceContext<'_> {
     /// Gives `host` the migration lock for `release`, if its migration was never started and nobody has the lock.
-    pub(super) fn grant_migration(&mut self, host: &HostId, release: &ReleaseId) -> Result<(), Refusal> {
+    pub(super) fn grant_migration(
+        &mut self,
+        host: &HostId,
+        release: &ReleaseId,
+        backed_up: bool,
+    ) -> Result<(), Refusal> {
         self.check_not_stopped()?;
         let (release, rollout) = self.migratable(release)?;
         let refuse = |reason: String| Refusal::MigrationLocked { release: release.id.clone(), reason };
@@ -34,13 +53,15 @@ impl ServiceContext<'_> {
             MigrationState::Never => (),
             known => return Err(refuse(format!("it is {known}"))),
         }
-        let (per, fence) = (self.service.policy.migrate, self.writer.fence());
+        if !self.lock_for(Task::Migrate, host, &release, backed_up)? {
+            return Ok(());
+        }
+        self.commit_downtime(&release);
+        let per = self.service.policy.migrate;
         let known = self.service.migrations.entry(release.id.clone());
-        let known = known.or_insert_with(|| Arc::new(Migrations::new(per)));
+        let known = known.or_insert_with(|| Arc::new(Migrations::of_release(&release, per)));
         let state = MigrationState::Running { host: host.clone(), started: false };
         Arc::make_mut(known).set(host, state.clone());
-        self.service.migration_lock =
-            Some(MigrationLock { host: host.clone(), fence, release: release.clone() });
         self.note(rollout, Some(host), EventKind::Migration { release: release.id, state });
         Ok(())
     }
@@ -58,8 +79,16 @@ impl ServiceContext<'_> {
     }
 
     pub(super) fn migration_started(&mut self, host: &HostId, fence: Fence) -> Result<(), Refusal> {
-        let release = self.lock_of(host, fence)?.release.id.clone();
+        let lock = self.lock_of(host, fence)?.clone();
+        let release = lock.release.id.clone();
         let state = MigrationState::Running { host: host.clone(), started: true };
+        if lock.task != Task::Migrate {
+            if lock.task == Task::Contract {
+                self.contract_became(state.clone());
+            }
+            self.note_task(&lock, state);
+            return Ok(());
+        }
         if let Some(known) = self.service.migrations.get_mut(&release) {
             if *known.of(host) == state {
                 return Ok(());
@@ -76,17 +105,19 @@ impl ServiceContext<'_> {
         host: &HostId,
         fence: Fence,
         end: &MigrationEnd,
-        tail: &Arc<str>,
+        output: &Arc<str>,
     ) -> Result<(), Refusal> {
-        let release = self.lock_of(host, fence)?.release.clone();
-        let started =
-            matches!(self.service.migration(&release, host), MigrationState::Running { started: true, .. });
+        let lock = self.lock_of(host, fence)?.clone();
+        let started = self.service.has_started(&lock);
         self.service.migration_lock = None;
-        let tail = tail.clone();
+        let tail = output.clone();
         let state = match end {
             // It cannot be both; the doubt is for the operator.
             MigrationEnd::NotStarted { reason } if started => {
                 MigrationState::Unknown { host: host.clone(), reason: reason.clone(), tail }
+            }
+            MigrationEnd::NotStarted { reason } if lock.task.is_backup() => {
+                MigrationState::Failed { reason: reason.clone(), tail }
             }
             MigrationEnd::Succeeded => MigrationState::Succeeded,
             MigrationEnd::Failed { reason } => MigrationState::Failed { reason: reason.clone(), tail },
@@ -101,12 +132,18 @@ impl ServiceContext<'_> {
                 MigrationState::Never
             }
         };
-        self.migration_became(&release, host, state);
+        self.task_ended(&lock, state, output);
         Ok(())
     }
 
-    /// Writes down what became of a migration, and what follows from it for the rollout that needs it.
+    /// Records the result for this service and its partners.
     pub(super) fn migration_became(&mut self, release: &Release, host: &HostId, state: MigrationState) {
+        self.share_result(release, host, &state);
+        self.record_migration(release, host, state);
+    }
+
+    /// Writes down what became of a migration, and what follows from it for the rollout that needs it.
+    pub(super) fn record_migration(&mut self, release: &Release, host: &HostId, state: MigrationState) {
         if let Some(known) = self.service.migrations.get_mut(&release.id) {
             Arc::make_mut(known).set(host, state.clone());
         }

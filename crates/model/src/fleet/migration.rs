@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
+use super::database::{Floor, Task};
 use crate::{Fence, HostId, Release, policy::MigratePer};
 
 /// The migrations of one release. Where they are run is settled by the first grant, whatever the policy says later.
@@ -15,13 +16,16 @@ pub struct Migrations {
     pub fleet: MigrationState,
     /// For `per = host`.
     pub hosts: BTreeMap<HostId, MigrationState>,
+    /// The release's schema generation.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub generation: u32,
 }
 
 impl Migrations {
     /// Nothing was run yet.
     #[must_use]
-    pub fn new(per: MigratePer) -> Self {
-        Self { per, fleet: MigrationState::Never, hosts: BTreeMap::new() }
+    pub fn of_release(release: &Release, per: MigratePer) -> Self {
+        Self { per, fleet: MigrationState::Never, hosts: BTreeMap::new(), generation: release.generation() }
     }
 
     /// What counts for this host.
@@ -128,6 +132,15 @@ pub struct MigrationLock {
     pub fence: Fence,
     /// The release whose migration is run.
     pub release: Release,
+    /// The program to run.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub task: Task,
+    /// Whether the holder's `before_migrate` has just succeeded.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub backed_up: bool,
+    /// The floor to return to if the program is not started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub floor_before: Option<Floor>,
 }
 
 /// An operator's word on a migration whose end nobody saw.

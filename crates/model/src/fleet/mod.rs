@@ -22,11 +22,13 @@ mod bans;
 mod basis;
 mod breaking;
 mod context;
+mod database;
 mod departures;
 mod enrolment;
 mod flaps;
 mod giving_way;
 mod grants;
+mod joint;
 mod keyring;
 mod levels;
 mod maintenance;
@@ -36,6 +38,7 @@ mod operator;
 mod operators;
 mod overlap;
 mod proposals;
+mod pushes;
 mod rebuild;
 mod reports;
 mod rollouts;
@@ -51,9 +54,8 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::grants::HANDS_OFF;
 pub use self::{
-    assignment::{Assignment, ChangeGrant, MigrationGrant, ServiceAssignment},
+    assignment::{Assignment, ChangeGrant, MigrationGrant, ServiceAssignment, TaskStep},
     bans::{Ban, Banned},
     basis::Basis,
     channel::{ChannelWord, Found, Heard},
@@ -61,6 +63,7 @@ pub use self::{
         Act, Caller, Cause, Command, Enrolment, Evidence, Failure, Lock, MigrationEnd, Operator, Refusal,
         Reply, Report, Request, Step,
     },
+    database::{Contract, Database, Downtime, Floor, Obstacle, Task},
     event::{EVENTS_KEPT, Event, EventKind, Settled},
     flaps::FLAPS_KEPT,
     host::{Availability, Change, Declaration, Host, HostService, PhaseKind, Purpose},
@@ -70,6 +73,7 @@ pub use self::{
     next::{support_next_level, supported_level},
     overlap::{Order, Overlap},
     provenance::Provenance,
+    pushes::PushOptions,
     rebuild::{Predecessor, Rebuilding},
     rollout::{
         EXIT_HALTED, Halt, Halting, Outcome, Part, PartState, Rollout, RolloutKind, RolloutPhase, Timer,
@@ -81,6 +85,7 @@ use self::{
     context::{EventWriter, ServiceContext},
     proposals::Proposals,
 };
+pub(crate) use self::{database::View, grants::HANDS_OFF};
 use crate::{ClusterId, HostId, Incarnation, Revision, ServiceName};
 
 /// What every voter knows of the fleet.
@@ -128,6 +133,7 @@ impl Fleet {
         }
         let mut writer = EventWriter::new(revision, self.incarnation, command.at);
         let reply = self.decide_once(command, &mut writer).unwrap_or_else(Reply::Refused);
+        self.follow_failures(&mut writer);
         self.keep(writer);
         self.proposals.remember(command, revision, &reply);
         reply
@@ -194,8 +200,10 @@ impl Fleet {
         if !self.services.contains_key(name) {
             return Err(Refusal::UnknownService { service: name.clone(), declared: declared() });
         }
-        let service = self.services.get_mut(name).expect("looked up above");
-        Ok(ServiceContext { name, service, hosts: &mut self.hosts, level: self.level, writer })
+        let mut others: Vec<_> = self.services.iter_mut().collect();
+        let (name, service) =
+            others.remove(others.iter().position(|(it, _)| *it == name).expect("looked up above"));
+        Ok(ServiceContext { name, service, others, hosts: &mut self.hosts, level: self.level, writer })
     }
 
     fn keep(&mut self, writer: EventWriter) {

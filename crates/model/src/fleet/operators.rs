@@ -9,7 +9,7 @@ use super::{
     host::Change,
     levels::LEVEL_3,
     migration::{MigrationState, Verdict},
-    provenance::Provenance,
+    pushes::Push,
     rollout::{Halt, Halting, Outcome, PartState, Rollout, RolloutKind, RolloutPhase},
 };
 use crate::{HostId, Policy, Release, ReleaseId, RolloutId};
@@ -24,17 +24,17 @@ impl ServiceContext<'_> {
             self.check_not_stopped()?;
         }
         match request {
-            Request::Push { release, policy, provenance } => {
-                self.push(release, policy.as_ref(), provenance, by)
+            Request::Push { release, policy, provenance, options } => {
+                self.push(&Push { release, policy: policy.as_ref(), provenance, options, by })
             }
             Request::Follow(word) => self.follow(word, by),
             Request::Rollback => self.go_back(by),
             Request::Restart => self.restart(by),
             Request::Pause => self.pause(by),
-            Request::Resume => self.resume(by),
+            Request::Resume => self.resume_all(by),
             Request::Abort { leave } => self.abort(*leave, by),
             Request::SetPolicy { policy } => self.set_policy(policy, by),
-            Request::ResolveMigration { release, verdict } => self.resolve_migration(release, *verdict, by),
+            Request::ResolveMigration { release, verdict } => self.resolve(release, *verdict, by),
             Request::ReleaseQuarantine { release } => self.release_quarantine(release, by),
             Request::BreakSlot { host } => self.break_slot(host, by),
             Request::BreakMigrationLock => self.break_migration_lock(by),
@@ -43,42 +43,16 @@ impl ServiceContext<'_> {
             Request::Include { host } => self.include(host, by),
             Request::Drain { host } => self.drain(host, by),
             Request::Admit { host } => self.admit(host, by),
+            Request::Contract => self.request_contract(by),
+            Request::SetSchema { generation } => self.set_schema(*generation, by),
             Request::Stop => self.stop(by),
             Request::Start => Ok(self.start(by)),
             Request::Sign { release, signature } => self.sign(release, signature, by, proposer),
         }
     }
 
-    pub(super) fn push(
-        &mut self,
-        release: &Release,
-        policy: Option<&Policy>,
-        provenance: &Provenance,
-        by: &Operator,
-    ) -> Result<Reply, Refusal> {
-        if self.members().next().is_none() {
-            return Err(Refusal::UnknownService { service: self.name.clone(), declared: Vec::new() });
-        }
-        if let Some(quarantine) = self.service.quarantine.get(&release.id) {
-            return Err(Refusal::Quarantined {
-                release: release.id.clone(),
-                reason: quarantine.reason.clone(),
-            });
-        }
-        if let Some(policy) = policy {
-            self.set_policy(policy, by)?;
-        }
-        if let Some(rollout) = self.already_moving_to(release) {
-            return Ok(Reply::Joined(rollout));
-        }
-        let id = self.enqueue(release.clone(), RolloutKind::Push, by);
-        // Who joins a rollout adds nothing to it.
-        self.rollout_mut(id)?.provenance = provenance.clone();
-        Ok(Reply::Accepted(id))
-    }
-
     /// The rollout that has this release as its target: under way, waiting, or completed with nothing left to do.
-    fn already_moving_to(&self, release: &Release) -> Option<RolloutId> {
+    pub(super) fn already_moving_to(&self, release: &Release) -> Option<RolloutId> {
         let same = |other: Option<&Release>| other.is_some_and(|other| other.id == release.id);
         let waiting = self.service.next().filter(|next| same(next.target.as_ref()));
         if let Some(next) = waiting {
@@ -96,7 +70,7 @@ impl ServiceContext<'_> {
     }
 
     /// Begins a rollout: at once, staging behind one that it may supersede, or waiting. The queue has one place, for the newest.
-    fn enqueue(&mut self, release: Release, kind: RolloutKind, by: &Operator) -> RolloutId {
+    pub(super) fn enqueue(&mut self, release: Release, kind: RolloutKind, by: &Operator) -> RolloutId {
         let stages = self.service.may_be_superseded();
         let phase = if stages { RolloutPhase::Staging } else { RolloutPhase::Queued };
         let id = self.begin(Some(release), kind, by, phase);
@@ -115,6 +89,7 @@ impl ServiceContext<'_> {
             if active.is_rollback() || (LEVEL_3 <= self.level && active.kind == RolloutKind::Rollback) {
                 return Ok(Reply::Joined(id));
             }
+            self.for_joint(id, |context| context.check_way_back(id))?;
             // The newest word counts: what was pushed before it and waits is not begun after it.
             if let Some(next) = self.service.next {
                 self.finish(next, &Outcome::Aborted);
@@ -128,6 +103,7 @@ impl ServiceContext<'_> {
             Some(&release.id) != present.as_ref() && !self.service.quarantine.contains_key(&release.id)
         };
         let release = earlier.find(fits).cloned().ok_or(Refusal::NothingBefore)?;
+        self.check_floor(&release)?;
         Ok(Reply::Accepted(self.enqueue(release, RolloutKind::Rollback, by)))
     }
 
@@ -137,6 +113,7 @@ impl ServiceContext<'_> {
         }
         let release = self.service.last_completed().cloned();
         let release = release.ok_or_else(|| Refusal::NotNow("no release has completed yet".into()))?;
+        self.check_floor(&release)?;
         Ok(Reply::Accepted(self.enqueue(release, RolloutKind::Restart, by)))
     }
 
@@ -165,10 +142,25 @@ impl ServiceContext<'_> {
         found.map_or_else(|| self.active_id(), |rollout| Ok(rollout.id))
     }
 
-    fn resume(&mut self, by: &Operator) -> Result<Reply, Refusal> {
+    /// Resumes each paused or halted rollout of the push, or none of them.
+    fn resume_all(&mut self, by: &Operator) -> Result<Reply, Refusal> {
         let id = self.resumable()?;
+        let waits = |it: &Rollout| it.paused.is_some() || matches!(it.phase, RolloutPhase::Halted { .. });
+        if !self.view().joint_members(self.rollout(id)?).any(waits) {
+            return self.resume(id, by);
+        }
+        let resume = |context: &mut Self| {
+            if waits(context.rollout(id)?) { context.resume(id, by).map(drop) } else { Ok(()) }
+        };
+        self.atomically(|context| context.for_joint(id, resume)).map(|()| Reply::Done)
+    }
+
+    fn resume(&mut self, id: RolloutId, by: &Operator) -> Result<Reply, Refusal> {
         let rollout = self.rollout(id)?;
         let goes_on = match rollout.phase {
+            RolloutPhase::Halted { why: Halt::BackupFailed { .. }, .. } => {
+                Some(if rollout.waves == 0 { RolloutPhase::Staging } else { RolloutPhase::Rolling })
+            }
             // These answers are a part of the replicated state, and stay as they were released.
             RolloutPhase::Halted { during: Halting::Migrating, .. } => {
                 let release = rollout.target.as_ref().map_or("RELEASE", |target| target.id.as_str());
@@ -187,7 +179,14 @@ impl ServiceContext<'_> {
                          `deployinator quarantine release {release} --service {of} --reason WHY`"
                     )));
                 }
-                Some(RolloutPhase::Rolling)
+                // After a downtime, a failed or forgotten migration must run again with all hosts stopped.
+                let starts_over = rollout.waves == 0
+                    || rollout.target.as_ref().is_some_and(|it| self.service.will_migrate(it));
+                Some(if rollout.downtime.stopped && starts_over {
+                    RolloutPhase::Staging
+                } else {
+                    RolloutPhase::Rolling
+                })
             }
             RolloutPhase::Halted { during: Halting::Staging, .. } => Some(RolloutPhase::Staging),
             _ if rollout.paused.is_none() => {
@@ -205,7 +204,7 @@ impl ServiceContext<'_> {
             rollout.failures.clear();
         }
         if let Some(parts) = anew {
-            rollout.parts = parts;
+            (rollout.parts, rollout.waves, rollout.wave_soaked) = (parts, 0, true);
         }
         let failed = rollout.parts.iter().filter(|(_, part)| part.state == PartState::Failed);
         let failed: Vec<HostId> = failed.map(|(host, _)| host.clone()).collect();
@@ -230,7 +229,14 @@ impl ServiceContext<'_> {
         if rollout.is_rollback() {
             return Err(Refusal::Busy { rollout: id, phase: "a roll back, which cannot be aborted".into() });
         }
-        let restarts = rollout.kind == RolloutKind::Restart;
+        if !leave {
+            self.for_joint(id, |context| context.check_way_back(id))?;
+        }
+        self.for_joint(id, |context| context.abort_one(id, leave, by)).map(|()| Reply::Done)
+    }
+
+    fn abort_one(&mut self, id: RolloutId, leave: bool, by: &Operator) -> Result<(), Refusal> {
+        let restarts = self.rollout(id)?.kind == RolloutKind::Restart;
         let touched = self.has_touched(id);
         self.note(Some(id), None, EventKind::Asked { what: "abort".into(), by: by.clone() });
         if touched && !leave {
@@ -240,15 +246,25 @@ impl ServiceContext<'_> {
             self.service.mixed |= touched && !restarts;
             self.finish(id, &Outcome::Aborted);
         }
-        Ok(Reply::Done)
+        Ok(())
     }
 
-    fn set_policy(&mut self, policy: &Policy, by: &Operator) -> Result<Reply, Refusal> {
+    pub(super) fn set_policy(&mut self, policy: &Policy, by: &Operator) -> Result<Reply, Refusal> {
         if self.service.policy != *policy {
+            self.adopt_policy(policy)?;
             self.service.policy = policy.clone();
             self.note(None, None, EventKind::Asked { what: "new policy".into(), by: by.clone() });
             self.recall_unaffordable();
         }
+        Ok(Reply::Done)
+    }
+
+    /// The verdict is for the release's migration if that needs one, and otherwise for its contract.
+    fn resolve(&mut self, release: &ReleaseId, verdict: Verdict, by: &Operator) -> Result<Reply, Refusal> {
+        if let Err(refusal) = self.resolve_migration(release, verdict, by) {
+            return self.resolve_contract(release, verdict, by).unwrap_or(Err(refusal));
+        }
+        self.for_partners(|partner| drop(partner.resolve_migration(release, verdict, by)));
         Ok(Reply::Done)
     }
 

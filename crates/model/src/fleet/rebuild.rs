@@ -15,6 +15,7 @@ use super::{
     Fleet,
     command::{Evidence, Operator},
     context::{EventWriter, ServiceContext},
+    database::Task,
     event::EventKind,
     host::{Availability, PhaseKind},
     migration::{MigrationState, Migrations},
@@ -110,6 +111,11 @@ impl ServiceContext<'_> {
         for release in self.migrating_releases() {
             self.doubt_release(&release, from);
         }
+        for release in
+            self.service.wanted().into_iter().chain(self.service.next().and_then(|next| next.target.clone()))
+        {
+            self.presume_applied(&release);
+        }
         self.pause_for_rebuilding(from);
     }
 
@@ -137,8 +143,12 @@ impl ServiceContext<'_> {
     /// P2: a lock that was given, as far as is known, may have been used, taken back, and given to another host.
     fn doubt_locks(&mut self) {
         let Some(lock) = self.service.migration_lock.clone() else { return };
-        if let Some(known) = self.service.migrations.get_mut(&lock.release.id) {
-            let state = MigrationState::Running { host: lock.host.clone(), started: true };
+        let state = MigrationState::Running { host: lock.host.clone(), started: true };
+        if lock.task == Task::Contract {
+            self.contract_became(state);
+        } else if let Some(known) =
+            self.service.migrations.get_mut(&lock.release.id).filter(|_| lock.task == Task::Migrate)
+        {
             Arc::make_mut(known).set(&lock.host, state);
         }
     }
@@ -170,6 +180,9 @@ impl ServiceContext<'_> {
             return;
         }
         let reason = format!("{host} was granted it under fence {fence}, before this cluster was rebuilt");
+        if self.service.migration(release, host) == MigrationState::Never {
+            self.presume_applied(release);
+        }
         self.doubt_migration(release, host, &reason);
     }
 
@@ -178,7 +191,10 @@ impl ServiceContext<'_> {
             return;
         }
         let per = self.service.policy.migrate;
-        self.service.migrations.entry(release.id.clone()).or_insert_with(|| Migrations::new(per).into());
+        self.service
+            .migrations
+            .entry(release.id.clone())
+            .or_insert_with(|| Migrations::of_release(release, per).into());
         let (host_named, reason) = (host.clone(), reason.to_owned());
         let state = MigrationState::Unknown { host: host_named, reason, tail: "".into() };
         self.migration_became(release, host, state);

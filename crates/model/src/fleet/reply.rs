@@ -24,6 +24,32 @@ pub enum Reply {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 pub enum Refusal {
+    /// P14.
+    #[error("{release} has schema generation {generation}, but the database needs at least {floor}")]
+    BelowFloor {
+        /// The release.
+        release: ReleaseId,
+        /// Its generation.
+        generation: u32,
+        /// The floor.
+        floor: u32,
+        /// The backup from before the floor last rose.
+        backup: Option<String>,
+    },
+    /// The pushed release's migration would break code that runs.
+    #[error(
+        "its migration needs schema generation {tolerates} or later, but {host} runs the older {running} of {service}"
+    )]
+    NotTolerated {
+        /// The oldest generation that survives the migration.
+        tolerates: u32,
+        /// A host with older code.
+        host: HostId,
+        /// The service.
+        service: ServiceName,
+        /// Its release there.
+        running: ReleaseId,
+    },
     /// The caller is not known, or may not ask for it.
     #[error("{0}")]
     NotAllowed(String),
@@ -202,6 +228,8 @@ impl Refusal {
             Self::NotAllowed(_) => "not allowed",
             Self::SecondKey { .. } => "second key",
             Self::Stopped { .. } => "stopped",
+            Self::BelowFloor { .. } => "below floor",
+            Self::NotTolerated { .. } => "not tolerated",
             Self::NotNow(_) => "not now",
         }
     }

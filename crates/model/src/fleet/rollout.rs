@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     command::{Failure, Operator},
+    database::Downtime,
     provenance::Provenance,
 };
 use crate::{HostId, Policy, Release, RolloutId, ServiceName, time::WallTime};
@@ -46,9 +47,20 @@ pub struct Rollout {
     pub began: WallTime,
     /// When it ended, for people.
     pub ended: Option<WallTime>,
+    /// All services of its push in their order, if there are several. Their rollouts have the same id.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub joint: Vec<ServiceName>,
+    /// Whether it stops all hosts, and how far that is.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub downtime: Downtime,
 }
 
 impl Rollout {
+    /// Whether the host takes part.
+    pub(crate) fn has_host(&self, host: &HostId) -> bool {
+        self.parts.get(host).is_some_and(|part| part.state != PartState::Dropped)
+    }
+
     /// Whether it is over.
     #[must_use]
     pub fn outcome(&self) -> Option<&Outcome> {
@@ -74,6 +86,8 @@ impl Rollout {
     #[must_use]
     pub fn slots(&self, policy: &Policy) -> u32 {
         match self.kind {
+            // Stopped hosts start together. The budget still protects those that serve.
+            _ if self.downtime.stopped => u32::MAX,
             RolloutKind::RollbackOf { .. } | RolloutKind::Rollback => {
                 policy.rollback_parallel.max(policy.max_unavailable).get()
             }
@@ -201,6 +215,20 @@ pub enum Halting {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 pub enum Halt {
+    /// The backup has vetoed the migration.
+    #[error("before_migrate failed on {host}: {reason}")]
+    BackupFailed {
+        /// The host.
+        host: HostId,
+        /// How it failed.
+        reason: String,
+    },
+    /// It has failed after a migration that the previous release may not survive.
+    #[error("{cause}; the previous release was not started, because the migration may have broken it")]
+    NoWayBack {
+        /// The failure.
+        cause: String,
+    },
     /// It could not be staged on these hosts in time.
     #[error("not staged in time on {}", hosts_and_reasons(.hosts))]
     NotStaged {
@@ -343,4 +371,6 @@ pub enum Timer {
     Staging,
     /// Until this wave has soaked.
     WaveSoak(u32),
+    /// `contract_after`, from the completion of the rollout.
+    Contract,
 }

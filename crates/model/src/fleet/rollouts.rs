@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use super::{
     command::{Failure, Operator},
     context::ServiceContext,
+    database::Downtime,
     event::EventKind,
     host::{Availability, Host, HostService, PhaseKind},
     provenance::Provenance,
@@ -39,6 +40,8 @@ impl ServiceContext<'_> {
             elapsed: Vec::new(),
             began: self.writer.at,
             ended: None,
+            joint: Vec::new(),
+            downtime: Downtime::default(),
             target,
         };
         let release = rollout.target.as_ref().map(|release| release.id.clone());
@@ -52,6 +55,8 @@ impl ServiceContext<'_> {
     pub(super) fn parts(&self, target: Option<&Release>, kind: RolloutKind) -> BTreeMap<HostId, Part> {
         let members = self.members().filter(|(_, here)| here.excluded.is_none() && here.parked.is_none());
         let back = matches!(kind, RolloutKind::RollbackOf { .. });
+        let was_stopped = |cause| self.service.rollouts.get(&cause).is_some_and(|it| it.downtime.stopped);
+        let restarts_all = matches!(kind, RolloutKind::RollbackOf { rollout, .. } if was_stopped(rollout));
         let state = |here: &HostService| {
             let there =
                 here.change.is_none() && here.current.as_ref() == target && kind != RolloutKind::Restart;
@@ -60,7 +65,7 @@ impl ServiceContext<'_> {
                 _ if there && serves => Some(PartState::Changed),
                 Some(change) if back && change.phase == PhaseKind::Stuck => Some(PartState::Failed),
                 // A roll back owes nothing to hosts that its cause did not disturb: they stay as sick, or as new, as they were.
-                None if back && (there || here.current.is_none()) => None,
+                None if back && (there || here.current.is_none() && !restarts_all) => None,
                 _ => Some(PartState::Pending),
             }
         };
@@ -120,7 +125,7 @@ impl ServiceContext<'_> {
         let (kind, target) = (rollout.kind, rollout.target.clone());
         self.note(Some(id), None, EventKind::RolloutEnded { outcome: outcome.clone() });
         if *outcome == Outcome::Completed {
-            self.completed(kind, target);
+            self.completed(id, kind, target);
         }
         if let RolloutKind::RollbackOf { rollout: cause, aborted } = kind {
             let first = self.service.rollouts.get(&cause).is_some_and(|cause| cause.before.is_none());
@@ -147,10 +152,11 @@ impl ServiceContext<'_> {
         }
     }
 
-    fn completed(&mut self, kind: RolloutKind, target: Option<Release>) {
+    fn completed(&mut self, id: RolloutId, kind: RolloutKind, target: Option<Release>) {
         let Some(target) = target else { return };
         self.service.mixed = false;
         if matches!(kind, RolloutKind::Push | RolloutKind::Rollback | RolloutKind::Restart) {
+            self.schedule_contract(id, &target);
             self.service.completed.retain(|release| release.id != target.id);
             self.service.completed.push(target);
             let surplus = self.service.completed.len().saturating_sub(COMPLETED_KEPT);
@@ -239,7 +245,10 @@ impl ServiceContext<'_> {
         let Some(active) = self.rollout_to(&condemned.id) else { return };
         let (id, phase) = (active.id, active.phase.clone());
         match phase {
-            RolloutPhase::Halted { during: Halting::Rolling, why: Halt::Failed { .. } } => (),
+            RolloutPhase::Halted {
+                during: Halting::Rolling,
+                why: Halt::Failed { .. } | Halt::NoWayBack { .. },
+            } => (),
             RolloutPhase::Rolling => self.undo(id, host),
             _ if self.has_touched(id) => self.undo(id, host),
             _ => self.finish(id, &Outcome::Failed),
@@ -255,12 +264,17 @@ impl ServiceContext<'_> {
             here.current.is_some() || changing
         };
         let first = rollout.before.is_none() && !self.service.mixed;
-        0 < rollout.waves || (first && self.members().any(|(_, here)| left_over(here)))
+        0 < rollout.waves
+            || rollout.downtime.stopped
+            || (first && self.members().any(|(_, here)| left_over(here)))
     }
 
     /// What the policy says is done about a mixed fleet.
     pub(super) fn undo(&mut self, id: RolloutId, host: &HostId) {
         match self.service.policy.on_failure {
+            _ if self.rollout(id).is_ok_and(|it| !self.service.may_undo(it)) => {
+                self.halt(id, Halting::Rolling, Halt::NoWayBack { cause: format!("failed on {host}") });
+            }
             OnFailure::Rollback => self.roll_back(id, false, &Operator::default()),
             OnFailure::Pause => self.halt(id, Halting::Rolling, Halt::Failed { host: host.clone() }),
         }
@@ -274,6 +288,7 @@ impl ServiceContext<'_> {
         self.turn_back(id);
         let kind = RolloutKind::RollbackOf { rollout: id, aborted };
         let rollback = self.begin(before, kind, by, RolloutPhase::Rolling);
+        self.inherit_downtime(id, rollback);
         self.set_phase(id, RolloutPhase::RollingBack { by: rollback });
         self.service.active = Some(rollback);
         if let Some(next) = self.service.next {

@@ -10,11 +10,12 @@ use serde::{Deserialize, Serialize};
 use super::{
     channel::Heard,
     command::Operator,
+    database::{Contract, Database},
     migration::{MigrationLock, MigrationState, Migrations},
     rollout::{Halt, Halting, Rollout, RolloutKind, RolloutPhase},
     signatures::Submitted,
 };
-use crate::{HostId, Policy, Release, ReleaseId, Revision, RolloutId};
+use crate::{HostId, Policy, Release, ReleaseId, Revision, RolloutId, policy::MigratePer};
 
 /// Rollouts that are remembered for `history`.
 pub const ROLLOUTS_KEPT: usize = 50;
@@ -56,6 +57,12 @@ pub struct Service {
     /// The operator who stopped it. No host runs it until it is started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stopped: Option<Operator>,
+    /// The state of its database.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub database: Database,
+    /// The `bin/contract` that it has yet to run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub contract: Option<Contract>,
 }
 
 /// Why a release is kept from use.
@@ -103,7 +110,14 @@ impl Service {
                 wanted.push(release.clone());
             }
         }
+        let contract = self.contract.iter().map(|contract| contract.release.clone());
+        wanted.extend(contract.filter(|release| !wanted.contains(release)).collect::<Vec<_>>());
         wanted
+    }
+
+    /// Where the migration of `release` runs. Its first grant settles that.
+    pub(crate) fn migrates_per(&self, release: &Release) -> MigratePer {
+        self.migrations.get(&release.id).map_or(self.policy.migrate, |known| known.per)
     }
 
     /// What is known of the migration of `release` for `host`.
@@ -132,6 +146,12 @@ impl Service {
     #[must_use]
     pub fn may_be_superseded(&self) -> bool {
         let Some(active) = self.active() else { return true };
+        // Superseding one rollout of a joint push takes the others back.
+        self.is_replaceable(active)
+            && (active.joint.is_empty() || matches!(active.phase, RolloutPhase::Halted { .. }))
+    }
+
+    pub(super) fn is_replaceable(&self, active: &Rollout) -> bool {
         let kind = matches!(active.kind, RolloutKind::Push | RolloutKind::Restart);
         let phase = match &active.phase {
             RolloutPhase::Queued | RolloutPhase::Staging | RolloutPhase::Rolling => true,

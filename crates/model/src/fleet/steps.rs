@@ -1,5 +1,7 @@
 //! The planner's choices, each checked again.
 
+use std::time::Duration;
+
 use super::{
     command::{Refusal, Reply, Step},
     context::ServiceContext,
@@ -25,7 +27,9 @@ impl ServiceContext<'_> {
         match step {
             Step::EndStaging { rollout, dropped } => self.end_staging(*rollout, dropped),
             Step::Halt { rollout, why } => self.halt_staging(*rollout, why),
-            Step::GrantMigration { host, release } => self.grant_migration(host, release),
+            Step::GrantMigration { host, release } => self.grant_migration(host, release, false),
+            Step::GrantContract { host } => self.grant_contract(host, false),
+            Step::StopHost { rollout, host } => self.stop_host(*rollout, host),
             Step::EndMigrating { rollout } => self.end_migrating(*rollout),
             Step::StartWave { rollout, hosts } => self.start_wave(*rollout, hosts),
             Step::EndWave { rollout } => self.end_wave(*rollout),
@@ -35,6 +39,9 @@ impl ServiceContext<'_> {
             Step::Adopt { rollout, host } => self.adopt(*rollout, host),
             Step::Complete { rollout } => self.complete(*rollout),
             Step::GiveUp { rollout } => self.give_up(*rollout),
+            Step::Elapsed { timer: Timer::Contract, elapsed_ms, .. } => {
+                self.contract_waited(Duration::from_millis(*elapsed_ms))
+            }
             Step::Elapsed { rollout, timer, elapsed_ms } => self.elapsed(*rollout, *timer, *elapsed_ms),
         }
     }
@@ -86,7 +93,14 @@ impl ServiceContext<'_> {
                 EventKind::Dropped { reason: "silent until the staging deadline".into() },
             );
         }
-        let migrates = target.is_some_and(|target| self.has_to_migrate(id, &target));
+        // Another rollout may have run the migration since the push.
+        let will_migrate = target.as_ref().is_some_and(|target| self.service.will_migrate(target));
+        let downtime = &mut self.rollout_mut(id)?.downtime;
+        downtime.requested &= downtime.forced || will_migrate;
+        let migrates = downtime.requested
+            || target.is_some_and(|target| {
+                self.has_to_migrate(id, &target) || self.view().check_contracted(&target).is_err()
+            });
         self.set_phase(id, if migrates { RolloutPhase::Migrating } else { RolloutPhase::Rolling });
         self.halt_on_unknown_migration(id);
         Ok(())
@@ -116,6 +130,7 @@ impl ServiceContext<'_> {
         // rollout has moved them since the push.
         self.service.next = None;
         self.service.active = Some(id);
+        self.inherit_downtime(active, id);
         self.finish(active, &Outcome::Superseded { by: id });
         self.forget_setbacks();
         let rollout = self.rollout(id)?;
@@ -137,7 +152,11 @@ impl ServiceContext<'_> {
     fn end_migrating(&mut self, id: RolloutId) -> Result<(), Refusal> {
         self.in_phase(id, &RolloutPhase::Migrating)?;
         let rollout = self.rollout(id)?;
+        if rollout.downtime.requested {
+            self.view().check_stopped()?;
+        }
         if let Some(target) = &rollout.target {
+            self.view().check_contracted(target)?;
             for (host, _) in rollout.parts.iter().filter(|(_, part)| part.state == PartState::Pending) {
                 let state = self.service.migration(target, host);
                 let silent = self.host(host)?.availability == Availability::Unknown;
@@ -147,6 +166,13 @@ impl ServiceContext<'_> {
                         state: state.word().into(),
                     });
                 }
+            }
+        }
+        let rollout = self.rollout_mut(id)?;
+        if rollout.downtime.requested {
+            // Hosts that had the release already were stopped too.
+            for part in rollout.parts.values_mut().filter(|part| part.state == PartState::Changed) {
+                *part = Part { wave: None, state: PartState::Pending };
             }
         }
         self.set_phase(id, RolloutPhase::Rolling);
@@ -246,8 +272,11 @@ impl ServiceContext<'_> {
         if !rollout.is_proven() && !rollout.is_rollback() {
             return Err(Refusal::NotNow("no host has changed".into()));
         }
-        self.finish(id, &Outcome::Completed);
-        Ok(())
+        self.view().check_completes(rollout)?;
+        self.for_joint(id, |context| {
+            context.finish(id, &Outcome::Completed);
+            Ok(())
+        })
     }
 
     fn give_up(&mut self, id: RolloutId) -> Result<(), Refusal> {

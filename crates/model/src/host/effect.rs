@@ -8,7 +8,7 @@ use super::{
     ledger::Ledger,
     sides::Side,
 };
-use crate::{Fence, Release, ReleaseId, fleet::command::Report};
+use crate::{Fence, Release, ReleaseId, fleet::TaskStep, fleet::command::Report};
 
 /// One thing to do. Those with a ticket may begin in any order, and are answered later by the event named; every one of them must be
 /// answered within a deadline of its own, with a fault if need be.
@@ -114,6 +114,8 @@ pub enum Effect {
         fence: Fence,
         /// The release.
         release: Release,
+        /// The program: the migration, the contract, or the backup before either.
+        step: TaskStep,
     },
     /// Stop a running migration. Answered by `MigrationStopped`.
     StopMigration {

@@ -1,4 +1,4 @@
-//! Runs `bin/migrate` under a grant: at most once, whatever the record of the supervisor leaves open.
+//! Runs `bin/migrate`, `bin/contract` or the backup under a grant: at most once, whatever the record of the supervisor leaves open.
 
 use std::time::Duration;
 
@@ -185,13 +185,13 @@ impl Host {
         let (fence, limit) = (note.fence, self.policy().deadlines.stage);
         // A replica that was just started knows less than this host obeyed before: it does not say that the lock was taken away.
         let since = self.assigned.as_ref().is_some_and(|(revision, _)| fence.revision <= *revision);
-        match self.migration_grant() {
-            Some(grant) if grant.fence == fence && !grant.started => {}
+        let step = match self.migration_grant() {
+            Some(grant) if grant.fence == fence && !grant.started => grant.step,
             Some(grant) if grant.fence == fence => return self.miss_record(now),
             // Of no lock, or of an older one.
             _ if !since => return,
             _ => return self.note_migration(MigrationProgress::Ended, now),
-        }
+        };
         // There is no record of this one: what runs is another.
         let waits_for = if self.migrates() {
             Some("another migration still runs here".to_owned())
@@ -216,7 +216,7 @@ impl Host {
         if self.calls.migrate.is_due(now) {
             let ticket = self.ticket();
             self.calls.migrate.sent(ticket);
-            self.emit(Effect::Migrate { ticket, fence, release: note.release.clone() });
+            self.emit(Effect::Migrate { ticket, fence, release: note.release.clone(), step });
         }
     }
 
@@ -255,8 +255,9 @@ impl Host {
     /// It was stopped at its deadline. A database goes on with a statement whose client is gone, and may still commit it.
     fn overdue(&self, frozen: Freezes) -> MigrationEnd {
         let deadline = words(self.policy().deadlines.migrate);
-        let reason =
-            format!("deadline of {deadline} passed{}; it was stopped, but may still commit", frozen.words());
+        let is_backup = self.migration_grant().is_some_and(|grant| grant.step.task.is_backup());
+        let risk = if is_backup { "" } else { ", but may still commit" };
+        let reason = format!("deadline of {deadline} passed{}; it was stopped{risk}", frozen.words());
         MigrationEnd::Unknown { reason }
     }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     HostId, ReleaseId, RolloutId, ServiceName,
-    fleet::{Halt, PhaseKind, Rollout, Service},
+    fleet::{Halt, Obstacle, PhaseKind, Rollout, Service, Task},
 };
 
 /// One wait of one service.
@@ -48,6 +48,16 @@ impl Hold {
             (Halt::MigrationUnknown { host }, Some(release)) => {
                 Why::MigrationUnknown { host: host.clone(), release: release.clone() }
             }
+            (Halt::NoWayBack { .. } | Halt::Failed { .. }, _) if !known.may_undo(rollout) => {
+                let generation =
+                    rollout.before.as_ref().filter(|it| !known.allows(it)).map(|it| it.generation());
+                let backup = if generation.is_some() {
+                    &known.database.floor.backup
+                } else {
+                    &known.database.last_backup
+                };
+                Why::NoWayBack { reason: halt.to_string(), generation, backup: backup.clone() }
+            }
             _ => {
                 let quarantined = target.filter(|target| known.quarantine.contains_key(*target));
                 Why::Halted { reason: halt.to_string(), quarantined: quarantined.cloned() }
@@ -61,6 +71,34 @@ impl Hold {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "why")]
 pub enum Why {
+    /// The database, or another service, is not ready.
+    Blocked {
+        /// The cause.
+        obstacle: Obstacle,
+    },
+    /// A host runs the backup or the contract.
+    RunningTask {
+        /// The host.
+        host: HostId,
+        /// The program.
+        task: Task,
+    },
+    /// The contract or its backup has failed, or its result is unknown.
+    ContractFailed {
+        /// The release.
+        release: ReleaseId,
+        /// The result.
+        reason: String,
+    },
+    /// Halted after a migration that the previous release may not survive.
+    NoWayBack {
+        /// The halt.
+        reason: String,
+        /// The previous release's generation, if it is below the floor.
+        generation: Option<u32>,
+        /// The backup from before the migration.
+        backup: Option<String>,
+    },
     /// A new leader does not know yet who is silent.
     LeaderLearning,
     /// The host fetches the release.
@@ -202,7 +240,7 @@ impl Why {
             Self::LeaderLearning => "leader_learning",
             Self::Staging { .. } => "staging",
             Self::Unsigned { .. } => "unsigned",
-            Self::Migrating { .. } => "migrating",
+            Self::Migrating { .. } | Self::RunningTask { .. } => "migrating",
             Self::MigrationUnknown { .. } => "migration_unknown",
             Self::MigrationFailed { .. } => "migration_failed",
             Self::Changing { .. } => "changing",
@@ -215,7 +253,9 @@ impl Why {
             Self::RetryLater { .. } => "retry_later",
             Self::WaveSoak { .. } => "wave_soak",
             Self::Paused { .. } => "paused",
-            Self::Halted { .. } => "halted",
+            Self::Halted { .. } | Self::NoWayBack { .. } => "halted",
+            Self::Blocked { obstacle } => obstacle.name(),
+            Self::ContractFailed { .. } => "contract_failed",
             Self::Queued { .. } => "queued",
             Self::ConfigurationDiffers { .. } => "configuration_differs",
             Self::NoHosts => "no_hosts",
@@ -229,6 +269,8 @@ impl Why {
             Self::Staging { host, .. }
             | Self::Unsigned { host, .. }
             | Self::Migrating { host }
+            | Self::RunningTask { host, .. }
+            | Self::Blocked { obstacle: Obstacle::OldRelease { host, .. } }
             | Self::MigrationUnknown { host, .. }
             | Self::MigrationFailed { host, .. }
             | Self::Changing { host, .. }
@@ -289,7 +331,12 @@ impl fmt::Display for Why {
             }
             Self::WaveSoak { wave } => write!(f, "wave {wave} is soaking"),
             Self::Paused { by } => write!(f, "paused by {by}"),
-            Self::Halted { reason, .. } => write!(f, "halted: {reason}"),
+            Self::Blocked { obstacle } => obstacle.fmt(f),
+            Self::RunningTask { host, task } => write!(f, "{host} is running {task}"),
+            Self::ContractFailed { release, reason } => {
+                write!(f, "bin/contract of {release} is recorded as {reason}")
+            }
+            Self::Halted { reason, .. } | Self::NoWayBack { reason, .. } => write!(f, "halted: {reason}"),
             Self::Queued { behind } => write!(f, "queued behind {behind}"),
             Self::ConfigurationDiffers { key, values } => {
                 let values = values

@@ -20,7 +20,9 @@ impl ServicePlanner<'_> {
         }
         // Who is away may be so for long: until then joiners get what has completed, if anything has.
         let stalled = ahead.clone().any(|host| self.is_silent(host));
-        let adopts = active.filter(|_| !stalled || self.service.last_completed().is_none());
+        let is_down =
+            self.service.is_down() || self.steps.iter().any(|step| matches!(step, Step::StopHost { .. }));
+        let adopts = active.filter(|_| !stalled || is_down || self.service.last_completed().is_none());
         for (host, here) in self.fleet.declaring(self.name) {
             let free = here.change.is_none() && here.excluded.is_none() && here.parked.is_none();
             if !free || self.is_silent(host) || self.takes_part(host) {
@@ -31,7 +33,7 @@ impl ServicePlanner<'_> {
                 continue;
             }
             let spent = self.is_spent(here);
-            let left_alone = self.service.mixed && here.counted && !spent;
+            let left_alone = self.service.mixed && here.counted && !spent || is_down;
             let Some(wanted) = self.service.last_completed().filter(|_| !left_alone) else {
                 if let Some(behind) = self.service.active.filter(|_| spent || here.current.is_none()) {
                     self.hold(None, Why::Queued { behind });
@@ -40,6 +42,9 @@ impl ServicePlanner<'_> {
                 }
                 continue;
             };
+            if !self.is_clear(None, self.view.check_floor(wanted)) {
+                continue;
+            }
             if here.current_id() == Some(&wanted.id) {
                 self.lost(host, here);
                 continue;

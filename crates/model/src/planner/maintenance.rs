@@ -57,7 +57,7 @@ impl ServicePlanner<'_> {
     }
 
     /// Whether the host answers and is not between two attempts; otherwise says so.
-    fn may_leave(&mut self, host: &HostId, here: &HostService) -> bool {
+    pub(super) fn may_leave(&mut self, host: &HostId, here: &HostService) -> bool {
         if !self.answers(None, host) {
             return false;
         }

@@ -3,13 +3,18 @@
 use super::{ServicePlanner, Why};
 use crate::{
     HostId, Release,
-    fleet::{MigrationState, PartState, Rollout, Step},
+    fleet::{MigrationState, PartState, Rollout, Step, Task},
     policy::MigratePer,
 };
 
 impl ServicePlanner<'_> {
     pub(super) fn migrate(&mut self, rollout: &Rollout) {
         let Some(target) = &rollout.target else { return };
+        let is_ready = self.is_clear(Some(rollout), self.view.check_contracted(target))
+            && (!rollout.downtime.requested || self.stop_all(rollout));
+        if !is_ready {
+            return;
+        }
         let pending = rollout.parts.iter().filter(|(_, part)| part.state == PartState::Pending);
         let (silent, hosts): (Vec<&HostId>, Vec<&HostId>) =
             pending.map(|(host, _)| host).partition(|host| self.is_silent(host));
@@ -24,7 +29,12 @@ impl ServicePlanner<'_> {
             self.steps.push(Step::EndMigrating { rollout: rollout.id });
             return;
         }
-        for host in hosts {
+        if !self.is_clear(Some(rollout), self.check_migrator(rollout)) {
+            return;
+        }
+        let able: Vec<&HostId> =
+            hosts.iter().copied().filter(|host| self.check_backs_up(host, target).is_ok()).collect();
+        for host in if able.is_empty() { hosts } else { able } {
             self.migrate_on(Some(rollout), host, target);
         }
     }
@@ -39,10 +49,7 @@ impl ServicePlanner<'_> {
                 self.grant_lock(rollout, host, release);
                 return false;
             }
-            MigrationState::Running { host, .. } if self.is_silent(host) => {
-                Why::HostSilent { host: host.clone(), holds_slot: true }
-            }
-            MigrationState::Running { host, .. } => Why::Migrating { host: host.clone() },
+            MigrationState::Running { host, .. } => self.why_locked(host),
             MigrationState::Failed { .. } => {
                 Why::MigrationFailed { host: host.clone(), release: release.id.clone() }
             }
@@ -54,16 +61,20 @@ impl ServicePlanner<'_> {
         false
     }
 
+    /// The hold for the holder of the migration lock.
+    pub(super) fn why_locked(&self, host: &HostId) -> Why {
+        let (host, task) =
+            (host.clone(), self.service.migration_lock.as_ref().map(|lock| lock.task).unwrap_or_default());
+        match task {
+            _ if self.is_silent(&host) => Why::HostSilent { host, holds_slot: true },
+            Task::Migrate => Why::Migrating { host },
+            _ => Why::RunningTask { host, task },
+        }
+    }
+
     fn grant_lock(&mut self, rollout: Option<&Rollout>, host: &HostId, release: &Release) {
         if let Some(lock) = &self.service.migration_lock {
-            let holder = lock.host.clone();
-            let why = if self.is_silent(&holder) {
-                Why::HostSilent { host: holder, holds_slot: true }
-            } else {
-                Why::Migrating { host: holder }
-            };
-            self.hold(rollout, why);
-            return;
+            return self.hold(rollout, self.why_locked(&lock.host));
         }
         if !self.answers(rollout, host) {
             return;
@@ -91,6 +102,12 @@ impl ServicePlanner<'_> {
             Some(host) => self.hold(rollout, Why::Migrating { host }),
             None if !self.is_staged(host, release) => {
                 self.hold(rollout, self.why_not_staged(host, release));
+            }
+            None if let Err(obstacle) = self
+                .check_backs_up(host, release)
+                .and_then(|()| self.view.check_task(Task::Migrate, release)) =>
+            {
+                self.hold(rollout, Why::Blocked { obstacle });
             }
             None => self.steps.push(Step::GrantMigration { host: host.clone(), release: release.id.clone() }),
         }

@@ -4,6 +4,7 @@
 //! Absent on purpose: safety (the fleet machine checks every step again), I/O, clocks, memory: what outlives a call is in [`Sightings`].
 
 mod budget;
+mod database;
 mod handoff;
 pub mod hold;
 mod joining;
@@ -29,7 +30,7 @@ use crate::{
     HostId, Release, ServiceName, Timestamp,
     fleet::{
         Act, Availability, Fleet, HANDS_OFF, HostService, PhaseKind, Rollout, RolloutPhase, Service, Step,
-        Timer, supported_level,
+        Timer, View, supported_level,
     },
 };
 
@@ -98,6 +99,9 @@ struct ServicePlanner<'a> {
     fleet: &'a Fleet,
     name: &'a ServiceName,
     service: &'a Service,
+    view: View<'a>,
+    /// A service on the same database whose hosts have `before_migrate`.
+    backup_service: Option<&'a ServiceName>,
     sightings: &'a Sightings,
     silent: &'a BTreeSet<HostId>,
     now: Timestamp,
@@ -122,7 +126,10 @@ impl<'a> ServicePlanner<'a> {
         now: Timestamp,
     ) -> Self {
         let budget = CapacityBudget::new(fleet, name, service);
+        let view = fleet.view(name, service);
         Self {
+            backup_service: view.backup_service(),
+            view,
             fleet,
             name,
             service,
@@ -156,6 +163,7 @@ impl<'a> ServicePlanner<'a> {
     /// Plans with the slots that are left.
     fn follow_up(&mut self) {
         self.join();
+        self.contract();
         self.changing(self.service.active());
     }
 
@@ -252,9 +260,9 @@ impl<'a> ServicePlanner<'a> {
     fn checkpoint(&mut self, rollout: &Rollout) {
         const INTERVAL: Duration = Duration::from_secs(10);
         for timer in timers(rollout) {
-            let elapsed = self.sightings.elapsed(rollout.id, timer, self.now);
+            let elapsed = self.sightings.elapsed(self.name, rollout.id, timer, self.now);
             let untold = elapsed.saturating_sub(rollout.elapsed(timer));
-            if rollout.paused.is_some() || self.sightings.is_stopped(rollout.id, timer) {
+            if rollout.paused.is_some() || self.sightings.is_stopped(self.name, rollout.id, timer) {
                 continue;
             }
             if INTERVAL <= untold {

@@ -15,8 +15,8 @@ use super::{Hold, Sightings, Why, plan};
 use crate::{
     HostId, Policy, Release, Revision, RolloutId, ServiceName, Timestamp,
     fleet::{
-        Act, Availability, Command, EventKind, Fleet, MigrationState, Operator, PartState, PhaseKind,
-        Purpose, Refusal, Reply, Request, Rollout, Service, Step,
+        Act, Availability, Command, EventKind, Fleet, MigrationState, Obstacle, Operator, PartState,
+        PhaseKind, Purpose, PushOptions, Refusal, Reply, Request, Rollout, Service, Step,
     },
     time::WallTime,
 };
@@ -45,28 +45,49 @@ pub fn preview(
     release: &Release,
     policy: Option<&Policy>,
 ) -> Result<Preview, Refusal> {
-    let push = Push { service, release, policy };
-    within(LOOKS_LIMIT, fleet, sightings, now, push)
+    let push = Push { service, release, policy, options: &PushOptions::default() };
+    within(LOOKS_LIMIT, fleet, sightings, now, push, service)
+}
+
+/// Like [`preview`], with all options of a push. Returns one preview for each of its services, in their order.
+///
+/// # Errors
+/// The push would be rejected, for this reason.
+pub fn preview_each(
+    fleet: &Fleet,
+    sightings: &Sightings,
+    now: Timestamp,
+    push: Push<'_>,
+) -> Result<Vec<Preview>, Refusal> {
+    let services = [push.service].into_iter().chain(&push.options.also);
+    services.map(|shown| within(LOOKS_LIMIT, fleet, sightings, now, push, shown)).collect()
 }
 
 /// What is asked about.
 #[derive(Clone, Copy)]
-pub(super) struct Push<'a> {
-    pub(super) service: &'a ServiceName,
-    pub(super) release: &'a Release,
-    pub(super) policy: Option<&'a Policy>,
+pub struct Push<'a> {
+    /// The first service.
+    pub service: &'a ServiceName,
+    /// The release.
+    pub release: &'a Release,
+    /// The new policy, if any.
+    pub policy: Option<&'a Policy>,
+    /// Further services, and downtime.
+    pub options: &'a PushOptions,
 }
 
-/// The same, with so many looks at hosts.
+/// The preview for `service`, with so many looks at hosts.
 pub(super) fn within(
     looks: usize,
     fleet: &Fleet,
     sightings: &Sightings,
     now: Timestamp,
     push: Push<'_>,
+    service: &ServiceName,
 ) -> Result<Preview, Refusal> {
-    let Push { service, release, policy } = push;
+    let Push { service: first, release, policy, options } = push;
     let mut stage = Stage {
+        others: [first].into_iter().chain(&options.also).filter(|name| *name != service).collect(),
         fleet: fleet.clone(),
         sightings: sightings.clone(),
         now,
@@ -74,9 +95,13 @@ pub(super) fn within(
         silent: sightings.silent(fleet, now),
         sequence: 0,
     };
-    let request =
-        Request::Push { release: release.clone(), policy: policy.cloned(), provenance: Default::default() };
-    let ask = Act::Ask { service: service.clone(), by: Operator::default(), request };
+    let request = Request::Push {
+        release: release.clone(),
+        policy: policy.cloned(),
+        provenance: Default::default(),
+        options: options.clone(),
+    };
+    let ask = Act::Ask { service: first.clone(), by: Operator::default(), request };
     let (rollout, accepted) = match stage.apply(ask) {
         Reply::Accepted(rollout) => (rollout, true),
         Reply::Joined(rollout) => (rollout, false),
@@ -96,7 +121,9 @@ fn start(before: &Service, after: &Service, rollout: RolloutId, accepted: bool) 
     match before.active {
         _ if !accepted => Start::Joins { rollout },
         None => Start::Now,
-        Some(active) if after.may_be_superseded() => Start::Supersedes { rollout: active },
+        Some(active) if after.may_be_superseded() || after.active == Some(rollout) => {
+            Start::Supersedes { rollout: active }
+        }
         Some(active) => Start::Waits { rollout: active },
     }
 }
@@ -109,6 +136,8 @@ struct Stage<'a> {
     service: &'a ServiceName,
     /// Who is silent now stays silent.
     silent: BTreeSet<HostId>,
+    /// The other services of the push.
+    others: Vec<&'a ServiceName>,
     sequence: u64,
 }
 
@@ -156,6 +185,7 @@ impl Stage<'_> {
             release: release.clone(),
             start,
             replaces,
+            downtime: self.rollout(rollout).is_some_and(|it| it.downtime.requested && !over),
             max_unavailable: service.policy.max_unavailable.get(),
             out: out.map(|(host, here)| (host.clone(), super::budget::why_out(here))).collect(),
             busy: busy.collect(),
@@ -207,7 +237,7 @@ impl Played<'_> {
             }
             self.stage.hear();
             let plan = plan(&self.stage.fleet, &self.stage.sightings, self.stage.now);
-            if self.carry_out(plan.acts) || self.stage.migrate() || self.turn() {
+            if self.carry_out(plan.acts) || self.stage.migrate() || self.turn() || self.stage.play_others() {
                 continue;
             }
             let drains = plan.holds.iter().any(|(hold, _)| matches!(hold.why, Why::Retiring { .. }));
@@ -224,7 +254,11 @@ impl Played<'_> {
         let mut moved = false;
         for act in acts {
             let grants = match &act {
-                Act::Plan { service, steps, .. } if service == self.stage.service => migrations(steps),
+                Act::Plan { service, steps, .. }
+                    if service == self.stage.service || self.stage.others.contains(&service) =>
+                {
+                    migrations(steps)
+                }
                 Act::Silent { .. } | Act::RaiseLevel { .. } => Vec::new(),
                 _ => continue,
             };
@@ -240,7 +274,8 @@ impl Played<'_> {
     }
 
     fn note_migrations(&mut self, grants: &[HostId]) {
-        let lock = self.stage.service().migration_lock.as_ref();
+        let mut services = self.stage.others.iter().chain([&self.stage.service]);
+        let lock = services.find_map(|name| self.stage.fleet.services[*name].migration_lock.as_ref());
         let Some(lock) = lock.filter(|lock| lock.release.id == self.preview.ahead.release.id) else { return };
         if !grants.contains(&lock.host) {
             return;
@@ -319,12 +354,19 @@ impl Played<'_> {
 
     /// Nothing moves: writes down why, and says when something would by itself.
     fn wait(&mut self, holds: Vec<(Hold, Option<Duration>)>) -> Option<Duration> {
-        let ours = holds.into_iter().filter(|(hold, _)| hold.service == *self.stage.service);
+        let ours = holds.into_iter().filter(|(hold, _)| {
+            hold.service == *self.stage.service || self.stage.others.contains(&&hold.service)
+        });
+        let ours: Vec<_> = ours.collect();
         let mut next: Option<Duration> = None;
         for (hold, ends_in) in ours {
             let left = ends_in.filter(|left| !left.is_zero());
             next = next.into_iter().chain(left).min();
             match hold.why {
+                // The other service's own preview says why it waits.
+                _ if hold.service != *self.stage.service => (),
+                Why::Blocked { obstacle: Obstacle::OtherService { ref service } }
+                    if self.stage.others.contains(&service) => {}
                 Why::WaveSoak { wave } if hold.rollout == Some(self.rollout) => {
                     self.wave(wave).soak = left.unwrap_or_default();
                 }

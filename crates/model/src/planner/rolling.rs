@@ -16,6 +16,10 @@ pub(super) fn wave_is_done(rollout: &Rollout) -> bool {
 impl ServicePlanner<'_> {
     pub(super) fn roll(&mut self, rollout: &Rollout) {
         self.changing(Some(rollout));
+        let above_floor = rollout.target.as_ref().map_or(Ok(()), |target| self.view.check_floor(target));
+        if !self.is_clear(Some(rollout), self.view.check_turn(rollout).and(above_floor)) {
+            return;
+        }
         let wave = rollout.waves.checked_sub(1);
         let pending = |in_wave: bool| {
             let open = rollout.parts.iter().filter(|(_, part)| part.state == PartState::Pending);
@@ -36,8 +40,12 @@ impl ServicePlanner<'_> {
             // Nothing comes after the last wave, so it need not soak as a wave: each of its hosts has.
             self.finish(rollout);
         } else {
-            let elapsed =
-                self.sightings.elapsed(rollout.id, Timer::WaveSoak(wave.unwrap_or_default()), self.now);
+            let elapsed = self.sightings.elapsed(
+                self.name,
+                rollout.id,
+                Timer::WaveSoak(wave.unwrap_or_default()),
+                self.now,
+            );
             let soak =
                 if rollout.has_canary() { self.service.policy.wave_soak } else { std::time::Duration::ZERO };
             let left = soak.saturating_sub(elapsed);
@@ -179,6 +187,12 @@ impl ServicePlanner<'_> {
         let step = match (rollout.is_rollback(), any(PartState::Failed)) {
             (true, true) => Step::GiveUp { rollout: rollout.id },
             (true, false) => Step::Complete { rollout: rollout.id },
+            (false, _)
+                if rollout.is_proven()
+                    && let Err(obstacle) = self.view.check_completes(rollout) =>
+            {
+                return self.hold(Some(rollout), Why::Blocked { obstacle });
+            }
             (false, _) if rollout.is_proven() => Step::Complete { rollout: rollout.id },
             (false, true) => Step::GiveUp { rollout: rollout.id },
             (false, false) => return self.hold(Some(rollout), Why::NoHosts),

@@ -24,7 +24,7 @@ pub struct Sightings {
     last: BTreeMap<HostId, Timestamp>,
     /// When this leader learned that the host is there.
     known: BTreeMap<HostId, Timestamp>,
-    watches: BTreeMap<(RolloutId, Timer), Stopwatch>,
+    watches: BTreeMap<(ServiceName, RolloutId, Timer), Stopwatch>,
     /// When a host gave its change up for the so many-th time in a row.
     abandoned: BTreeMap<(ServiceName, HostId), (u32, Timestamp)>,
     holds: BTreeMap<HoldKey, Timestamp>,
@@ -76,21 +76,30 @@ impl Sightings {
     }
 
     /// Whether a wait does not count time now.
-    pub(super) fn is_stopped(&self, rollout: RolloutId, timer: Timer) -> bool {
-        self.watches.get(&(rollout, timer)).is_some_and(|watch| watch.running_since.is_none())
+    pub(super) fn is_stopped(&self, service: &ServiceName, rollout: RolloutId, timer: Timer) -> bool {
+        self.watches
+            .get(&(service.clone(), rollout, timer))
+            .is_some_and(|watch| watch.running_since.is_none())
     }
 
     /// Starts, stops and forgets stopwatches as the fleet asks for. Called before each plan.
     pub fn observe(&mut self, fleet: &Fleet, now: Timestamp) {
         let mut wanted = BTreeSet::new();
         for (name, service) in &fleet.services {
+            if let Some(contract) = &service.contract {
+                let key = (name.clone(), contract.rollout, Timer::Contract);
+                wanted.insert(key.clone());
+                self.watches
+                    .entry(key)
+                    .or_insert(Stopwatch { before: contract.waited, running_since: Some(now) });
+            }
             for rollout in [service.active(), service.next()].into_iter().flatten() {
                 for timer in timers(rollout) {
-                    wanted.insert((rollout.id, timer));
+                    wanted.insert((name.clone(), rollout.id, timer));
                     let stops = rollout.paused.is_some()
                         || (timer == Timer::Staging && self.awaits_signatures(fleet, name, rollout, now));
                     let fresh = Stopwatch { before: rollout.elapsed(timer), running_since: None };
-                    let watch = self.watches.entry((rollout.id, timer)).or_insert(fresh);
+                    let watch = self.watches.entry((name.clone(), rollout.id, timer)).or_insert(fresh);
                     match (stops, watch.running_since) {
                         (false, None) => watch.running_since = Some(now),
                         (true, Some(since)) => {
@@ -124,8 +133,14 @@ impl Sightings {
 
     /// How long this wait has lasted, with what earlier leaders committed, without pauses.
     #[must_use]
-    pub fn elapsed(&self, rollout: RolloutId, timer: Timer, now: Timestamp) -> Duration {
-        let Some(watch) = self.watches.get(&(rollout, timer)) else { return Duration::ZERO };
+    pub fn elapsed(
+        &self,
+        service: &ServiceName,
+        rollout: RolloutId,
+        timer: Timer,
+        now: Timestamp,
+    ) -> Duration {
+        let Some(watch) = self.watches.get(&(service.clone(), rollout, timer)) else { return Duration::ZERO };
         watch.before + watch.running_since.map_or(Duration::ZERO, |since| now.since(since))
     }
 

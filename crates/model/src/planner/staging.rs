@@ -29,7 +29,7 @@ impl ServicePlanner<'_> {
         // Who is silent at the deadline is dropped, also if it has the release: nobody knows when it is back.
         let all_silent: Vec<&HostId> = hosts.iter().copied().filter(|host| self.is_silent(host)).collect();
 
-        let elapsed = self.sightings.elapsed(rollout.id, Timer::Staging, self.now);
+        let elapsed = self.sightings.elapsed(self.name, rollout.id, Timer::Staging, self.now);
         let left = self.service.policy.deadlines.stage.saturating_sub(elapsed);
         for host in &fetching {
             let trouble = self.stage_trouble(host, target);

@@ -187,7 +187,12 @@ fn an_assignment_is_the_hosts_own_view() {
     let lock = lab.service().migration_lock.clone().unwrap();
     assert_eq!(
         view.migrate,
-        Some(MigrationGrant { fence: lock.fence, release: release("m1"), started: false })
+        Some(MigrationGrant {
+            fence: lock.fence,
+            release: release("m1"),
+            started: false,
+            step: Default::default()
+        })
     );
     assert_eq!(lab.fleet.assignment(&h(2)).services[&web()].migrate, None);
     lab.migration_ended(1, MigrationEnd::Succeeded);

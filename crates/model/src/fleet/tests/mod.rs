@@ -55,7 +55,7 @@ pub(super) fn id(name: &str) -> ReleaseId {
 
 /// A release; one whose name starts with `m` brings a migration.
 pub(super) fn release(name: &str) -> Release {
-    Release { id: id(name), source: format!("/store/{name}"), migrates: name.starts_with('m') }
+    Release { id: id(name), source: format!("/store/{name}"), migrates: name.starts_with('m'), schema: None }
 }
 
 pub(super) fn by(reason: &str) -> Operator {
@@ -71,7 +71,13 @@ pub(super) fn failure(cause: Cause) -> Failure {
 }
 
 pub(super) fn declaration() -> Declaration {
-    Declaration { port: 80, probe: Some("GET /".into()), balancer: Some("web".into()), channel: None }
+    Declaration {
+        port: 80,
+        probe: Some("GET /".into()),
+        balancer: Some("web".into()),
+        channel: None,
+        backs_up: false,
+    }
 }
 
 pub(super) fn enrolment(host: u32, state: &str) -> Enrolment {
@@ -157,7 +163,12 @@ impl Lab {
     }
 
     pub(super) fn push(&mut self, name: &str) -> Reply {
-        self.ask(Request::Push { release: release(name), policy: None, provenance: Default::default() })
+        self.ask(Request::Push {
+            release: release(name),
+            policy: None,
+            provenance: Default::default(),
+            options: Default::default(),
+        })
     }
 
     /// Pushes what is accepted.

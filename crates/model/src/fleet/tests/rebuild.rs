@@ -213,7 +213,12 @@ fn what_was_answered_before_is_answered_the_same_again() {
         act: Act::Ask {
             service: web(),
             by: by("ci"),
-            request: Request::Push { release: release("b"), policy: None, provenance: Default::default() },
+            request: Request::Push {
+                release: release("b"),
+                policy: None,
+                provenance: Default::default(),
+                options: Default::default(),
+            },
         },
     };
     let first = lab.send(&push);
@@ -253,7 +258,12 @@ fn a_host_whose_disk_is_gone_holds_nothing_and_its_name_may_be_given_to_another(
 fn a_cluster_gives_way_only_while_nothing_was_rolled_out_in_it_and_nothing_is_asked_of_it_afterwards() {
     let give_way = |why: &str| Act::GiveWay { to: "c1-x".parse().unwrap(), by: by(why) };
     let push = |lab: &mut Lab| {
-        lab.ask(Request::Push { release: release("b"), policy: None, provenance: Default::default() })
+        lab.ask(Request::Push {
+            release: release("b"),
+            policy: None,
+            provenance: Default::default(),
+            options: Default::default(),
+        })
     };
     let mut first = Lab::bare(3);
     assert_refused(&first.apply(give_way(" ")), "reason missing");
@@ -283,7 +293,12 @@ fn a_cluster_that_was_to_give_way_and_is_rebuilt_itself_takes_pushes_again() {
         Reply::Done
     );
     rebuilt(&mut lab);
-    let push = lab.ask(Request::Push { release: release("b"), policy: None, provenance: Default::default() });
+    let push = lab.ask(Request::Push {
+        release: release("b"),
+        policy: None,
+        provenance: Default::default(),
+        options: Default::default(),
+    });
     assert!(matches!(push, Reply::Accepted(_)), "{push:?}");
 }
 

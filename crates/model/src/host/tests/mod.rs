@@ -65,7 +65,7 @@ fn fence(revision: u64) -> Fence {
 }
 
 fn release(id: &str) -> Release {
-    Release { id: id.parse().unwrap(), source: format!("/releases/{id}"), migrates: true }
+    Release { id: id.parse().unwrap(), source: format!("/releases/{id}"), migrates: true, schema: None }
 }
 
 /// What the fleet says to a host that has nothing to do.

@@ -103,7 +103,7 @@ impl World {
                 let result = self.probe();
                 self.later(self.probe_ms, Event::Probed { ticket, result });
             }
-            Effect::Migrate { ticket, fence, release } => {
+            Effect::Migrate { ticket, fence, release, .. } => {
                 let result = self.start_migration(fence, release.id).map(|()| self.observed());
                 self.later(10, Event::MigrateCalled { ticket, result });
             }

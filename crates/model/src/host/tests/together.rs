@@ -88,8 +88,12 @@ impl World {
 
     /// Pushes the release, and lets its migration and the rollout end.
     fn push(&mut self, id: &str) {
-        let reply =
-            self.ask(Request::Push { release: release(id), policy: None, provenance: Default::default() });
+        let reply = self.ask(Request::Push {
+            release: release(id),
+            policy: None,
+            provenance: Default::default(),
+            options: Default::default(),
+        });
         assert!(matches!(reply, Reply::Accepted(_)), "{reply:?}");
         let migrate = format!("migrate {id}");
         assert!(self.run_until(secs(10), |world| world.acts.contains(&migrate)), "{:?}", self.acts);
@@ -115,7 +119,7 @@ fn together(setup: Setup) -> World {
     let mut real = Real { fleet: Fleet::default(), sightings, sequence: 0, refusals: vec![] };
     let declares = BTreeMap::from([(
         web(),
-        Declaration { port: 80, probe: None, balancer: Some("web".into()), channel: None },
+        Declaration { port: 80, probe: None, balancer: Some("web".into()), channel: None, backs_up: false },
     )]);
     let enrolment = Enrolment {
         host: h1(),

@@ -192,8 +192,12 @@ impl World {
     }
 
     pub(super) fn migrate(&mut self, id: &str, revision: u64) {
-        self.assignment.migrate =
-            Some(MigrationGrant { fence: fence(revision), release: super::release(id), started: false });
+        self.assignment.migrate = Some(MigrationGrant {
+            fence: fence(revision),
+            release: super::release(id),
+            started: false,
+            step: Default::default(),
+        });
         self.assign();
     }
 

@@ -4,12 +4,56 @@ use super::{Hold, Why};
 use crate::{
     HostId,
     advice::{Advice, Remedy, advice},
-    fleet::Verdict,
+    fleet::{Obstacle, Verdict},
 };
 
 const EXCLUDE: &str = "exclude it";
 
 impl Hold {
+    fn obstacle_ends(&self, obstacle: &Obstacle) -> Advice {
+        match obstacle {
+            Obstacle::OldRelease { host, service, .. } => advice![
+                format!(
+                    "{host} is reachable, and {service} is updated or stopped there; excluding the host is not enough. If it is permanently gone, remove it: "
+                ),
+                Remedy::Remove(Some(host.clone()))
+            ],
+            Obstacle::BelowFloor { generation, .. } => advice![
+                "you push a newer release; or restore the database, and then run: ",
+                Remedy::SetSchema(*generation, self.service.clone())
+            ],
+            Obstacle::ContractPending { service, .. } => {
+                advice![
+                    "it has run; to run it now and give up the way back: ",
+                    Remedy::Contract(service.clone())
+                ]
+            }
+            Obstacle::NoBackupHost { service } => {
+                self.or_abort(format!("such a host is back, or you push the release to {service} too"))
+            }
+            Obstacle::OtherService { service } => {
+                self.or_abort(format!("the rollout or migration of {service} has moved on"))
+            }
+        }
+    }
+
+    fn way_out(&self, generation: Option<u32>, backup: Option<&str>) -> Advice {
+        let (service, from) =
+            (self.service.clone(), backup.map(|name| format!(" from {name}")).unwrap_or_default());
+        match generation {
+            Some(generation) => advice![
+                format!("you push a fix; or restore the database{from}, and then run: "),
+                Remedy::SetSchema(generation, service.clone()),
+                " and roll back: ",
+                Remedy::Abort(service)
+            ],
+            None => advice![
+                format!("you push a fix; or check the database or restore it{from}, and then roll back: "),
+                Remedy::Abort(service)
+            ],
+        }
+    }
+
     /// What would end it, with the remedy where there is one.
     #[must_use]
     pub fn ends_when(&self) -> Advice {
@@ -29,7 +73,10 @@ impl Hold {
                 advice!["enough people have signed it: ", Remedy::Sign(release.clone(), of())]
             }
             Why::Migrating { .. } => advice!["bin/migrate exits or times out"],
-            Why::MigrationUnknown { release, .. } => {
+            Why::RunningTask { task, .. } => advice![format!("{task} exits or times out")],
+            Why::Blocked { obstacle } => self.obstacle_ends(obstacle),
+            Why::NoWayBack { generation, backup, .. } => self.way_out(*generation, backup.as_deref()),
+            Why::MigrationUnknown { release, .. } | Why::ContractFailed { release, .. } => {
                 let resolve = Remedy::ResolveMigration(release.clone(), of(), None);
                 advice!["you check what it did, and record the result: ", resolve]
             }

@@ -15,6 +15,8 @@ pub struct Forecast {
     pub service: ServiceName,
     /// The release.
     pub release: Release,
+    /// Whether all hosts would stop before the migration.
+    pub downtime: bool,
     /// Where it would begin.
     pub start: Start,
     /// The rollout that waited for its turn, and would be superseded by this one at once.

@@ -26,6 +26,17 @@ impl Stage<'_> {
         self.fleet.declaring(self.service).filter(|(host, _)| !self.silent.contains(*host))
     }
 
+    /// The hosts of the push's other services take one step. Returns whether any did.
+    pub(super) fn play_others(&mut self) -> bool {
+        let shown = self.service;
+        let moved = self.others.clone().into_iter().any(|other| {
+            self.service = other;
+            self.fetch() || self.migrate() || self.change() || self.retire()
+        });
+        self.service = shown;
+        moved
+    }
+
     /// Everybody says that it is there.
     pub(super) fn hear(&mut self) {
         for (host, _) in self.fleet.present().filter(|(host, _)| !self.silent.contains(*host)) {

@@ -118,10 +118,11 @@ fn happened(play: &Play, rollout: crate::RolloutId) -> (Vec<Vec<HostId>>, Vec<Ho
 fn a_preview_of_a_large_fleet_is_cut_short_and_says_so() {
     let play = script::played("fleet hosts=30 running=r1\n");
     let (web, r2) = ("web".parse().unwrap(), script::release("r2"));
-    let push = || Push { service: &web, release: &r2, policy: None };
-    let cut = within(600, &play.fleet, &play.sightings, play.now, push()).unwrap();
+    let options = Default::default();
+    let push = || Push { service: &web, release: &r2, policy: None, options: &options };
+    let cut = within(600, &play.fleet, &play.sightings, play.now, push(), push().service).unwrap();
     assert_eq!(cut.ahead.end, End::Cut);
-    let whole = within(30 * 200, &play.fleet, &play.sightings, play.now, push()).unwrap();
+    let whole = within(30 * 200, &play.fleet, &play.sightings, play.now, push(), push().service).unwrap();
     assert_eq!(whole.ahead.end, End::Over(Outcome::Completed));
     let turns =
         |shown: &Preview| shown.ahead.waves.iter().flat_map(|wave| wave.turns.clone()).collect::<Vec<_>>();
@@ -150,7 +151,12 @@ fn what_is_shown_then_happens() {
                     let shown = preview(&play.fleet, &play.sightings, now, &web, &release, None).unwrap();
                     assert!(before == play.fleet, "a preview changes nothing");
                     play.told.clear();
-                    let push = Request::Push { release, policy: None, provenance: Default::default() };
+                    let push = Request::Push {
+                        release,
+                        policy: None,
+                        provenance: Default::default(),
+                        options: Default::default(),
+                    };
                     let Reply::Accepted(rollout) = play.ask(&web, push) else { panic!("not accepted") };
                     let until = now + std::time::Duration::from_secs(7200);
                     while play.fleet.services[&web].active.is_some() && play.now < until {

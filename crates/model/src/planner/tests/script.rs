@@ -84,7 +84,12 @@ fn duration(text: &str) -> Duration {
 
 /// A release; one whose name starts with `m` brings a migration.
 pub(super) fn release(name: &str) -> Release {
-    Release { id: name.parse().unwrap(), source: format!("/store/{name}"), migrates: name.starts_with('m') }
+    Release {
+        id: name.parse().unwrap(),
+        source: format!("/store/{name}"),
+        migrates: name.starts_with('m'),
+        schema: None,
+    }
 }
 
 fn host(name: &str) -> HostId {
@@ -168,7 +173,12 @@ impl Script {
             if let Some(name) = running {
                 self.play.ask(
                     &service,
-                    Request::Push { release: release(name), policy: None, provenance: Default::default() },
+                    Request::Push {
+                        release: release(name),
+                        policy: None,
+                        provenance: Default::default(),
+                        options: Default::default(),
+                    },
                 );
                 self.advance(Duration::from_secs(3600), true);
             }
@@ -356,9 +366,12 @@ fn set(policy: &mut Policy, option: &str) {
 
 fn request(words: &[&str]) -> Request {
     match *words {
-        ["push", name] => {
-            Request::Push { release: release(name), policy: None, provenance: Default::default() }
-        }
+        ["push", name] => Request::Push {
+            release: release(name),
+            policy: None,
+            provenance: Default::default(),
+            options: Default::default(),
+        },
         ["rollback"] => Request::Rollback,
         ["restart"] => Request::Restart,
         ["pause"] => Request::Pause,

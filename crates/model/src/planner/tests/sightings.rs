@@ -28,9 +28,15 @@ fn play() -> (Play, HostId, ServiceName) {
 }
 
 fn pushed(play: &mut Play, web: &ServiceName) -> RolloutId {
-    match play
-        .ask(web, Request::Push { release: release("r1"), policy: None, provenance: Default::default() })
-    {
+    match play.ask(
+        web,
+        Request::Push {
+            release: release("r1"),
+            policy: None,
+            provenance: Default::default(),
+            options: Default::default(),
+        },
+    ) {
         Reply::Accepted(rollout) => rollout,
         reply => panic!("{reply:?}"),
     }
@@ -99,13 +105,13 @@ fn a_wait_goes_on_from_what_was_committed_and_stands_still_while_paused() {
     let mut sightings = Sightings::new(SILENT_AFTER, at(0));
     sightings.hear(&host, at(0));
     sightings.observe(&play.fleet, at(0));
-    assert_eq!(sightings.elapsed(rollout, Timer::Staging, at(3)), secs(10));
+    assert_eq!(sightings.elapsed(&web, rollout, Timer::Staging, at(3)), secs(10));
     play.ask(&web, Request::Pause);
     sightings.observe(&play.fleet, at(5));
-    assert_eq!(sightings.elapsed(rollout, Timer::Staging, at(500)), secs(12));
+    assert_eq!(sightings.elapsed(&web, rollout, Timer::Staging, at(500)), secs(12));
     play.ask(&web, Request::Resume);
     sightings.observe(&play.fleet, at(600));
-    assert_eq!(sightings.elapsed(rollout, Timer::Staging, at(601)), secs(13));
+    assert_eq!(sightings.elapsed(&web, rollout, Timer::Staging, at(601)), secs(13));
 }
 
 #[test]

@@ -167,7 +167,15 @@ fn a_migration_is_granted_to_one_host_that_has_the_release() {
     let web = "web".parse().unwrap();
     assert_eq!(play.fleet.services[&web].policy.migrate, MigratePer::Host);
     let release = super::script::release("m2");
-    play.ask(&web, Request::Push { release: release.clone(), policy: None, provenance: Default::default() });
+    play.ask(
+        &web,
+        Request::Push {
+            release: release.clone(),
+            policy: None,
+            provenance: Default::default(),
+            options: Default::default(),
+        },
+    );
     for name in ["h1", "h2"] {
         says(&mut play, name, Report::Staged { release: release.id.clone() });
     }
@@ -267,7 +275,12 @@ fn a_canary_wave_has_none_that_may_be_dead() {
     let web = "web".parse().unwrap();
     play.ask(
         &web,
-        Request::Push { release: super::script::release("r2"), policy: None, provenance: Default::default() },
+        Request::Push {
+            release: super::script::release("r2"),
+            policy: None,
+            provenance: Default::default(),
+            options: Default::default(),
+        },
     );
     for name in ["h1", "h2", "h3", "h4"] {
         says(&mut play, name, Report::Staged { release: "r2".parse().unwrap() });
@@ -308,7 +321,15 @@ fn nothing_is_given_to_a_host_that_a_new_leader_has_not_heard() {
     let mut play = played("fleet hosts=2 running=r1\nhost h1 migrate=never");
     let web = "web".parse().unwrap();
     let release = super::script::release("m2");
-    play.ask(&web, Request::Push { release: release.clone(), policy: None, provenance: Default::default() });
+    play.ask(
+        &web,
+        Request::Push {
+            release: release.clone(),
+            policy: None,
+            provenance: Default::default(),
+            options: Default::default(),
+        },
+    );
     for name in ["h1", "h2"] {
         says(&mut play, name, Report::Staged { release: release.id.clone() });
     }

@@ -1,0 +1,218 @@
+//! `bin/contract`: runs once for each generation, after its rollout, and ends the way back.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::Task;
+use crate::{
+    HostId, Policy, Release, ReleaseId, RolloutId,
+    fleet::{EventKind, MigrationState, Operator, Refusal, Reply, Verdict, context::ServiceContext},
+    policy::ContractAfter,
+};
+
+/// A `bin/contract` that has not succeeded yet.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Contract {
+    /// The last completed release of its generation that has the program.
+    pub release: Release,
+    /// The rollout whose completion started the wait.
+    pub rollout: RolloutId,
+    /// `Never` while it waits.
+    pub state: MigrationState,
+    /// An operator has ended the wait.
+    pub requested: bool,
+    /// The time waited, as last committed. The leader commits it every minute.
+    pub waited: Duration,
+}
+
+impl Contract {
+    /// The rest of the wait after `waited`; `None` if it runs only on request.
+    #[must_use]
+    pub fn due_in(&self, policy: &Policy, waited: Duration) -> Option<Duration> {
+        match policy.contract_after {
+            _ if self.requested => Some(Duration::ZERO),
+            ContractAfter::Wait(wait) => Some(wait.saturating_sub(waited)),
+            ContractAfter::Manual => None,
+        }
+    }
+}
+
+impl ServiceContext<'_> {
+    /// Schedules the contract of a release that has just completed. A completed older generation cancels one.
+    pub(in crate::fleet) fn schedule_contract(&mut self, rollout: RolloutId, release: &Release) {
+        let (generation, is_waiting) =
+            (release.generation(), |it: &Contract| it.state == MigrationState::Never);
+        self.service.contract.take_if(|contract| generation < contract.release.generation());
+        if !release.schema.unwrap_or_default().contracts || generation <= self.service.database.contracted {
+            return;
+        }
+        if let Some(contract) = &mut self.service.contract {
+            // A fix of a failed contract comes as a new release of the same generation.
+            if contract.release.generation() == generation
+                && !matches!(contract.state, MigrationState::Running { .. })
+            {
+                contract.release = release.clone();
+            }
+            return;
+        }
+        let (backs_up, mut is_taken) = (self.view().has_backup_hosts(self.name), false);
+        self.for_partners(|partner| {
+            let gives_way = backs_up && !partner.view().has_backup_hosts(partner.name);
+            partner
+                .service
+                .contract
+                .take_if(|it| gives_way && is_waiting(it) && it.release.generation() == generation);
+            is_taken |=
+                partner.service.contract.as_ref().is_some_and(|it| it.release.generation() == generation);
+        });
+        let (release, state) = (release.clone(), MigrationState::Never);
+        self.service.contract = (!is_taken).then_some(Contract {
+            release,
+            rollout,
+            state,
+            requested: false,
+            waited: Duration::ZERO,
+        });
+    }
+
+    pub(in crate::fleet) fn grant_contract(&mut self, host: &HostId, backed_up: bool) -> Result<(), Refusal> {
+        self.check_not_stopped()?;
+        let contract =
+            self.service.contract.as_ref().filter(|contract| contract.state == MigrationState::Never);
+        let release = contract.ok_or_else(nothing_to_contract)?.release.clone();
+        if !self.host(host)?.staged.contains(&release.id) {
+            return Err(Refusal::NotStaged { host: host.clone(), release: release.id });
+        }
+        if self.lock_for(Task::Contract, host, &release, backed_up)? {
+            let state = MigrationState::Running { host: host.clone(), started: false };
+            self.contract_became(state.clone());
+            self.note(None, Some(host), EventKind::Task { task: Task::Contract, release: release.id, state });
+        }
+        Ok(())
+    }
+
+    pub(in crate::fleet) fn contract_became(&mut self, state: MigrationState) {
+        let Some(contract) = &mut self.service.contract else { return };
+        let release = contract.release.clone();
+        if state != MigrationState::Succeeded {
+            contract.state = state;
+            // Services that were joined late may each have scheduled it.
+            return self.for_partners(|it| {
+                drop(it.service.contract.take_if(|it| it.release.generation() == release.generation()));
+            });
+        }
+        self.raise_floor(release.generation(), &release, None);
+        self.record_contracted(release.generation());
+    }
+
+    pub(super) fn record_contracted(&mut self, generation: u32) {
+        self.update_database(|database| database.contracted = database.contracted.max(generation));
+        self.for_sharing(|context| {
+            context.service.contract.take_if(|contract| contract.release.generation() <= generation);
+            context.forget_staged();
+        });
+    }
+
+    pub(in crate::fleet) fn contract_waited(&mut self, waited: Duration) -> Result<(), Refusal> {
+        self.service.contract.as_mut().ok_or_else(nothing_to_contract)?.waited = waited;
+        self.touch();
+        Ok(())
+    }
+
+    /// Ends the wait of the contract on this service's database.
+    pub(in crate::fleet) fn request_contract(&mut self, by: &Operator) -> Result<Reply, Refusal> {
+        let mut result = Err(nothing_to_contract());
+        self.for_sharing(|context| match &mut context.service.contract {
+            Some(Contract {
+                state: state @ (MigrationState::Failed { .. } | MigrationState::Unknown { .. }),
+                release,
+                ..
+            }) => {
+                let resolve = format!(
+                    "deployinator migration resolve {} retry --service {} --reason WHY",
+                    release.id, context.name
+                );
+                result = result.clone().or(Err(Refusal::NotNow(format!(
+                    "the result of bin/contract is \"{state}\"; to run it again: `{resolve}`"
+                ))));
+            }
+            Some(contract) => {
+                contract.requested = true;
+                context.note(None, None, EventKind::Asked { what: "contract".into(), by: by.clone() });
+                result = Ok(Reply::Done);
+            }
+            None => (),
+        });
+        result
+    }
+
+    /// Applies an operator's verdict to a contract of `release` that has failed or whose result is unknown. `None` if there is none.
+    pub(in crate::fleet) fn resolve_contract(
+        &mut self,
+        release: &ReleaseId,
+        verdict: Verdict,
+        by: &Operator,
+    ) -> Option<Result<Reply, Refusal>> {
+        let is_open = |it: &Contract| {
+            matches!(it.state, MigrationState::Failed { .. } | MigrationState::Unknown { .. })
+        };
+        let generation = self
+            .service
+            .contract
+            .as_ref()
+            .filter(|it| it.release.id == *release && is_open(it))?
+            .release
+            .generation();
+        let view = self.view();
+        // After a failed backup the floor has not risen, so older code may be back.
+        if verdict == Verdict::Succeeded
+            && let Err(obstacle) = view.sharing().try_for_each(|named| view.check_service(named, generation))
+        {
+            return Some(Err(obstacle.into()));
+        }
+        let state = match verdict {
+            Verdict::Succeeded => MigrationState::Succeeded,
+            Verdict::Failed => MigrationState::Failed { reason: self.verdict_of(by), tail: "".into() },
+            Verdict::Retry => MigrationState::Never,
+        };
+        self.service.contract.as_mut()?.requested = true;
+        let what = format!("resolve the contract as {verdict:?}").to_lowercase();
+        self.note(None, None, EventKind::Asked { what, by: by.clone() });
+        self.note(
+            None,
+            None,
+            EventKind::Task { task: Task::Contract, release: release.clone(), state: state.clone() },
+        );
+        self.contract_became(state);
+        Some(Ok(Reply::Done))
+    }
+
+    /// After a recovery, the contract of `release` may have run.
+    pub(super) fn doubt_contract(&mut self, release: &Release) {
+        let is_known = |it: &Contract| {
+            let is_covered =
+                it.state != MigrationState::Never && release.generation() <= it.release.generation();
+            is_covered || matches!(it.state, MigrationState::Running { .. })
+        };
+        if self.view().sharing().any(|(_, service)| service.contract.as_ref().is_some_and(is_known)) {
+            return;
+        }
+        let Some(host) = self.members().next().map(|(host, _)| host.clone()) else { return };
+        let (reason, rollout) =
+            ("the cluster was rebuilt, and it may have run before".into(), RolloutId(self.writer.revision.0));
+        let state = MigrationState::Unknown { host, reason, tail: "".into() };
+        self.service.contract = Some(Contract {
+            release: release.clone(),
+            rollout,
+            state: state.clone(),
+            requested: false,
+            waited: Duration::ZERO,
+        });
+        self.contract_became(state);
+    }
+}
+
+fn nothing_to_contract() -> Refusal {
+    Refusal::NotNow("no bin/contract is waiting".into())
+}

@@ -1,0 +1,119 @@
+//! Stop, migrate, start. Hosts are stopped by grants to run nothing, so a reboot starts nothing either.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    HostId, Release, RolloutId,
+    fleet::{PartState, Purpose, Refusal, Rollout, RolloutPhase, Service, context::ServiceContext},
+};
+
+/// A rollout's downtime.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Downtime {
+    /// It stops all hosts in the phase *migrating*.
+    pub requested: bool,
+    /// The push asked for it, and not the policy, so it applies without a migration too.
+    pub forced: bool,
+    /// Hosts were stopped, by this rollout or by one that it supersedes or rolls back.
+    pub stopped: bool,
+    /// A migration without `[schema]` was granted since, so only an operator may bring old code back.
+    pub irreversible: bool,
+}
+
+impl Service {
+    /// Whether hosts were stopped for the active rollout. They then get no other release.
+    #[must_use]
+    pub fn is_down(&self) -> bool {
+        self.active().is_some_and(|active| active.downtime.stopped && !active.is_rollback())
+    }
+
+    /// Whether the active rollout is taking all hosts out of service: an exception to P1.
+    #[must_use]
+    pub fn is_stopping(&self) -> bool {
+        self.active()
+            .is_some_and(|active| active.downtime.requested && active.phase == RolloutPhase::Migrating)
+    }
+
+    /// Whether a failure may start the rollback of this rollout.
+    pub(crate) fn may_undo(&self, rollout: &Rollout) -> bool {
+        rollout.before.as_ref().is_none_or(|before| self.allows(before) && !rollout.downtime.irreversible)
+    }
+}
+
+impl ServiceContext<'_> {
+    pub(super) fn for_companions(&mut self, id: RolloutId, mut work: impl FnMut(&mut Self, RolloutId)) {
+        let Ok(rollout) = self.rollout(id) else { return };
+        let companions: Vec<_> =
+            self.view().companions(rollout).iter().map(|it| (it.service.clone(), it.id)).collect();
+        for (name, id) in companions {
+            let _ = self.switch_to(&name, |context| work(context, id));
+        }
+    }
+
+    pub(in crate::fleet) fn stop_host(&mut self, id: RolloutId, host: &HostId) -> Result<(), Refusal> {
+        if self.service.active != Some(id) || !self.service.is_stopping() || !self.host(host)?.awaits_stop() {
+            return Err(Refusal::NotNow(format!("{id} does not stop {host} now")));
+        }
+        self.view().check_stop(self.rollout(id)?)?;
+        self.rollout_mut(id)?.downtime.stopped = true;
+        // No mix is left to keep.
+        self.service.mixed = false;
+        self.record_slot(host, Purpose::Converge, None)
+    }
+
+    /// Called when the migration of `release` is granted.
+    pub(in crate::fleet) fn commit_downtime(&mut self, release: &Release) {
+        let Some(rollout) = self.rollout_to(&release.id).filter(|it| it.downtime.requested) else { return };
+        let irreversible = release.generation() == 0;
+        self.for_companions(rollout.id, |context, id| {
+            if let Ok(Rollout { downtime, .. }) = context.rollout_mut(id) {
+                (downtime.stopped, downtime.irreversible) = (true, downtime.irreversible || irreversible);
+            }
+            // A drained host must not return with its old release, however late it is admitted.
+            let parked: Vec<HostId> =
+                context.members().filter(|(_, it)| it.is_parked()).map(|(host, _)| host.clone()).collect();
+            for host in parked {
+                if let Some(change) = context.host_mut(&host).ok().and_then(|here| here.change.as_mut()) {
+                    change.to = None;
+                }
+            }
+            context.touch();
+        });
+    }
+
+    /// After a veto, the hosts leave the rollout, and so return to the completed release. `resume` takes them in again.
+    pub(super) fn end_downtime(&mut self, id: RolloutId) {
+        let may_return = self
+            .rollout(id)
+            .is_ok_and(|it| it.downtime.stopped && it.waves == 0 && self.service.may_undo(it));
+        if let Some(rollout) = self.rollout_mut(id).ok().filter(|_| may_return) {
+            rollout.downtime.stopped = false;
+            rollout.parts.values_mut().for_each(|part| part.state = PartState::Dropped);
+        }
+    }
+
+    /// Passes the stopped hosts of `from` on to the rollout that takes its place.
+    pub(in crate::fleet) fn inherit_downtime(&mut self, from: RolloutId, to: RolloutId) {
+        let Downtime { stopped, irreversible, .. } =
+            self.service.rollouts.get(&from).map(|it| it.downtime).unwrap_or_default();
+        if let Ok(Rollout { downtime, .. }) = self.rollout_mut(to) {
+            *downtime = Downtime { stopped, irreversible, ..*downtime };
+        }
+    }
+
+    /// Whether an operator may roll this rollout back.
+    pub(in crate::fleet) fn check_way_back(&self, id: RolloutId) -> Result<(), Refusal> {
+        let rollout = self.rollout(id)?;
+        if rollout.downtime.irreversible && self.view().sharing().any(|(_, it)| it.migration_lock.is_some()) {
+            return Err(Refusal::Busy {
+                rollout: id,
+                phase: "migrating, and the old release must not start meanwhile".into(),
+            });
+        }
+        rollout
+            .before
+            .as_ref()
+            .filter(|_| self.has_touched(id))
+            .map_or(Ok(()), |before| self.check_floor(before))
+    }
+}

@@ -1,0 +1,155 @@
+//! Raises the floor, refuses releases below it, and lets an operator set it after a restore.
+
+use std::sync::Arc;
+
+use super::{Database, Floor, Obstacle};
+use crate::{
+    Incarnation, Release, ServiceName,
+    fleet::{
+        Availability, EventKind, Halt, Halting, HostService, MigrationState, Operator, Outcome, Refusal,
+        Reply, RolloutPhase, context::ServiceContext,
+    },
+};
+
+impl ServiceContext<'_> {
+    pub(in crate::fleet) fn check_floor(&self, release: &Release) -> Result<(), Refusal> {
+        if self.service.allows(release) {
+            return Ok(());
+        }
+        let Floor { generation: floor, backup, .. } = self.service.database.floor.clone();
+        Err(Refusal::BelowFloor {
+            release: release.id.clone(),
+            generation: release.generation(),
+            floor,
+            backup,
+        })
+    }
+
+    /// Refuses a push whose migration would break code that is known to run. `stopping` are the services that it stops first. Other old
+    /// code only holds the rollout, as it may go away: that of silent and excluded hosts, and of partners that stop for their own push.
+    pub(in crate::fleet) fn check_tolerated(
+        &self,
+        release: &Release,
+        stopping: &[ServiceName],
+    ) -> Result<(), Refusal> {
+        let (view, tolerates) = (self.view(), release.tolerates());
+        let is_old = |here: &HostService, _| {
+            let answers = here.excluded.is_none() && here.availability != Availability::Unknown;
+            answers && here.current.as_ref().is_some_and(|current| current.generation() < tolerates)
+        };
+        let mut running = view.sharing().filter(|(name, it)| !stopping.contains(name) && !it.policy.downtime);
+        match running.try_for_each(|named| view.check_hosts(named, is_old)) {
+            Err(Obstacle::OldRelease { host, service, release: running }) => {
+                Err(Refusal::NotTolerated { tolerates, host, service, running })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn update_database(&mut self, update: impl Fn(&mut Database)) {
+        self.for_sharing(|context| {
+            update(&mut context.service.database);
+            context.touch();
+        });
+    }
+
+    pub(super) fn set_floor(&mut self, floor: &Floor) {
+        self.for_sharing(|context| {
+            if context.service.database.floor == *floor {
+                return;
+            }
+            context.service.database.floor = floor.clone();
+            context.note(context.service.active, None, EventKind::Floor { generation: floor.generation });
+            let is_outgrown = |target: &Release| !context.service.allows(target);
+            if let Some(next) =
+                context.service.next().filter(|next| next.target.as_ref().is_some_and(is_outgrown))
+            {
+                context.finish(next.id, &Outcome::Failed);
+            }
+        });
+    }
+
+    /// Returns the previous floor, if it was lower.
+    pub(super) fn raise_floor(
+        &mut self,
+        generation: u32,
+        by: &Release,
+        backup: Option<String>,
+    ) -> Option<Floor> {
+        let before =
+            Some(self.service.database.floor.clone()).filter(|floor| floor.generation < generation)?;
+        self.set_floor(&Floor { generation, raised_by: Some(by.id.clone()), backup });
+        Some(before)
+    }
+
+    /// After a recovery: assumes that everything of `release` has run, because the lost part of the log may say so.
+    pub(in crate::fleet) fn presume_applied(&mut self, release: &Release) {
+        let schema = release.schema.unwrap_or_default();
+        if release.migrates {
+            self.raise_floor(schema.tolerates, release, None);
+        }
+        if schema.contracts && self.service.database.contracted < schema.generation {
+            self.raise_floor(schema.generation, release, None);
+            self.doubt_contract(release);
+        }
+    }
+
+    /// A host that runs a release which a rebuilt cluster has never seen shows that the backup was old.
+    pub(in crate::fleet) fn learn_from_running(&mut self, release: &Release) {
+        let was_rebuilt = self.writer.fence().incarnation != Incarnation::default();
+        if was_rebuilt && self.service.release(&release.id).is_none() {
+            self.presume_applied(release);
+        }
+    }
+
+    /// An operator states the database's generation. Later migrations and contracts may then run again.
+    pub(in crate::fleet) fn set_schema(&mut self, generation: u32, by: &Operator) -> Result<Reply, Refusal> {
+        let view = self.view();
+        for named @ (name, service) in view.sharing() {
+            if let Some(lock) = &service.migration_lock {
+                return Err(Refusal::NotNow(format!("{} has the migration lock of {name}", lock.host)));
+            }
+            // It would migrate the restored database at once.
+            if let Some(active) = service
+                .active()
+                .filter(|it| it.paused.is_none() && !matches!(it.phase, RolloutPhase::Halted { .. }))
+                && active.target.as_ref().is_some_and(|target| generation < target.generation())
+                && view.joint_members(active).all(|it| !matches!(it.phase, RolloutPhase::Halted { .. }))
+            {
+                return Err(Refusal::Busy { rollout: active.id, phase: active.phase.word().into() });
+            }
+            if self.service.database.floor.generation < generation {
+                view.check_service(named, generation)?;
+            }
+        }
+        self.note(
+            None,
+            None,
+            EventKind::Asked { what: format!("set the schema generation to {generation}"), by: by.clone() },
+        );
+        self.set_floor(&Floor { generation, ..Floor::default() });
+        self.update_database(|database| database.contracted = database.contracted.min(generation));
+        self.for_sharing(|context| {
+            context.service.contract.take_if(|contract| generation < contract.release.generation());
+            context.forget_migrations_after(generation);
+        });
+        Ok(Reply::Done)
+    }
+
+    /// The records stay, so that a host's own note of an old run does not count after a recovery.
+    fn forget_migrations_after(&mut self, generation: u32) {
+        for known in self.service.migrations.values_mut().filter(|known| generation < known.generation) {
+            Arc::make_mut(known).fleet = MigrationState::Never;
+        }
+        let unknown = self.service.active().and_then(|active| match &active.phase {
+            RolloutPhase::Halted { why: Halt::MigrationUnknown { .. }, .. } => {
+                active.target.as_ref().filter(|target| generation < target.generation()).map(|_| active.id)
+            }
+            _ => None,
+        });
+        if let Some(id) = unknown {
+            // There is no result left to resolve, so the operator chooses between `resume` and `abort`.
+            self.halt(id, Halting::Rolling, Halt::NoWayBack { cause: "the database was restored".into() });
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! P14: no release runs that its database has outgrown.
+//!
+//! Services that share a database are *partners*. Each has a copy of the [`Database`] and of the migration results, and every change
+//! is written to all copies in the same log entry.
+
+mod contract;
+mod downtime;
+mod floor;
+mod obstacles;
+mod sharing;
+mod tasks;
+
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::obstacles::View;
+pub(super) use self::sharing::per_host_refusal;
+pub use self::{contract::Contract, downtime::Downtime, obstacles::Obstacle, tasks::Task};
+use crate::{ReleaseId, ServiceName};
+
+/// The state of a service's database.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Database {
+    /// The other services that use it.
+    pub partners: Vec<ServiceName>,
+    /// The oldest code that may run.
+    pub floor: Floor,
+    /// The highest generation whose `bin/contract` has succeeded.
+    pub contracted: u32,
+    /// The last output line of the last successful `before_migrate`.
+    pub last_backup: Option<String>,
+}
+
+/// The oldest schema generation that may run.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Floor {
+    /// The generation.
+    pub generation: u32,
+    /// The release whose migration or contract raised it; `None` if an operator set it.
+    pub raised_by: Option<ReleaseId>,
+    /// The backup that was made just before that.
+    pub backup: Option<String>,
+}

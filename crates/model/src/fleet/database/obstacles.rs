@@ -1,0 +1,329 @@
+//! The conditions that span services. `apply` refuses a step with an [`Obstacle`], and the planner shows the same one as a hold.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+
+use super::Task;
+use crate::{
+    HostId, Release, ReleaseId, ServiceName,
+    fleet::{
+        Availability, Fleet, Host, HostService, MigrationState, Migrations, PhaseKind, Purpose, Refusal,
+        Rollout, RolloutPhase, Service, context::ServiceContext,
+    },
+};
+
+/// Why a step must wait.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, thiserror::Error)]
+#[serde(rename_all = "snake_case")]
+pub enum Obstacle {
+    /// A migration or contract would break a release that a host may run. Silent and excluded hosts count.
+    #[error("{host} may still run {release} of {service}, which the schema change would break")]
+    OldRelease {
+        /// The host.
+        host: HostId,
+        /// The service.
+        service: ServiceName,
+        /// The release.
+        release: ReleaseId,
+    },
+    /// The release that a host should get is too old.
+    #[error("{release} has schema generation {generation}, but the database needs at least {floor}")]
+    BelowFloor {
+        /// The release.
+        release: ReleaseId,
+        /// Its generation.
+        generation: u32,
+        /// The floor.
+        floor: u32,
+    },
+    /// An earlier generation must be contracted first.
+    #[error("bin/contract of schema generation {generation} has not succeeded yet")]
+    ContractPending {
+        /// The service that runs it.
+        service: ServiceName,
+        /// The generation.
+        generation: u32,
+    },
+    /// Only hosts with `before_migrate` may change the schema.
+    #[error(
+        "only hosts of {service} with before_migrate may change the schema, and none of them is available for this release"
+    )]
+    NoBackupHost {
+        /// A service that has such hosts.
+        service: ServiceName,
+    },
+    /// A service of the same push or database goes first.
+    #[error("waiting for {service}")]
+    OtherService {
+        /// That service.
+        service: ServiceName,
+    },
+}
+
+impl Obstacle {
+    /// The name of its hold.
+    #[must_use]
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::OldRelease { .. } => "old_release_runs",
+            Self::BelowFloor { .. } => "below_floor",
+            Self::ContractPending { .. } => "contract_pending",
+            Self::NoBackupHost { .. } => "no_backup_host",
+            Self::OtherService { .. } => "other_service",
+        }
+    }
+}
+
+impl From<Obstacle> for Refusal {
+    fn from(obstacle: Obstacle) -> Self {
+        Self::NotNow(obstacle.to_string())
+    }
+}
+
+type Named<'a> = (&'a ServiceName, &'a Service);
+
+/// One service among all others, read-only.
+pub(crate) struct View<'a> {
+    name: &'a ServiceName,
+    service: &'a Service,
+    all: Vec<Named<'a>>,
+    hosts: &'a BTreeMap<HostId, Arc<Host>>,
+}
+
+impl Fleet {
+    pub(crate) fn view<'a>(&'a self, name: &'a ServiceName, service: &'a Service) -> View<'a> {
+        View { name, service, all: self.services.iter().collect(), hosts: &self.hosts }
+    }
+}
+
+impl ServiceContext<'_> {
+    pub(in crate::fleet) fn view(&self) -> View<'_> {
+        let others = self.others.iter().map(|(name, service)| (*name, &**service));
+        let mut all: Vec<Named<'_>> = others.chain([(self.name, &*self.service)]).collect();
+        all.sort_by_key(|(name, _)| *name);
+        View { name: self.name, service: self.service, all, hosts: self.hosts }
+    }
+}
+
+impl HostService {
+    /// Whether it is drained and stopped. It then starts nothing by itself, even after a reboot.
+    pub(crate) fn is_parked(&self) -> bool {
+        self.change
+            .as_ref()
+            .is_some_and(|change| change.purpose == Purpose::Park && change.phase == PhaseKind::Parked)
+    }
+
+    /// The releases that it runs or may start without a new grant, with their generations.
+    fn may_run<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = (&'a ReleaseId, u32)> {
+        let changing = self.change.iter().flat_map(|change| [&change.to, &change.from]).flatten();
+        let releases = self.current.iter().chain(changing).filter(|_| !self.is_parked());
+        let retiring =
+            self.overlap.retiring.iter().map(|id| (id, service.release(id).map_or(0, Release::generation)));
+        releases.map(|release| (&release.id, release.generation())).chain(retiring)
+    }
+}
+
+impl<'a> View<'a> {
+    pub(crate) fn named(&self, name: &ServiceName) -> Option<Named<'a>> {
+        self.all.iter().copied().find(|(other, _)| *other == name)
+    }
+
+    /// This service and its partners.
+    pub(crate) fn sharing(&self) -> impl Iterator<Item = Named<'a>> {
+        self.all
+            .iter()
+            .copied()
+            .filter(|(name, _)| *name == self.name || self.service.database.partners.contains(name))
+    }
+
+    fn members(&self, name: &ServiceName) -> impl Iterator<Item = (&'a HostId, &'a HostService)> {
+        let present = self.hosts.iter().filter(|(_, host)| host.departed.is_none());
+        present.filter_map(move |(id, host)| Some((id, &**host.services.get(name)?)))
+    }
+
+    /// Fails if a host of `service` may run a release for whose generation `is_old` holds.
+    pub(super) fn check_hosts(
+        &self,
+        (name, service): Named<'_>,
+        is_old: impl Fn(&HostService, u32) -> bool,
+    ) -> Result<(), Obstacle> {
+        for (host, here) in self.members(name) {
+            if let Some((release, _)) =
+                here.may_run(service).find(|(_, generation)| is_old(here, *generation))
+            {
+                return Err(Obstacle::OldRelease {
+                    host: host.clone(),
+                    service: name.clone(),
+                    release: release.clone(),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if `service` runs, or is rolling out, a generation below `floor`.
+    pub(super) fn check_service(
+        &self,
+        named @ (name, service): Named<'_>,
+        floor: u32,
+    ) -> Result<(), Obstacle> {
+        if floor == 0 {
+            return Ok(());
+        }
+        self.check_hosts(named, |_, generation| generation < floor)?;
+        match service.active().and_then(|active| active.target.as_ref()) {
+            Some(target) if target.generation() < floor => {
+                Err(Obstacle::OtherService { service: name.clone() })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn check_floor(&self, release: &Release) -> Result<(), Obstacle> {
+        if self.service.allows(release) {
+            return Ok(());
+        }
+        let (generation, floor) = (release.generation(), self.service.database.floor.generation);
+        Err(Obstacle::BelowFloor { release: release.id.clone(), generation, floor })
+    }
+
+    pub(crate) fn check_contracted(&self, release: &Release) -> Result<(), Obstacle> {
+        let pending = |(name, service): Named<'_>| {
+            let generation = service.contract.as_ref()?.release.generation();
+            (generation < release.generation())
+                .then(|| Obstacle::ContractPending { service: name.clone(), generation })
+        };
+        self.sharing().find_map(pending).map_or(Ok(()), Err)
+    }
+
+    pub(crate) fn has_backup_hosts(&self, name: &ServiceName) -> bool {
+        self.members(name).any(|(_, here)| here.declaration.backs_up)
+    }
+
+    /// A service on this database whose hosts have `before_migrate`.
+    pub(crate) fn backup_service(&self) -> Option<&'a ServiceName> {
+        self.sharing().map(|(name, _)| name).find(|name| self.has_backup_hosts(name))
+    }
+
+    /// The open rollouts that stop and migrate together with `rollout`, including itself: those of the same push, and with downtime
+    /// also separate pushes of the same release to partners.
+    pub(crate) fn companions(&self, rollout: &Rollout) -> Vec<&'a Rollout> {
+        let id_of = |rollout: &Rollout| rollout.target.as_ref().map(|target| target.id.clone());
+        let goes_together = |other: &&Rollout| {
+            let is_same_push = other.id == rollout.id
+                && (other.service == rollout.service || rollout.joint.contains(&other.service));
+            let both_stop = rollout.downtime.requested && other.downtime.requested;
+            is_same_push
+                || both_stop
+                    && self.service.database.partners.contains(&other.service)
+                    && id_of(other) == id_of(rollout)
+        };
+        self.all.iter().filter_map(|(_, service)| service.active()).filter(goes_together).collect()
+    }
+
+    /// Fails until all companions have staged the release, and while one is paused or halted.
+    fn check_companions(&self, rollout: &Rollout) -> Result<(), Obstacle> {
+        let is_going = |it: &Rollout| {
+            matches!(it.phase, RolloutPhase::Migrating | RolloutPhase::Rolling) && it.paused.is_none()
+        };
+        let waiting = self.companions(rollout).into_iter().find(|it| !is_going(it));
+        waiting.map_or(Ok(()), |it| Err(Obstacle::OtherService { service: it.service.clone() }))
+    }
+
+    /// Whether the first host may stop for a downtime. Everything that could delay the migration is checked now.
+    pub(crate) fn check_stop(&self, rollout: &Rollout) -> Result<(), Obstacle> {
+        self.check_companions(rollout)?;
+        let companions = self.companions(rollout);
+        let Some(target) =
+            rollout.target.as_ref().filter(|_| !companions.iter().any(|it| it.downtime.stopped))
+        else {
+            return Ok(());
+        };
+        self.check_contracted(target)?;
+        for named in companions.iter().filter_map(|it| self.named(&it.service)) {
+            self.check_hosts(named, |here, _| here.availability == Availability::Unknown)?;
+        }
+        if !self.service.will_migrate(target) {
+            return Ok(());
+        }
+        let backs_up = |it: &&Rollout| {
+            self.members(&it.service).any(|(host, here)| here.declaration.backs_up && it.has_host(host))
+        };
+        if let Some(service) = self.backup_service().filter(|_| !companions.iter().any(backs_up)) {
+            return Err(Obstacle::NoBackupHost { service: service.clone() });
+        }
+        let mut running = self.sharing().filter(|(name, _)| companions.iter().all(|it| it.service != **name));
+        running.try_for_each(|named| self.check_partner(named, target, true))
+    }
+
+    /// Whether a service can keep running during the migration of `release`.
+    fn check_partner(
+        &self,
+        named @ (name, service): Named<'_>,
+        release: &Release,
+        has_downtime: bool,
+    ) -> Result<(), Obstacle> {
+        if name != self.name && service.migration_lock.is_some() {
+            return Err(Obstacle::OtherService { service: name.clone() });
+        }
+        if has_downtime && service.policy.downtime {
+            self.check_hosts(named, |_, _| true)?;
+        }
+        self.check_service(named, release.tolerates())
+    }
+
+    /// Fails until every host of this service has stopped.
+    pub(crate) fn check_stopped(&self) -> Result<(), Obstacle> {
+        self.check_hosts((self.name, self.service), |_, _| true)
+    }
+
+    /// Whether `bin/migrate` or `bin/contract` of `release` may start on any host.
+    pub(crate) fn check_task(&self, task: Task, release: &Release) -> Result<(), Obstacle> {
+        self.check_floor(release)?;
+        if task == Task::Contract {
+            return self.sharing().try_for_each(|named @ (name, service)| {
+                self.check_service(named, release.generation())?;
+                let is_older = |it: &Release| it.generation() < release.generation();
+                let is_busy = service.migration_lock.is_some()
+                    || service.next().and_then(|it| it.target.as_ref()).is_some_and(is_older);
+                if is_busy { Err(Obstacle::OtherService { service: name.clone() }) } else { Ok(()) }
+            });
+        }
+        self.check_contracted(release)?;
+        let rollout = self
+            .service
+            .active()
+            .filter(|it| it.target.as_ref().is_some_and(|target| target.id == release.id));
+        let has_downtime = rollout.is_some_and(|it| it.downtime.requested);
+        if let Some(rollout) = rollout {
+            self.check_companions(rollout)?;
+            let stopping = self.companions(rollout).into_iter().filter(|_| has_downtime);
+            stopping
+                .filter_map(|it| self.named(&it.service))
+                .try_for_each(|named| self.check_hosts(named, |_, _| true))?;
+        }
+        self.sharing().try_for_each(|named| self.check_partner(named, release, has_downtime))
+    }
+}
+
+impl Service {
+    /// P14: whether the release is at or above the floor.
+    #[must_use]
+    pub fn allows(&self, release: &Release) -> bool {
+        self.database.floor.generation <= release.generation()
+    }
+
+    /// Whether the release has a migration for the whole fleet that has not succeeded.
+    pub(crate) fn will_migrate(&self, release: &Release) -> bool {
+        let has_run =
+            |known: &Arc<Migrations>| known.states().any(|(_, state)| *state == MigrationState::Succeeded);
+        release.migrates && !self.migrations.get(&release.id).is_some_and(has_run)
+    }
+
+    /// A release that is in the history.
+    pub(super) fn release(&self, id: &ReleaseId) -> Option<&Release> {
+        let targets = self.rollouts.values().filter_map(|rollout| rollout.target.as_ref());
+        self.completed.iter().chain(targets).find(|release| release.id == *id)
+    }
+}

@@ -1,0 +1,139 @@
+//! Joins services to one database, and keeps their migration records the same.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use crate::{
+    HostId, Policy, Release, ServiceName,
+    fleet::{MigrationState, Migrations, Refusal, context::ServiceContext},
+    policy::MigratePer,
+};
+
+pub(in crate::fleet) fn per_host_refusal(service: &ServiceName) -> Refusal {
+    Refusal::NotNow(format!(
+        "[schema], downtime and a shared database need one migration for the fleet, but {service} has migrate.per = \"host\""
+    ))
+}
+
+impl ServiceContext<'_> {
+    pub(in crate::fleet) fn for_partners(&mut self, mut work: impl FnMut(&mut Self)) {
+        for name in self.service.database.partners.clone() {
+            let _ = self.switch_to(&name, &mut work);
+        }
+    }
+
+    /// Runs `work` for this service and each partner.
+    pub(super) fn for_sharing(&mut self, mut work: impl FnMut(&mut Self)) {
+        work(self);
+        self.for_partners(work);
+    }
+
+    /// Applies the database keys of a new policy, or refuses it.
+    pub(in crate::fleet) fn adopt_policy(&mut self, policy: &Policy) -> Result<(), Refusal> {
+        let has_schema = self.service.wanted().iter().any(|release| 0 < release.generation());
+        let open = [self.service.active(), self.service.next()].into_iter().flatten();
+        let is_planned = open
+            .into_iter()
+            .any(|it| it.downtime.requested || it.target.as_ref().is_some_and(|it| 0 < it.generation()));
+        let shares = policy
+            .schema_of
+            .as_ref()
+            .map_or(!self.service.database.partners.is_empty(), |other| other != self.name);
+        if policy.migrate == MigratePer::Host && (has_schema || is_planned || shares || policy.downtime) {
+            return Err(per_host_refusal(self.name));
+        }
+        match &policy.schema_of {
+            Some(own) if own == self.name => self.separate(),
+            Some(other) => self.share_with(other),
+            None => Ok(()),
+        }
+    }
+
+    fn check_unlocked(&self, names: &BTreeSet<ServiceName>) -> Result<(), Refusal> {
+        let view = self.view();
+        let locked =
+            names.iter().filter_map(|name| view.named(name)).find(|(_, it)| it.migration_lock.is_some());
+        locked.map_or(Ok(()), |(name, _)| Err(Refusal::NotNow(format!("a migration of {name} is running"))))
+    }
+
+    /// The service keeps its copy of the floor and the records.
+    fn separate(&mut self) -> Result<(), Refusal> {
+        let (name, partners) = (self.name, &self.service.database.partners);
+        if partners.is_empty() {
+            return Ok(());
+        }
+        if let Some(active) = self.service.active() {
+            return Err(Refusal::Busy { rollout: active.id, phase: active.phase.word().into() });
+        }
+        self.check_unlocked(&partners.iter().chain([name]).cloned().collect())?;
+        self.update_database(|database| database.partners.retain(|partner| partner != name));
+        self.service.database.partners.clear();
+        Ok(())
+    }
+
+    /// Merges this service's database with that of `other`. The higher floor and every known result count for all.
+    pub(in crate::fleet) fn share_with(&mut self, other: &ServiceName) -> Result<(), Refusal> {
+        if self.service.database.partners.contains(other) {
+            return Ok(());
+        }
+        let theirs = self.switch_to(other, |context| context.service.clone())?;
+        if theirs.policy.migrate == MigratePer::Host {
+            return Err(per_host_refusal(other));
+        }
+        let (ours, view) = (&self.service.database, self.view());
+        let names: BTreeSet<_> = ours
+            .partners
+            .iter()
+            .chain(&theirs.database.partners)
+            .chain([self.name, other])
+            .cloned()
+            .collect();
+        self.check_unlocked(&names)?;
+        let floor =
+            std::cmp::max_by_key(&ours.floor, &theirs.database.floor, |floor| floor.generation).clone();
+        names
+            .iter()
+            .filter_map(|name| view.named(name))
+            .try_for_each(|named| view.check_service(named, floor.generation))?;
+        let contracted = ours.contracted.max(theirs.database.contracted);
+        let mut records: Vec<_> =
+            theirs.migrations.into_iter().chain(self.service.migrations.clone()).collect();
+        records.retain(|(_, known)| known.fleet != MigrationState::Never);
+        for name in &names {
+            self.switch_to(name, |context| {
+                let service = &mut *context.service;
+                service.database.partners =
+                    names.iter().filter(|partner| *partner != name).cloned().collect();
+                for (id, known) in &records {
+                    let own = service.migrations.entry(id.clone()).or_insert_with(|| known.clone());
+                    if own.per == MigratePer::Fleet && own.fleet == MigrationState::Never {
+                        *own = known.clone();
+                    }
+                }
+            })?;
+        }
+        self.set_floor(&floor);
+        self.record_contracted(contracted);
+        Ok(())
+    }
+
+    /// Copies the result of a migration to the partners. While it runs, the lock keeps them from starting it.
+    pub(in crate::fleet) fn share_result(
+        &mut self,
+        release: &Release,
+        host: &HostId,
+        state: &MigrationState,
+    ) {
+        self.for_partners(|partner| {
+            let is_settled = matches!(
+                partner.service.migration(release, host),
+                MigrationState::Running { .. } | MigrationState::Succeeded
+            );
+            if *state != MigrationState::Never && !is_settled {
+                let known = partner.service.migrations.entry(release.id.clone());
+                known.or_insert_with(|| Arc::new(Migrations::of_release(release, MigratePer::Fleet)));
+                partner.record_migration(release, host, state.clone());
+                partner.goes_on_migrating(&release.id);
+            }
+        });
+    }
+}

@@ -1,0 +1,158 @@
+//! The programs that run under the migration lock. A host runs each like a migration, under a fence of its own.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::Obstacle;
+use crate::{
+    HostId, Release,
+    fleet::{
+        EventKind, Halt, Halting, MigrationLock, MigrationState, Refusal, RolloutPhase,
+        context::ServiceContext,
+    },
+    policy::MigratePer,
+};
+
+const MAX_BACKUP_NAME_CHARS: usize = 200;
+
+/// A program that runs under the migration lock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Task {
+    /// `bin/migrate`.
+    #[default]
+    Migrate,
+    /// `bin/contract`.
+    Contract,
+    /// The host's `before_migrate`, followed by `bin/migrate`.
+    BackupForMigrate,
+    /// The host's `before_migrate`, followed by `bin/contract`.
+    BackupForContract,
+}
+
+impl Task {
+    /// Whether it is `before_migrate`.
+    #[must_use]
+    pub fn is_backup(self) -> bool {
+        matches!(self, Self::BackupForMigrate | Self::BackupForContract)
+    }
+
+    /// The floor that it needs, or that the program after the backup needs.
+    #[must_use]
+    pub fn floor(self, release: &Release) -> u32 {
+        match self {
+            Self::Migrate | Self::BackupForMigrate => release.tolerates(),
+            Self::Contract | Self::BackupForContract => release.generation(),
+        }
+    }
+}
+
+impl fmt::Display for Task {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Migrate => "bin/migrate",
+            Self::Contract => "bin/contract",
+            Self::BackupForMigrate | Self::BackupForContract => "before_migrate",
+        })
+    }
+}
+
+impl ServiceContext<'_> {
+    /// Gives `host` the lock for `task`, or first for its backup. Returns whether `task` itself was granted.
+    pub(in crate::fleet) fn lock_for(
+        &mut self,
+        task: Task,
+        host: &HostId,
+        release: &Release,
+        backed_up: bool,
+    ) -> Result<bool, Refusal> {
+        let (view, backs_up) = (self.view(), self.host(host)?.declaration.backs_up);
+        view.check_task(task, release)?;
+        let is_for_fleet = self.service.migrates_per(release) == MigratePer::Fleet;
+        if let Some(service) = view.backup_service().filter(|_| is_for_fleet && !backs_up && !backed_up) {
+            return Err(Obstacle::NoBackupHost { service: service.clone() }.into());
+        }
+        let (host, release, fence) = (host.clone(), release.clone(), self.writer.fence());
+        let mut lock = MigrationLock { host, fence, release, task, backed_up, floor_before: None };
+        if backs_up && !backed_up {
+            lock.task = if task == Task::Contract { Task::BackupForContract } else { Task::BackupForMigrate };
+            self.note_task(&lock, MigrationState::Running { host: lock.host.clone(), started: false });
+        } else {
+            // At the grant, because a run that fails may have done half of its work.
+            let backup = self.service.database.last_backup.clone().filter(|_| backed_up);
+            lock.floor_before = self.raise_floor(task.floor(&lock.release), &lock.release, backup);
+        }
+        Ok(self.service.migration_lock.insert(lock).task == task)
+    }
+
+    pub(in crate::fleet) fn note_task(&mut self, lock: &MigrationLock, state: MigrationState) {
+        let rollout =
+            self.rollout_to(&lock.release.id).filter(|_| lock.task == Task::BackupForMigrate).map(|it| it.id);
+        self.note(
+            rollout,
+            Some(&lock.host),
+            EventKind::Task { task: lock.task, release: lock.release.id.clone(), state },
+        );
+    }
+
+    /// Records the result under a lock that was just freed. `Never` means that the program was not started.
+    pub(in crate::fleet) fn task_ended(&mut self, lock: &MigrationLock, state: MigrationState, output: &str) {
+        let is_own_floor = self.service.database.floor.raised_by.as_ref() == Some(&lock.release.id);
+        if let Some(floor) =
+            lock.floor_before.as_ref().filter(|_| state == MigrationState::Never && is_own_floor)
+        {
+            self.set_floor(floor);
+        }
+        if lock.task == Task::Migrate {
+            return self.migration_became(&lock.release, &lock.host, state);
+        }
+        self.note_task(lock, state.clone());
+        match state {
+            _ if lock.task == Task::Contract => self.contract_became(state),
+            MigrationState::Failed { reason, .. } | MigrationState::Unknown { reason, .. } => {
+                self.backup_failed(lock, reason, output);
+            }
+            _ => self.backup_succeeded(lock, output),
+        }
+        self.let_next_stage();
+    }
+
+    fn backup_succeeded(&mut self, lock: &MigrationLock, output: &str) {
+        let last_line = output.lines().map(str::trim).rfind(|line| !line.is_empty());
+        let name: Option<String> = last_line.map(|line| line.chars().take(MAX_BACKUP_NAME_CHARS).collect());
+        self.update_database(|database| database.last_backup.clone_from(&name));
+        // If something has come in between, the planner starts over later, with a fresh backup.
+        let _ = match lock.task {
+            Task::BackupForContract => self.grant_contract(&lock.host, true),
+            _ => self.grant_migration(&lock.host, &lock.release.id, true),
+        };
+    }
+
+    /// The veto: nothing was migrated, so nothing is quarantined.
+    fn backup_failed(&mut self, lock: &MigrationLock, reason: String, output: &str) {
+        let halt = Halt::BackupFailed { host: lock.host.clone(), reason };
+        if lock.task == Task::BackupForContract {
+            return self
+                .contract_became(MigrationState::Failed { reason: halt.to_string(), tail: output.into() });
+        }
+        let is_going =
+            |phase: &RolloutPhase| matches!(phase, RolloutPhase::Migrating | RolloutPhase::Rolling);
+        let Some(rollout) =
+            self.rollout_to(&lock.release.id).filter(|it| is_going(&it.phase) && !it.is_rollback())
+        else {
+            // A host that migrates outside a rollout retries after a pause.
+            if let Ok(here) = self.host_mut(&lock.host) {
+                (here.abandoned, here.abandoned_reason) =
+                    (here.abandoned.saturating_add(1), Some(halt.to_string()));
+            }
+            return;
+        };
+        self.for_companions(rollout.id, |context, id| {
+            if context.rollout(id).is_ok_and(|it| is_going(&it.phase)) {
+                context.halt(id, Halting::Migrating, halt.clone());
+                context.end_downtime(id);
+            }
+        });
+    }
+}

@@ -1,0 +1,142 @@
+//! Accepts or refuses a push.
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Downtime, Operator, Outcome, Provenance, Refusal, Reply, RolloutKind, RolloutPhase,
+    context::ServiceContext, database::per_host_refusal,
+};
+use crate::{Policy, Release, RolloutId, ServiceName, policy::MigratePer};
+
+/// The options of a push that need fleet level 3.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct PushOptions {
+    /// Further services that get the release after the first, in this order.
+    pub also: Vec<ServiceName>,
+    /// Stop all hosts before the migration.
+    pub downtime: bool,
+}
+
+/// The parts of a push.
+pub(super) struct Push<'a> {
+    pub(super) release: &'a Release,
+    pub(super) policy: Option<&'a Policy>,
+    pub(super) provenance: &'a Provenance,
+    pub(super) options: &'a PushOptions,
+    pub(super) by: &'a Operator,
+}
+
+impl ServiceContext<'_> {
+    /// The checks of the database depend on the new policy, so a refusal must undo that.
+    pub(super) fn push(&mut self, push: &Push<'_>) -> Result<Reply, Refusal> {
+        self.atomically(|context| {
+            let names: Vec<ServiceName> =
+                [context.name].into_iter().chain(&push.options.also).cloned().collect();
+            for (at, name) in names.iter().enumerate() {
+                if names[..at].contains(name) {
+                    return Err(Refusal::NotNow(format!("{name} is named twice")));
+                }
+                context.switch_to(name, |context| context.prepare_push(push))??;
+            }
+            // One migration for several services means that they have one database.
+            for name in
+                push.options.also.iter().filter(|_| push.release.migrates || 0 < push.release.generation())
+            {
+                context.share_with(name)?;
+            }
+            match context.joins(push, &names)? {
+                Some(rollout) => Ok(Reply::Joined(rollout)),
+                None => context.accept(push, &names).map(Reply::Accepted),
+            }
+        })
+    }
+
+    fn prepare_push(&mut self, Push { release, policy, options, by, .. }: &Push<'_>) -> Result<(), Refusal> {
+        self.check_not_stopped()?;
+        if self.members().next().is_none() {
+            return Err(Refusal::UnknownService { service: self.name.clone(), declared: Vec::new() });
+        }
+        if let Some(quarantine) = self.service.quarantine.get(&release.id) {
+            return Err(Refusal::Quarantined {
+                release: release.id.clone(),
+                reason: quarantine.reason.clone(),
+            });
+        }
+        if let Some(policy) = policy {
+            self.set_policy(policy, by)?;
+        }
+        let needs_one_migration =
+            0 < release.generation() || release.migrates && !crate::is_default(*options);
+        if needs_one_migration
+            && [self.service.policy.migrate, self.service.migrates_per(release)].contains(&MigratePer::Host)
+        {
+            return Err(per_host_refusal(self.name));
+        }
+        Ok(())
+    }
+
+    /// The rollout that does this already.
+    fn joins(&mut self, push: &Push<'_>, names: &[ServiceName]) -> Result<Option<RolloutId>, Refusal> {
+        let mut found = Vec::new();
+        for name in names {
+            let moving = |context: &mut Self| {
+                context.check_floor(push.release).map(|()| context.already_moving_to(push.release))
+            };
+            found.push(self.switch_to(name, moving)??);
+        }
+        let Some(id) = found[0].filter(|_| found.iter().all(|other| *other == found[0])) else {
+            return Ok(None);
+        };
+        if push.options.downtime && self.rollout(id).is_ok_and(|open| !open.downtime.requested) {
+            return Err(Refusal::Busy {
+                rollout: id,
+                phase: "deploying this release without downtime".into(),
+            });
+        }
+        Ok(Some(id))
+    }
+
+    fn accept(&mut self, push: &Push<'_>, names: &[ServiceName]) -> Result<RolloutId, Refusal> {
+        let (view, release, forced) = (self.view(), push.release, push.options.downtime);
+        let will_migrate =
+            self.service.will_migrate(release) && self.service.migrates_per(release) == MigratePer::Fleet;
+        let by_policy = names.iter().filter_map(|name| view.named(name)).any(|(_, it)| it.policy.downtime);
+        let downtime =
+            Downtime { requested: forced || by_policy && will_migrate, forced, ..Downtime::default() };
+        if will_migrate {
+            self.check_tolerated(release, if downtime.requested { names } else { &[] })?;
+        }
+        let joint = if names.len() == 1 { &[] } else { names };
+        joint
+            .iter()
+            .try_for_each(|name| self.switch_to(name, |context| context.check_free_for_joint())?)?;
+        let begin = |context: &mut Self| {
+            let id = context.enqueue(release.clone(), RolloutKind::Push, push.by);
+            let rollout = context.rollout_mut(id)?;
+            (rollout.provenance, rollout.downtime, rollout.joint) =
+                (push.provenance.clone(), downtime, joint.to_vec());
+            if let Some(halted) = context.service.active.filter(|active| *active != id && !joint.is_empty()) {
+                context.inherit_downtime(halted, id);
+                context.finish(halted, &Outcome::Superseded { by: id });
+            }
+            Ok::<_, Refusal>(id)
+        };
+        let id = begin(self)?;
+        push.options.also.iter().try_for_each(|name| self.switch_to(name, begin)?.map(drop))?;
+        Ok(id)
+    }
+
+    /// A joint push does not queue, because its rollouts would get their turns at different times. It replaces a halted push at once.
+    fn check_free_for_joint(&self) -> Result<(), Refusal> {
+        let Some(active) = self.service.active() else { return Ok(()) };
+        let view = self.view();
+        let is_halted = view
+            .joint_members(active)
+            .chain([active])
+            .any(|it| matches!(it.phase, RolloutPhase::Halted { .. }));
+        if is_halted && active.paused.is_none() && self.service.is_replaceable(active) {
+            return Ok(());
+        }
+        Err(Refusal::Busy { rollout: active.id, phase: format!("{} in {}", active.phase, self.name) })
+    }
+}

@@ -1,0 +1,138 @@
+//! Plans downtime and contracts, and chooses among hosts and services for the migration lock.
+
+use std::time::Duration;
+
+use super::{ServicePlanner, Why};
+use crate::{
+    HostId, Release,
+    fleet::{Contract, MigrationState, Obstacle, Rollout, RolloutPhase, Step, Task, Timer},
+    policy::MigratePer,
+};
+
+/// A contract waits for hours, so a new leader may lose this much of it.
+const CONTRACT_CHECKPOINT: Duration = Duration::from_secs(60);
+
+impl ServicePlanner<'_> {
+    /// Returns whether there is no obstacle; otherwise shows it as a hold.
+    pub(super) fn is_clear(&mut self, rollout: Option<&Rollout>, checked: Result<(), Obstacle>) -> bool {
+        checked.map_err(|obstacle| self.hold(rollout, Why::Blocked { obstacle })).is_ok()
+    }
+
+    /// Stops all hosts for a rollout with downtime. Returns whether they have stopped.
+    pub(super) fn stop_all(&mut self, rollout: &Rollout) -> bool {
+        let Err(running) = self.view.check_stopped() else { return true };
+        if !self.is_clear(Some(rollout), self.view.check_stop(rollout)) || !self.all_answer(rollout) {
+            return false;
+        }
+        for (host, here) in self.fleet.declaring(self.name) {
+            if here.awaits_stop() && !self.is_silent(host) && self.may_leave(host, here) {
+                self.steps.push(Step::StopHost { rollout: rollout.id, host: host.clone() });
+            }
+        }
+        // A host that is stopping is named as such.
+        let is_stopping =
+            |host| self.here(host).is_some_and(|here| here.change.is_some() && !here.is_parked());
+        if !matches!(&running, Obstacle::OldRelease { host, .. } if is_stopping(host))
+            && self.steps.is_empty()
+        {
+            self.hold(Some(rollout), Why::Blocked { obstacle: running });
+        }
+        false
+    }
+
+    /// A new leader stops nothing until it knows that no host is silent.
+    fn all_answer(&mut self, rollout: &Rollout) -> bool {
+        let companions = self.view.companions(rollout);
+        let hosts = companions.iter().flat_map(|it| self.fleet.declaring(&it.service)).map(|(host, _)| host);
+        let left = self.sightings.learns_for(hosts, self.now).filter(|_| !rollout.downtime.stopped);
+        if left.is_some() {
+            self.hold_until(None, Why::LeaderLearning, left);
+        }
+        left.is_none()
+    }
+
+    /// Fails for a host without `before_migrate` if other hosts have it.
+    pub(super) fn check_backs_up(&self, host: &HostId, release: &Release) -> Result<(), Obstacle> {
+        let is_exempt = self.service.migrates_per(release) == MigratePer::Host
+            || self.here(host).is_some_and(|it| it.declaration.backs_up);
+        match self.backup_service {
+            Some(service) if !is_exempt => Err(Obstacle::NoBackupHost { service: service.clone() }),
+            _ => Ok(()),
+        }
+    }
+
+    /// In a joint push, the first service migrates, or the first that can make the backup.
+    pub(super) fn check_migrator(&self, rollout: &Rollout) -> Result<(), Obstacle> {
+        let is_able = |it: &&Rollout| {
+            it.phase == RolloutPhase::Migrating
+                && (self.backup_service.is_none() || self.view.has_backup_hosts(&it.service))
+        };
+        match self.view.joint_members(rollout).find(is_able) {
+            Some(first) if first.service != *self.name => {
+                Err(Obstacle::OtherService { service: first.service.clone() })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn contract(&mut self) {
+        let Some(contract) = &self.service.contract else { return };
+        let lock = self.service.migration_lock.as_ref();
+        match &contract.state {
+            state @ (MigrationState::Failed { reason, .. } | MigrationState::Unknown { reason, .. }) => {
+                let (release, reason) = (contract.release.id.clone(), format!("{state}: {reason}"));
+                self.hold(None, Why::ContractFailed { release, reason });
+            }
+            _ if let Some(lock) =
+                lock.filter(|lock| matches!(lock.task, Task::Contract | Task::BackupForContract)) =>
+            {
+                self.hold(None, self.why_locked(&lock.host));
+            }
+            _ if self.is_due(contract) && lock.is_none() && self.service.stopped.is_none() => {
+                self.grant_contract(&contract.release);
+            }
+            _ => (),
+        }
+    }
+
+    fn is_due(&mut self, contract: &Contract) -> bool {
+        let waited = self.sightings.elapsed(self.name, contract.rollout, Timer::Contract, self.now);
+        let Some(left) = contract.due_in(&self.service.policy, waited) else { return false };
+        let uncommitted = waited.saturating_sub(contract.waited);
+        let is_committed_as_due =
+            contract.due_in(&self.service.policy, contract.waited) == Some(Duration::ZERO);
+        if !is_committed_as_due && (left.is_zero() || CONTRACT_CHECKPOINT <= uncommitted) {
+            let elapsed_ms = u64::try_from(waited.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
+            self.steps.push(Step::Elapsed { rollout: contract.rollout, timer: Timer::Contract, elapsed_ms });
+        } else if !left.is_zero() {
+            self.wake_in(left.min(CONTRACT_CHECKPOINT.saturating_sub(uncommitted)));
+        }
+        left.is_zero()
+    }
+
+    fn grant_contract(&mut self, release: &Release) {
+        let is_taken = self.steps.iter().any(|step| matches!(step, Step::GrantMigration { .. }));
+        if is_taken || !self.is_clear(None, self.view.check_task(Task::Contract, release)) {
+            return;
+        }
+        let included = self.fleet.declaring(self.name).filter(|(_, here)| here.excluded.is_none());
+        let best = included.min_by_key(|(host, here)| {
+            let is_away = self.is_silent(host) || !self.sightings.heard(host);
+            (
+                self.check_backs_up(host, release).is_err(),
+                is_away,
+                !self.is_staged(host, release),
+                here.abandoned,
+            )
+        });
+        let Some((host, here)) = best else { return self.hold(None, Why::NoHosts) };
+        if !self.is_clear(None, self.check_backs_up(host, release)) || !self.may_leave(host, here) {
+            return;
+        }
+        if self.is_staged(host, release) {
+            self.steps.push(Step::GrantContract { host: host.clone() });
+        } else {
+            self.hold(None, self.why_not_staged(host, release));
+        }
+    }
+}
