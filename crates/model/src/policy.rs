@@ -43,7 +43,8 @@ pub struct Policy {
     /// When `bin/contract` runs.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub contract_after: ContractAfter,
-    /// A service whose database this one uses. Omitting it later does not separate them; the service's own name does.
+    /// A service whose database this one uses. Omitting it later does not separate them; the service's own name does, unless
+    /// another service's policy names this one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schema_of: Option<ServiceName>,
 }

@@ -1,12 +1,14 @@
 //! What may be asked of the fleet machine. A command carries what it assumes.
 
+mod step;
+
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::step::Step;
 use super::{
     Ban, PushOptions, channel::ChannelWord, keyring::KeyChange, migration::Verdict, provenance::Provenance,
-    rollout::Halt,
 };
 pub use super::{
     enrolment::Enrolment,
@@ -15,8 +17,8 @@ pub use super::{
     report::{Cause, Failure, MigrationEnd, Report},
 };
 use crate::{
-    ClusterId, Fence, HostId, Policy, Release, ReleaseId, Revision, RolloutId, ServiceName,
-    signature::Signature, time::WallTime,
+    ClusterId, Fence, HostId, Policy, Release, ReleaseId, Revision, ServiceName, signature::Signature,
+    time::WallTime,
 };
 
 /// One entry of the log.
@@ -301,103 +303,4 @@ pub enum Lock {
     SlotOf(HostId),
     /// The migration lock.
     Migration,
-}
-
-/// One choice of the planner. Each is checked again when it is applied.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Step {
-    /// Take a host's service away for a rollout with downtime.
-    StopHost {
-        /// The rollout.
-        rollout: RolloutId,
-        /// The host.
-        host: HostId,
-    },
-    /// Give a host the migration lock for the waiting `bin/contract`.
-    GrantContract {
-        /// The host.
-        host: HostId,
-    },
-    /// Staging is over. Hosts that fell silent before are dropped from the rollout, visibly.
-    EndStaging {
-        /// The rollout.
-        rollout: RolloutId,
-        /// Those that are dropped.
-        dropped: Vec<HostId>,
-    },
-    /// Stop, and let an operator decide.
-    Halt {
-        /// The rollout.
-        rollout: RolloutId,
-        /// Why.
-        why: Halt,
-    },
-    /// Give a host the migration lock.
-    GrantMigration {
-        /// The host.
-        host: HostId,
-        /// The release whose migration is run.
-        release: ReleaseId,
-    },
-    /// All migrations that are needed are recorded.
-    EndMigrating {
-        /// The rollout.
-        rollout: RolloutId,
-    },
-    /// These hosts are changed next.
-    StartWave {
-        /// The rollout.
-        rollout: RolloutId,
-        /// Its hosts.
-        hosts: Vec<HostId>,
-    },
-    /// The present wave has soaked.
-    EndWave {
-        /// The rollout.
-        rollout: RolloutId,
-    },
-    /// Give a host a slot for its part of the rollout.
-    Grant {
-        /// The rollout.
-        rollout: RolloutId,
-        /// The host.
-        host: HostId,
-    },
-    /// Give a host outside any rollout a slot to reach the last completed release.
-    Converge {
-        /// The host.
-        host: HostId,
-    },
-    /// Give a host a slot to leave service for maintenance, as an operator asked.
-    Park {
-        /// The host.
-        host: HostId,
-    },
-    /// A host that joined late takes part in the rollout.
-    Adopt {
-        /// The rollout.
-        rollout: RolloutId,
-        /// The host.
-        host: HostId,
-    },
-    /// Every host of the rollout has soaked.
-    Complete {
-        /// The rollout.
-        rollout: RolloutId,
-    },
-    /// A roll back cannot go on; or, of any other rollout, no host is left on which it could succeed.
-    GiveUp {
-        /// The rollout.
-        rollout: RolloutId,
-    },
-    /// How long a wait has lasted so far, so that the next leader goes on from there.
-    Elapsed {
-        /// The rollout.
-        rollout: RolloutId,
-        /// Which wait.
-        timer: super::rollout::Timer,
-        /// How long, in milliseconds.
-        elapsed_ms: u64,
-    },
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use super::{
     command::Refusal,
     event::{Event, EventKind, Settled},
-    host::{Availability, Host, HostService, PhaseKind, Purpose},
+    host::{Availability, Host, HostService, PhaseKind},
     rollout::{PartState, Rollout},
     service::Service,
 };
@@ -149,7 +149,7 @@ impl ServiceContext<'_> {
             .members()
             .filter(|(_, here)| {
                 here.change.as_ref().is_some_and(|change| {
-                    let is_stop = stops && change.purpose == Purpose::Converge && change.to.is_none();
+                    let is_stop = stops && change.is_stop();
                     change.phase == PhaseKind::Granted
                         && (is_stop || change.purpose.rollout() == Some(rollout))
                 })
@@ -164,13 +164,13 @@ impl ServiceContext<'_> {
     /// P1 holds at the first effect, not only at the grant: when others fell out meanwhile, grants that nobody has begun are taken
     /// back, the newest first. A host that is known to be out takes nothing from the budget and keeps its own.
     pub(super) fn recall_unaffordable(&mut self) {
-        let is_limited = self.service.stopped.is_none() && !self.service.is_stopping();
-        while is_limited && self.service.policy.max_unavailable.get() < self.out() {
+        while self.service.stopped.is_none() && self.service.policy.max_unavailable.get() < self.out() {
             let granted = self
                 .members()
                 .filter(|(_, here)| here.counts_toward_capacity() && here.availability != Availability::Out);
             let unbegun = granted.filter_map(|(host, here)| Some((host, here.change.as_ref()?)));
             let unbegun = unbegun.filter(|(_, change)| change.phase == PhaseKind::Granted);
+            let unbegun = unbegun.filter(|(_, change)| !(change.is_stop() && self.service.is_stopping()));
             let newest = unbegun.max_by_key(|(host, change)| (change.fence, *host));
             let Some(host) = newest.map(|(host, _)| host.clone()) else { return };
             self.revoke(&host);

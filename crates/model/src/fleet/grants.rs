@@ -61,7 +61,8 @@ impl ServiceContext<'_> {
                 state: "part of the rollout under way".into(),
             });
         }
-        self.give_slot(host, Purpose::Converge, Some(to), self.service.policy.max_unavailable.get())
+        self.check_not_stopped()?;
+        self.give_slot(host, Purpose::Converge, Some(to), self.service.converge_slots(self.host(host)?))
     }
 
     /// A slot to leave service for a drain or a stop.

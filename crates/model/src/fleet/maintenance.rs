@@ -100,7 +100,7 @@ impl ServiceContext<'_> {
         }
         let to = self.host(host)?.change.as_ref().and_then(|change| change.to.as_ref());
         let condemned = to.is_some_and(|to| self.service.quarantine.contains_key(&to.id));
-        let is_barred = self.service.is_down() || to.is_some_and(|to| !self.service.allows(to));
+        let is_barred = to.is_some_and(|to| self.service.keeps_down(to) || !self.service.allows(to));
         let back = self.service.active().filter(|active| active.is_rollback());
         let taken_back = back.is_some_and(|back| back.target.as_ref() != to);
         let here = self.host_mut(host)?;

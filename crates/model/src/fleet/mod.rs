@@ -46,6 +46,7 @@ mod steps;
 #[cfg(test)]
 mod tests;
 mod tickets;
+mod verdicts;
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -1,18 +1,15 @@
 //! What operators and CI ask of a service.
 
-use std::sync::Arc;
-
 use super::{
     command::{Operator, Refusal, Reply, Request},
     context::ServiceContext,
     event::EventKind,
     host::Change,
     levels::LEVEL_3,
-    migration::{MigrationState, Verdict},
     pushes::Push,
     rollout::{Halt, Halting, Outcome, PartState, Rollout, RolloutKind, RolloutPhase},
 };
-use crate::{HostId, Policy, Release, ReleaseId, RolloutId};
+use crate::{HostId, Policy, Release, RolloutId};
 
 impl ServiceContext<'_> {
     pub(super) fn ask(&mut self, by: &Operator, request: &Request, proposer: &str) -> Result<Reply, Refusal> {
@@ -194,6 +191,13 @@ impl ServiceContext<'_> {
             }
             _ => None,
         };
+        let is_ours = |change: &Change| change.purpose.rollout() == Some(id);
+        if goes_on == Some(RolloutPhase::Staging)
+            && let Some((host, _)) =
+                self.members().find(|(_, here)| here.change.as_ref().is_some_and(is_ours))
+        {
+            return Err(Refusal::HostNotFree { host: host.clone(), state: "still changing".into() });
+        }
         // Nothing was touched yet: who is there now takes part.
         let anew = (goes_on == Some(RolloutPhase::Staging))
             .then(|| self.parts(rollout.target.as_ref(), rollout.kind));
@@ -211,8 +215,7 @@ impl ServiceContext<'_> {
         for host in failed.iter().filter(|_| goes_on.is_some()) {
             self.set_part(id, host, PartState::Changing);
             // Who still goes back has its turn afterwards.
-            let busy = |change: &Change| change.purpose.rollout() == Some(id);
-            if !self.host(host).is_ok_and(|here| here.change.as_ref().is_some_and(busy)) {
+            if !self.host(host).is_ok_and(|here| here.change.as_ref().is_some_and(is_ours)) {
                 self.turn_again(id, host);
             }
         }
@@ -229,9 +232,10 @@ impl ServiceContext<'_> {
         if rollout.is_rollback() {
             return Err(Refusal::Busy { rollout: id, phase: "a roll back, which cannot be aborted".into() });
         }
-        if !leave {
-            self.for_joint(id, |context| context.check_way_back(id))?;
-        }
+        self.for_joint(
+            id,
+            |context| if leave { context.check_may_end(id) } else { context.check_way_back(id) },
+        )?;
         self.for_joint(id, |context| context.abort_one(id, leave, by)).map(|()| Reply::Done)
     }
 
@@ -256,94 +260,6 @@ impl ServiceContext<'_> {
             self.note(None, None, EventKind::Asked { what: "new policy".into(), by: by.clone() });
             self.recall_unaffordable();
         }
-        Ok(Reply::Done)
-    }
-
-    /// The verdict is for the release's migration if that needs one, and otherwise for its contract.
-    fn resolve(&mut self, release: &ReleaseId, verdict: Verdict, by: &Operator) -> Result<Reply, Refusal> {
-        if let Err(refusal) = self.resolve_migration(release, verdict, by) {
-            return self.resolve_contract(release, verdict, by).unwrap_or(Err(refusal));
-        }
-        self.for_partners(|partner| drop(partner.resolve_migration(release, verdict, by)));
-        Ok(Reply::Done)
-    }
-
-    fn resolve_migration(
-        &mut self,
-        release: &ReleaseId,
-        verdict: Verdict,
-        by: &Operator,
-    ) -> Result<Reply, Refusal> {
-        let verdict_text = self.verdict_of(by);
-        let known = self.service.migrations.get_mut(release).map(Arc::make_mut);
-        let known =
-            known.ok_or_else(|| Refusal::NotNow(format!("no migration of {release} was ever started")))?;
-        let open = |state: &MigrationState| match state {
-            MigrationState::Unknown { .. } => true,
-            MigrationState::Failed { .. } => verdict == Verdict::Retry,
-            _ => false,
-        };
-        let new = match verdict {
-            Verdict::Succeeded => MigrationState::Succeeded,
-            Verdict::Failed => MigrationState::Failed { reason: verdict_text.clone(), tail: "".into() },
-            Verdict::Retry => MigrationState::Never,
-        };
-        let states = std::iter::once(&mut known.fleet).chain(known.hosts.values_mut());
-        let mut hosts = Vec::new();
-        let mut resolved = false;
-        for state in states.filter(|state| open(state)) {
-            if let MigrationState::Unknown { host, .. } = std::mem::replace(state, new.clone()) {
-                hosts.push(host);
-            }
-            resolved = true;
-        }
-        if !resolved {
-            return Err(Refusal::NotNow(format!("no migration of {release} waits for a word")));
-        }
-        let id = self.rollout_to(release).map(|rollout| rollout.id);
-        self.note(id, None, EventKind::Migration { release: release.clone(), state: new });
-        let what = format!("resolve the migration as {verdict:?}").to_lowercase();
-        self.note(id, None, EventKind::Asked { what, by: by.clone() });
-        if verdict == Verdict::Failed {
-            for host in &hosts {
-                self.migration_failed(release, host, &verdict_text);
-            }
-        }
-        self.goes_on_migrating(release);
-        Ok(Reply::Done)
-    }
-
-    /// A rollout that waits for a word on a migration of this release waits no longer, if nothing of it is unknown.
-    pub(super) fn goes_on_migrating(&mut self, release: &ReleaseId) {
-        let unknown = |(_, state): (_, &MigrationState)| matches!(state, MigrationState::Unknown { .. });
-        if self.service.migrations.get(release).is_some_and(|known| known.states().any(unknown)) {
-            return;
-        }
-        let waits = |rollout: &&Rollout| {
-            matches!(rollout.phase, RolloutPhase::Halted { why: Halt::MigrationUnknown { .. }, .. })
-        };
-        if let Some(id) = self.rollout_to(release).filter(waits).map(|rollout| rollout.id) {
-            self.set_phase(id, RolloutPhase::Migrating);
-        }
-    }
-
-    /// The release may be used again, which includes another try of a migration that failed.
-    fn release_quarantine(&mut self, release: &ReleaseId, by: &Operator) -> Result<Reply, Refusal> {
-        if self.service.quarantine.remove(release).is_none() {
-            return Err(Refusal::NotNow(format!("{release} is not quarantined")));
-        }
-        if let Some(known) = self.service.migrations.get_mut(release).map(Arc::make_mut) {
-            let states = std::iter::once(&mut known.fleet).chain(known.hosts.values_mut());
-            for state in states.filter(|state| matches!(state, MigrationState::Failed { .. })) {
-                *state = MigrationState::Never;
-            }
-        }
-        let hosts: Vec<HostId> = self.members().map(|(host, _)| host.clone()).collect();
-        for host in hosts {
-            let here = self.host_mut(&host)?;
-            here.failed.take_if(|(failed, _)| failed == release);
-        }
-        self.note(None, None, EventKind::QuarantineReleased { release: release.clone(), by: by.clone() });
         Ok(Reply::Done)
     }
 

@@ -62,6 +62,13 @@ impl ServiceContext<'_> {
                 reason: quarantine.reason.clone(),
             });
         }
+        if release.generation() < release.tolerates() {
+            return Err(Refusal::NotNow(format!(
+                "[schema] tolerates is {}, which is above generation {}",
+                release.tolerates(),
+                release.generation()
+            )));
+        }
         if let Some(policy) = policy {
             self.set_policy(policy, by)?;
         }
@@ -100,7 +107,8 @@ impl ServiceContext<'_> {
         let (view, release, forced) = (self.view(), push.release, push.options.downtime);
         let will_migrate =
             self.service.will_migrate(release) && self.service.migrates_per(release) == MigratePer::Fleet;
-        let by_policy = names.iter().filter_map(|name| view.named(name)).any(|(_, it)| it.policy.downtime);
+        // A partner's key counts too, or the first of two separate pushes would migrate while that partner serves.
+        let by_policy = view.sharing().any(|(_, it)| it.policy.downtime);
         let downtime =
             Downtime { requested: forced || by_policy && will_migrate, forced, ..Downtime::default() };
         if will_migrate {

@@ -90,7 +90,7 @@ impl ServiceContext<'_> {
         // Before anything has completed, nothing is missed where nothing runs.
         here.counted &= release.is_some() || has_completed;
         self.touch();
-        release.into_iter().for_each(|release| self.learn_from_running(release));
+        release.into_iter().for_each(|release| self.learn_from_running(host, release));
         // A host that turns out not to run what it was thought to run has its part still to do.
         if let Some(active) = self.service.active
             && self.part(active, host) == Some(PartState::Changed)

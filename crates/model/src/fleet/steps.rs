@@ -93,11 +93,8 @@ impl ServiceContext<'_> {
                 EventKind::Dropped { reason: "silent until the staging deadline".into() },
             );
         }
-        // Another rollout may have run the migration since the push.
-        let will_migrate = target.as_ref().is_some_and(|target| self.service.will_migrate(target));
-        let downtime = &mut self.rollout_mut(id)?.downtime;
-        downtime.requested &= downtime.forced || will_migrate;
-        let migrates = downtime.requested
+        self.review_downtime(id);
+        let migrates = self.rollout(id)?.downtime.requested
             || target.is_some_and(|target| {
                 self.has_to_migrate(id, &target) || self.view().check_contracted(&target).is_err()
             });
@@ -168,12 +165,8 @@ impl ServiceContext<'_> {
                 }
             }
         }
-        let rollout = self.rollout_mut(id)?;
         if rollout.downtime.requested {
-            // Hosts that had the release already were stopped too.
-            for part in rollout.parts.values_mut().filter(|part| part.state == PartState::Changed) {
-                *part = Part { wave: None, state: PartState::Pending };
-            }
+            self.reopen_parts(id)?;
         }
         self.set_phase(id, RolloutPhase::Rolling);
         Ok(())

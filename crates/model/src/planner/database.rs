@@ -19,8 +19,13 @@ impl ServicePlanner<'_> {
     }
 
     /// Stops all hosts for a rollout with downtime. Returns whether they have stopped.
-    pub(super) fn stop_all(&mut self, rollout: &Rollout) -> bool {
+    pub(super) fn stop_all(&mut self, rollout: &Rollout, target: &Release) -> bool {
         let Err(running) = self.view.check_stopped() else { return true };
+        if self.service.awaits_verdict(target)
+            && let Obstacle::OldRelease { host, .. } = &running
+        {
+            return self.migrate_on(Some(rollout), host, target);
+        }
         if !self.is_clear(Some(rollout), self.view.check_stop(rollout)) || !self.all_answer(rollout) {
             return false;
         }
@@ -61,11 +66,23 @@ impl ServicePlanner<'_> {
         }
     }
 
+    /// The host that runs the migration that `host` waits for: another one if only that can make the backup.
+    pub(super) fn migrator_for(&self, host: &HostId, release: &Release) -> HostId {
+        if self.check_backs_up(host, release).is_ok() {
+            return host.clone();
+        }
+        let mut able = self
+            .fleet
+            .declaring(self.name)
+            .filter(|(_, it)| it.declaration.backs_up && it.excluded.is_none());
+        able.find(|(other, _)| !self.is_silent(other)).map_or(host, |(other, _)| other).clone()
+    }
+
     /// In a joint push, the first service migrates, or the first that can make the backup.
     pub(super) fn check_migrator(&self, rollout: &Rollout) -> Result<(), Obstacle> {
         let is_able = |it: &&Rollout| {
             it.phase == RolloutPhase::Migrating
-                && (self.backup_service.is_none() || self.view.has_backup_hosts(&it.service))
+                && (self.backup_service.is_none() || self.view.can_back_up(it))
         };
         match self.view.joint_members(rollout).find(is_able) {
             Some(first) if first.service != *self.name => {

@@ -22,6 +22,9 @@ impl ServicePlanner<'_> {
         let stalled = ahead.clone().any(|host| self.is_silent(host));
         let is_down =
             self.service.is_down() || self.steps.iter().any(|step| matches!(step, Step::StopHost { .. }));
+        // A joiner would migrate the restored database again while the other hosts roll back.
+        let is_restored = self.service.active.is_some()
+            && self.service.last_completed().is_some_and(|it| self.service.is_forgotten(it));
         let adopts = active.filter(|_| !stalled || is_down || self.service.last_completed().is_none());
         for (host, here) in self.fleet.declaring(self.name) {
             let free = here.change.is_none() && here.excluded.is_none() && here.parked.is_none();
@@ -33,7 +36,7 @@ impl ServicePlanner<'_> {
                 continue;
             }
             let spent = self.is_spent(here);
-            let left_alone = self.service.mixed && here.counted && !spent || is_down;
+            let left_alone = self.service.mixed && here.counted && !spent || is_down || is_restored;
             let Some(wanted) = self.service.last_completed().filter(|_| !left_alone) else {
                 if let Some(behind) = self.service.active.filter(|_| spent || here.current.is_none()) {
                     self.hold(None, Why::Queued { behind });
@@ -63,7 +66,7 @@ impl ServicePlanner<'_> {
                 self.hold(None, self.why_not_staged(host, wanted));
             } else if self.has_drained(None, host, Some(wanted))
                 && self.migrate_on(None, host, wanted)
-                && self.take_room(None, host, self.service.policy.max_unavailable.get())
+                && self.take_room(None, host, self.service.converge_slots(here))
             {
                 self.steps.push(Step::Converge { host: host.clone() });
             }

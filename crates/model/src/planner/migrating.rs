@@ -11,7 +11,7 @@ impl ServicePlanner<'_> {
     pub(super) fn migrate(&mut self, rollout: &Rollout) {
         let Some(target) = &rollout.target else { return };
         let is_ready = self.is_clear(Some(rollout), self.view.check_contracted(target))
-            && (!rollout.downtime.requested || self.stop_all(rollout));
+            && (!rollout.downtime.requested || self.stop_all(rollout, target));
         if !is_ready {
             return;
         }
@@ -46,7 +46,7 @@ impl ServicePlanner<'_> {
         let why = match &state {
             MigrationState::NotNeeded | MigrationState::Succeeded => return true,
             MigrationState::Never => {
-                self.grant_lock(rollout, host, release);
+                self.grant_lock(rollout, &self.migrator_for(host, release), release);
                 return false;
             }
             MigrationState::Running { host, .. } => self.why_locked(host),

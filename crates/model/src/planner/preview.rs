@@ -291,7 +291,9 @@ impl Played<'_> {
     fn note_waves(&mut self) {
         let Some(last) = self.stage.fleet.events.back().map(|event| event.revision) else { return };
         let news = self.stage.fleet.events.iter().rev().take_while(|event| event.revision == last);
-        let ours = news.filter(|event| event.rollout == Some(self.rollout));
+        let ours = news.filter(|event| {
+            event.rollout == Some(self.rollout) && event.service.as_ref() == Some(self.stage.service)
+        });
         let begun = ours.filter_map(|event| match &event.kind {
             EventKind::WaveStarted { wave, .. } => Some(*wave),
             _ => None,

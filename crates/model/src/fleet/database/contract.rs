@@ -44,7 +44,10 @@ impl ServiceContext<'_> {
         let (generation, is_waiting) =
             (release.generation(), |it: &Contract| it.state == MigrationState::Never);
         self.service.contract.take_if(|contract| generation < contract.release.generation());
-        if !release.schema.unwrap_or_default().contracts || generation <= self.service.database.contracted {
+        if !release.schema.unwrap_or_default().contracts
+            || self.service.is_forgotten(release)
+            || generation <= self.service.database.contracted
+        {
             return;
         }
         if let Some(contract) = &mut self.service.contract {
@@ -195,7 +198,9 @@ impl ServiceContext<'_> {
                 it.state != MigrationState::Never && release.generation() <= it.release.generation();
             is_covered || matches!(it.state, MigrationState::Running { .. })
         };
-        if self.view().sharing().any(|(_, service)| service.contract.as_ref().is_some_and(is_known)) {
+        if !self.service.allows(release)
+            || self.view().sharing().any(|(_, service)| service.contract.as_ref().is_some_and(is_known))
+        {
             return;
         }
         let Some(host) = self.members().next().map(|(host, _)| host.clone()) else { return };

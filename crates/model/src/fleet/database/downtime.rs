@@ -4,7 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     HostId, Release, RolloutId,
-    fleet::{PartState, Purpose, Refusal, Rollout, RolloutPhase, Service, context::ServiceContext},
+    fleet::{
+        Change, HostService, MigrationState, Part, PartState, Purpose, Refusal, Rollout, RolloutPhase,
+        Service, Task, context::ServiceContext,
+    },
 };
 
 /// A rollout's downtime.
@@ -20,11 +23,25 @@ pub struct Downtime {
     pub irreversible: bool,
 }
 
+impl Change {
+    /// Whether it only stops the host, as the grants of a downtime do.
+    pub(in crate::fleet) fn is_stop(&self) -> bool {
+        self.purpose == Purpose::Converge && self.to.is_none()
+    }
+}
+
 impl Service {
     /// Whether hosts were stopped for the active rollout. They then get no other release.
     #[must_use]
     pub fn is_down(&self) -> bool {
         self.active().is_some_and(|active| active.downtime.stopped && !active.is_rollback())
+    }
+
+    /// Whether a downtime keeps a drained host from starting `release` again.
+    pub(in crate::fleet) fn keeps_down(&self, release: &Release) -> bool {
+        let is_starting =
+            |it: &Rollout| it.target.as_ref() == Some(release) && (0 < it.waves || !it.downtime.requested);
+        self.is_down() && !self.active().is_some_and(is_starting)
     }
 
     /// Whether the active rollout is taking all hosts out of service: an exception to P1.
@@ -36,7 +53,23 @@ impl Service {
 
     /// Whether a failure may start the rollback of this rollout.
     pub(crate) fn may_undo(&self, rollout: &Rollout) -> bool {
-        rollout.before.as_ref().is_none_or(|before| self.allows(before) && !rollout.downtime.irreversible)
+        rollout.before.as_ref().is_none_or(|before| {
+            self.allows(before) && !self.is_forgotten(before) && !rollout.downtime.irreversible
+        })
+    }
+
+    /// The slot limit for a host that converges. Hosts that a downtime has stopped return together, even if a drained host has the only slot.
+    pub(crate) fn converge_slots(&self, here: &HostService) -> u32 {
+        let newest = self.rollouts.values().next_back().map(AsRef::as_ref);
+        let had_downtime = self.active().into_iter().chain(newest).any(|it| it.downtime.requested);
+        if had_downtime && here.current.is_none() { u32::MAX } else { self.policy.max_unavailable.get() }
+    }
+
+    /// Whether an earlier run of the migration needs an operator's verdict. No host stops meanwhile.
+    pub(crate) fn awaits_verdict(&self, release: &Release) -> bool {
+        self.migrations.get(&release.id).is_some_and(|it| {
+            matches!(it.fleet, MigrationState::Failed { .. } | MigrationState::Unknown { .. })
+        })
     }
 }
 
@@ -54,11 +87,35 @@ impl ServiceContext<'_> {
         if self.service.active != Some(id) || !self.service.is_stopping() || !self.host(host)?.awaits_stop() {
             return Err(Refusal::NotNow(format!("{id} does not stop {host} now")));
         }
+        if self.rollout(id)?.target.as_ref().is_some_and(|target| self.service.awaits_verdict(target)) {
+            return Err(Refusal::NotNow("the migration must be resolved first".into()));
+        }
         self.view().check_stop(self.rollout(id)?)?;
         self.rollout_mut(id)?.downtime.stopped = true;
         // No mix is left to keep.
         self.service.mixed = false;
         self.record_slot(host, Purpose::Converge, None)
+    }
+
+    /// Cancels a downtime that only the policy asked for, if the migration has succeeded since the push.
+    pub(in crate::fleet) fn review_downtime(&mut self, id: RolloutId) {
+        let target = self.rollout(id).ok().and_then(|it| it.target.as_ref());
+        let will_migrate = target.is_some_and(|target| self.service.will_migrate(target));
+        if let Ok(Rollout { downtime, .. }) = self.rollout_mut(id) {
+            downtime.requested &= downtime.forced || will_migrate;
+        }
+    }
+
+    /// Hosts that had the release already were stopped too, and need a turn.
+    pub(in crate::fleet) fn reopen_parts(&mut self, id: RolloutId) -> Result<(), Refusal> {
+        let rollout = self.rollout(id)?;
+        let mut now = self.parts(rollout.target.as_ref(), rollout.kind);
+        for (host, part) in
+            self.rollout_mut(id)?.parts.iter_mut().filter(|(_, it)| it.state == PartState::Changed)
+        {
+            *part = now.remove(host).unwrap_or(Part { wave: None, state: PartState::Dropped });
+        }
+        Ok(())
     }
 
     /// Called when the migration of `release` is granted.
@@ -101,19 +158,34 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// Whether an operator may roll this rollout back.
-    pub(in crate::fleet) fn check_way_back(&self, id: RolloutId) -> Result<(), Refusal> {
+    /// A rollout cannot end while its downtime migration runs, because hosts would then start.
+    pub(in crate::fleet) fn check_may_end(&self, id: RolloutId) -> Result<(), Refusal> {
         let rollout = self.rollout(id)?;
-        if rollout.downtime.irreversible && self.view().sharing().any(|(_, it)| it.migration_lock.is_some()) {
+        let migrates = |service: &Service| {
+            service.migration_lock.as_ref().is_some_and(|lock| lock.task == Task::Migrate)
+        };
+        if rollout.downtime.stopped && self.view().sharing().any(|(_, service)| migrates(service)) {
             return Err(Refusal::Busy {
                 rollout: id,
                 phase: "migrating, and the old release must not start meanwhile".into(),
             });
         }
-        rollout
-            .before
-            .as_ref()
-            .filter(|_| self.has_touched(id))
-            .map_or(Ok(()), |before| self.check_floor(before))
+        Ok(())
+    }
+
+    /// Whether an operator may roll this rollout back.
+    pub(in crate::fleet) fn check_way_back(&self, id: RolloutId) -> Result<(), Refusal> {
+        self.check_may_end(id)?;
+        let Some(before) = self.rollout(id)?.before.as_ref().filter(|_| self.has_touched(id)) else {
+            return Ok(());
+        };
+        self.check_floor(before)?;
+        if self.service.is_forgotten(before) {
+            return Err(Refusal::NotNow(format!(
+                "the restored database lacks the migration of {}; use `deployinator abort --leave --service {}`, then push a release",
+                before.id, self.name
+            )));
+        }
+        Ok(())
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{Database, Floor, Obstacle};
 use crate::{
-    Incarnation, Release, ServiceName,
+    HostId, Incarnation, Release, ServiceName,
     fleet::{
         Availability, EventKind, Halt, Halting, HostService, MigrationState, Operator, Outcome, Refusal,
         Reply, RolloutPhase, context::ServiceContext,
@@ -60,6 +60,11 @@ impl ServiceContext<'_> {
             }
             context.service.database.floor = floor.clone();
             context.note(context.service.active, None, EventKind::Floor { generation: floor.generation });
+            // It could never run, and would hold every later push.
+            context.service.contract.take_if(|it| {
+                it.release.generation() < floor.generation
+                    && !matches!(it.state, MigrationState::Running { .. })
+            });
             let is_outgrown = |target: &Release| !context.service.allows(target);
             if let Some(next) =
                 context.service.next().filter(|next| next.target.as_ref().is_some_and(is_outgrown))
@@ -70,7 +75,7 @@ impl ServiceContext<'_> {
     }
 
     /// Returns the previous floor, if it was lower.
-    pub(super) fn raise_floor(
+    pub(in crate::fleet) fn raise_floor(
         &mut self,
         generation: u32,
         by: &Release,
@@ -94,10 +99,13 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// A host that runs a release which a rebuilt cluster has never seen shows that the backup was old.
-    pub(in crate::fleet) fn learn_from_running(&mut self, release: &Release) {
+    /// A host that runs a release which a rebuilt cluster does not expect shows that the backup was old.
+    pub(in crate::fleet) fn learn_from_running(&mut self, host: &HostId, release: &Release) {
         let was_rebuilt = self.writer.fence().incarnation != Incarnation::default();
-        if was_rebuilt && self.service.release(&release.id).is_none() {
+        // A known release may have been pushed again in the lost part of the log.
+        let is_unexpected = self.host(host).is_ok_and(|here| here.availability == Availability::Unknown)
+            && self.service.wanted().iter().all(|wanted| wanted.id != release.id);
+        if was_rebuilt && (is_unexpected || self.service.release(&release.id).is_none()) {
             self.presume_applied(release);
         }
     }
@@ -110,10 +118,9 @@ impl ServiceContext<'_> {
                 return Err(Refusal::NotNow(format!("{} has the migration lock of {name}", lock.host)));
             }
             // It would migrate the restored database at once.
-            if let Some(active) = service
-                .active()
-                .filter(|it| it.paused.is_none() && !matches!(it.phase, RolloutPhase::Halted { .. }))
-                && active.target.as_ref().is_some_and(|target| generation < target.generation())
+            if let Some(active) = service.active().filter(|it| {
+                it.is_rollback() || it.paused.is_none() && !matches!(it.phase, RolloutPhase::Halted { .. })
+            }) && active.target.as_ref().is_some_and(|target| generation < target.generation())
                 && view.joint_members(active).all(|it| !matches!(it.phase, RolloutPhase::Halted { .. }))
             {
                 return Err(Refusal::Busy { rollout: active.id, phase: active.phase.word().into() });

@@ -201,6 +201,13 @@ impl<'a> View<'a> {
         self.members(name).any(|(_, here)| here.declaration.backs_up)
     }
 
+    /// Whether a host of the rollout has `before_migrate` and is not silent.
+    pub(crate) fn can_back_up(&self, rollout: &Rollout) -> bool {
+        self.members(&rollout.service).any(|(host, here)| {
+            here.declaration.backs_up && here.availability != Availability::Unknown && rollout.has_host(host)
+        })
+    }
+
     /// A service on this database whose hosts have `before_migrate`.
     pub(crate) fn backup_service(&self) -> Option<&'a ServiceName> {
         self.sharing().map(|(name, _)| name).find(|name| self.has_backup_hosts(name))
@@ -240,6 +247,7 @@ impl<'a> View<'a> {
         else {
             return Ok(());
         };
+        self.check_floor(target)?;
         self.check_contracted(target)?;
         for named in companions.iter().filter_map(|it| self.named(&it.service)) {
             self.check_hosts(named, |here, _| here.availability == Availability::Unknown)?;
@@ -247,10 +255,12 @@ impl<'a> View<'a> {
         if !self.service.will_migrate(target) {
             return Ok(());
         }
-        let backs_up = |it: &&Rollout| {
-            self.members(&it.service).any(|(host, here)| here.declaration.backs_up && it.has_host(host))
-        };
-        if let Some(service) = self.backup_service().filter(|_| !companions.iter().any(backs_up)) {
+        if let Some((name, _)) = self.sharing().find(|(_, service)| service.migration_lock.is_some()) {
+            return Err(Obstacle::OtherService { service: name.clone() });
+        }
+        if let Some(service) =
+            self.backup_service().filter(|_| !companions.iter().any(|it| self.can_back_up(it)))
+        {
             return Err(Obstacle::NoBackupHost { service: service.clone() });
         }
         let mut running = self.sharing().filter(|(name, _)| companions.iter().all(|it| it.service != **name));
@@ -264,7 +274,11 @@ impl<'a> View<'a> {
         release: &Release,
         has_downtime: bool,
     ) -> Result<(), Obstacle> {
-        if name != self.name && service.migration_lock.is_some() {
+        // The partner that stops for this migration also runs it.
+        let stops_for_it = service.active().is_some_and(|it| {
+            it.downtime.requested && it.target.as_ref().is_some_and(|target| target.id == release.id)
+        });
+        if name != self.name && (service.migration_lock.is_some() || stops_for_it && !has_downtime) {
             return Err(Obstacle::OtherService { service: name.clone() });
         }
         if has_downtime && service.policy.downtime {
@@ -281,6 +295,7 @@ impl<'a> View<'a> {
     /// Whether `bin/migrate` or `bin/contract` of `release` may start on any host.
     pub(crate) fn check_task(&self, task: Task, release: &Release) -> Result<(), Obstacle> {
         self.check_floor(release)?;
+        self.check_contracted(release)?;
         if task == Task::Contract {
             return self.sharing().try_for_each(|named @ (name, service)| {
                 self.check_service(named, release.generation())?;
@@ -290,7 +305,6 @@ impl<'a> View<'a> {
                 if is_busy { Err(Obstacle::OtherService { service: name.clone() }) } else { Ok(()) }
             });
         }
-        self.check_contracted(release)?;
         let rollout = self
             .service
             .active()
@@ -321,8 +335,13 @@ impl Service {
         release.migrates && !self.migrations.get(&release.id).is_some_and(has_run)
     }
 
+    /// Whether `schema set` has undone the migration of this completed release.
+    pub(crate) fn is_forgotten(&self, release: &Release) -> bool {
+        0 < release.generation() && self.will_migrate(release)
+    }
+
     /// A release that is in the history.
-    pub(super) fn release(&self, id: &ReleaseId) -> Option<&Release> {
+    pub(in crate::fleet) fn release(&self, id: &ReleaseId) -> Option<&Release> {
         let targets = self.rollouts.values().filter_map(|rollout| rollout.target.as_ref());
         self.completed.iter().chain(targets).find(|release| release.id == *id)
     }

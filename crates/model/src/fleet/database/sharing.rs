@@ -58,7 +58,12 @@ impl ServiceContext<'_> {
     /// The service keeps its copy of the floor and the records.
     fn separate(&mut self) -> Result<(), Refusal> {
         let (name, partners) = (self.name, &self.service.database.partners);
-        if partners.is_empty() {
+        // One policy file for all services names the owner in the owner's policy too.
+        let is_owner = self
+            .view()
+            .sharing()
+            .any(|(other, it)| other != name && it.policy.schema_of.as_ref() == Some(name));
+        if partners.is_empty() || is_owner {
             return Ok(());
         }
         if let Some(active) = self.service.active() {
@@ -113,6 +118,14 @@ impl ServiceContext<'_> {
         }
         self.set_floor(&floor);
         self.record_contracted(contracted);
+        // A contract that has run for one of them must not start again for another.
+        self.for_sharing(|context| {
+            if let Some(contract) =
+                context.service.contract.as_ref().filter(|it| it.state != MigrationState::Never)
+            {
+                context.contract_became(contract.state.clone());
+            }
+        });
         Ok(())
     }
 
@@ -123,6 +136,9 @@ impl ServiceContext<'_> {
         host: &HostId,
         state: &MigrationState,
     ) {
+        if self.service.migrates_per(release) == MigratePer::Host {
+            return;
+        }
         self.for_partners(|partner| {
             let is_settled = matches!(
                 partner.service.migration(release, host),

@@ -110,6 +110,11 @@ impl ServiceContext<'_> {
         self.note_task(lock, state.clone());
         match state {
             _ if lock.task == Task::Contract => self.contract_became(state),
+            // The contract was cancelled or replaced during its backup.
+            _ if lock.task == Task::BackupForContract
+                && self.service.contract.as_ref().is_none_or(|it| {
+                    it.release.id != lock.release.id || it.state != MigrationState::Never
+                }) => {}
             MigrationState::Failed { reason, .. } | MigrationState::Unknown { reason, .. } => {
                 self.backup_failed(lock, reason, output);
             }

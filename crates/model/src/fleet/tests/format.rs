@@ -1,6 +1,9 @@
 //! Log entries and snapshots are read by older and newer agents: what was written once is read for ever.
 
+use std::time::Duration;
+
 use super::*;
+use crate::{Schema, policy::ContractAfter};
 
 /// A fleet with something of everything in it.
 pub(super) fn rich() -> Lab {
@@ -92,6 +95,38 @@ pub(super) fn every_act() -> Vec<Act> {
         Act::ParkHost { host: h(1) },
     ]);
     acts.extend(super::bans::every_act());
+    acts.extend(database_acts());
+    acts
+}
+
+fn database_acts() -> Vec<Act> {
+    let schema = Some(Schema { generation: 7, tolerates: 6, contracts: true });
+    let options = PushOptions { also: vec!["worker".parse().unwrap()], downtime: true };
+    let policy = |contract_after| Request::SetPolicy {
+        policy: Policy { downtime: true, contract_after, schema_of: Some(web()), ..Policy::default() },
+    };
+    let requests = [
+        Request::Push {
+            release: Release { schema, ..release("m7") },
+            policy: None,
+            provenance: Default::default(),
+            options,
+        },
+        policy(ContractAfter::Manual),
+        policy(ContractAfter::Wait(Duration::from_secs(60))),
+        Request::Contract,
+        Request::SetSchema { generation: 6 },
+    ];
+    let rollout = RolloutId(30);
+    let steps = vec![
+        Step::StopHost { rollout, host: h(1) },
+        Step::GrantContract { host: h(1) },
+        Step::Elapsed { rollout, timer: Timer::Contract, elapsed_ms: 60_000 },
+    ];
+    let declares = [(web(), Declaration { backs_up: true, ..declaration() })].into();
+    let mut acts = requests.map(|request| Act::Ask { service: web(), by: by("because"), request }).to_vec();
+    acts.push(Act::Plan { service: web(), planned_at: Revision(39), steps });
+    acts.push(Act::Enrol(Enrolment { level: LEVEL_3, declares, ..enrolment(1, "0d4c") }));
     acts
 }
 

@@ -4,6 +4,7 @@
 //! it is written there instead.
 
 mod actor;
+mod database;
 mod laws;
 mod mischief;
 mod play;

@@ -171,15 +171,7 @@ impl Script {
         for service in self.services.clone() {
             self.play.ask(&service, Request::SetPolicy { policy: policy.clone() });
             if let Some(name) = running {
-                self.play.ask(
-                    &service,
-                    Request::Push {
-                        release: release(name),
-                        policy: None,
-                        provenance: Default::default(),
-                        options: Default::default(),
-                    },
-                );
+                self.play.ask(&service, push(name));
                 self.advance(Duration::from_secs(3600), true);
             }
         }
@@ -366,12 +358,7 @@ fn set(policy: &mut Policy, option: &str) {
 
 fn request(words: &[&str]) -> Request {
     match *words {
-        ["push", name] => Request::Push {
-            release: release(name),
-            policy: None,
-            provenance: Default::default(),
-            options: Default::default(),
-        },
+        ["push", name] => push(name),
         ["rollback"] => Request::Rollback,
         ["restart"] => Request::Restart,
         ["pause"] => Request::Pause,
@@ -399,4 +386,13 @@ fn request(words: &[&str]) -> Request {
 #[test]
 fn the_silence_of_the_scenarios_is_the_leaders() {
     assert_eq!(SILENT_AFTER, Duration::from_secs(10), "the scenarios name it");
+}
+
+fn push(name: &str) -> Request {
+    Request::Push {
+        release: release(name),
+        policy: None,
+        provenance: Default::default(),
+        options: Default::default(),
+    }
 }

@@ -1,0 +1,135 @@
+//! The text of each event.
+
+use std::fmt;
+
+use crate::{
+    HostId, ReleaseId,
+    fleet::{EventKind, Evidence, MigrationState, Operator, Outcome, RolloutKind, RolloutPhase, Settled},
+};
+
+/// One sentence for people, without the host and the service.
+impl fmt::Display for EventKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::RolloutBegan { release, why, by } => {
+                let release = release.as_ref().map_or("no release", ReleaseId::as_str);
+                match why {
+                    RolloutKind::Push => write!(f, "push of {release}")?,
+                    RolloutKind::RollbackOf { rollout, aborted: false } => {
+                        write!(f, "rollback of {rollout} to {release}")?;
+                    }
+                    RolloutKind::RollbackOf { rollout, aborted: true } => {
+                        write!(f, "{rollout} aborted, rolling back to {release}")?;
+                    }
+                    RolloutKind::Rollback => write!(f, "rollback to {release}")?,
+                    RolloutKind::Restart => write!(f, "restart of {release}")?,
+                }
+                write_by(f, by)
+            }
+            Self::RolloutMoved { phase: RolloutPhase::Halted { why, .. } } => write!(f, "halted: {why}"),
+            Self::RolloutMoved { phase: RolloutPhase::RollingBack { by } } => {
+                write!(f, "rolling back with {by}")
+            }
+            Self::RolloutMoved { phase } => write!(f, "{phase}"),
+            Self::RolloutEnded { outcome: Outcome::Superseded { by } } => write!(f, "superseded by {by}"),
+            Self::RolloutEnded { outcome } => f.write_str(outcome.word()),
+            Self::Paused { by } => f.write_str("paused").and_then(|()| write_by(f, by)),
+            Self::Resumed { by } => f.write_str("resumed").and_then(|()| write_by(f, by)),
+            Self::WaveStarted { wave, hosts } => {
+                let hosts = hosts.iter().map(HostId::as_str).collect::<Vec<_>>().join(", ");
+                if *wave == 0 { write!(f, "first wave: {hosts}") } else { write!(f, "wave {wave}: {hosts}") }
+            }
+            Self::WaveSoaked { wave } => write!(f, "wave {wave} has soaked"),
+            Self::Staged { release } => write!(f, "staged {release}"),
+            Self::NotStaged { release, reason } => write!(f, "could not stage {release}: {reason}"),
+            Self::Dropped { reason } => write!(f, "dropped from the rollout: {reason}"),
+            Self::Floor { generation } => {
+                write!(f, "the database needs schema generation {generation} or later")
+            }
+            Self::Task { task, release, state } => match state {
+                MigrationState::Failed { reason, .. } | MigrationState::Unknown { reason, .. } => {
+                    write!(f, "{task} for {release} {state}: {reason}")
+                }
+                MigrationState::Running { started: false, .. } => {
+                    write!(f, "migration lock granted for {task}")
+                }
+                MigrationState::Never => write!(f, "{task} for {release} will be retried"),
+                _ => write!(f, "{task} for {release} {state}"),
+            },
+            Self::Migration { release, state } => match state {
+                MigrationState::Failed { reason, .. } | MigrationState::Unknown { reason, .. } => {
+                    write!(f, "migration of {release} {state}: {reason}")
+                }
+                MigrationState::Running { started: false, .. } => {
+                    write!(f, "migration lock granted for {release}")
+                }
+                _ => write!(f, "migration of {release} {state}"),
+            },
+            Self::Granted { fence, to } => match to {
+                Some(to) => write!(f, "slot granted for {to} (fence {fence})"),
+                None => write!(f, "slot granted (fence {fence})"),
+            },
+            Self::HostMoved { from, to, reason } => {
+                write!(f, "{} → {}", from.label(), to.label())?;
+                reason.iter().try_for_each(|reason| write!(f, ": {reason}"))
+            }
+            Self::Retiring { release } => write!(f, "{release} is draining on the other port"),
+            Self::Retired { release } => write!(f, "{release} has drained and is stopped"),
+            Self::HostFailed { release, failure } => {
+                let release = release.as_ref().map_or("the service", ReleaseId::as_str);
+                write!(f, "{release} failed while {}: {}", failure.phase, failure.reason)
+            }
+            Self::HostSettled { release, end } => {
+                let release = release.as_ref().map_or("no release", ReleaseId::as_str);
+                match end {
+                    Settled::Changed => write!(f, "done, serving {release}"),
+                    Settled::Reverted => write!(f, "rolled back to {release}"),
+                    Settled::Abandoned { reason } => {
+                        write!(f, "update abandoned, still serving {release}: {reason}")
+                    }
+                    Settled::Parked => f.write_str("drained for maintenance"),
+                }
+            }
+            Self::Availability { availability, reason, .. } => {
+                write!(f, "availability {availability}: {reason}")
+            }
+            Self::Quarantined { release, reason } => write!(f, "{release} quarantined: {reason}"),
+            Self::QuarantineReleased { release, by } => {
+                write!(f, "quarantine of {release} lifted").and_then(|()| write_by(f, by))
+            }
+            Self::LockBroken { lock, by } => write!(f, "{lock} broken").and_then(|()| write_by(f, by)),
+            Self::Asked { what, by } => f.write_str(what).and_then(|()| write_by(f, by)),
+            Self::Enrolled => f.write_str("enrolled"),
+            Self::Departed { evidence: Evidence::Terminated } => {
+                f.write_str("terminated, according to the inventory")
+            }
+            Self::Departed { evidence: Evidence::Removed(by) } => {
+                f.write_str("removed").and_then(|()| write_by(f, by))
+            }
+            Self::Rebuilt { from, last, by } => {
+                write!(f, "cluster rebuilt from {from} as of revision {last}").and_then(|()| write_by(f, by))
+            }
+            Self::ChannelRefused { channel, reason } => {
+                write!(f, "release from channel {channel} not pushed: {reason}")
+            }
+            Self::SecondKey { key } => write!(
+                f,
+                "a second key was refused, {key}: another program may be using the host's AWS \
+                 credentials. If the host lost its state directory, let it rejoin: \
+                 `deployinator hosts remove HOST --reason WHY`"
+            ),
+            Self::LevelRaised { level } => write!(f, "fleet level {level}"),
+        }
+    }
+}
+
+fn write_by(f: &mut fmt::Formatter<'_>, by: &Operator) -> fmt::Result {
+    let name = by.attribution();
+    if !name.is_empty() {
+        write!(f, ", by {name}")?;
+    }
+    if !by.reason.is_empty() {
+        write!(f, ": {}", by.reason)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,81 @@
+//! When `bin/contract` runs.
+
+use super::*;
+
+const DAY: u64 = 24 * 3600;
+
+fn waiting() -> Rig {
+    let mut rig = Rig::new();
+    rig.ask(WEB, push(contracting("m1")));
+    rig
+}
+
+#[test]
+fn it_runs_once_after_its_wait_which_outlives_leaders_and_pushes() {
+    let mut rig = waiting();
+    assert_eq!(rig.wait(DAY - 100), "");
+    rig.play.another_leader();
+    rig.ask(WEB, push(contracting("b")));
+    assert_eq!(rig.wait(99), "");
+    assert_eq!(rig.wait(1), "h1 bin/contract");
+    rig.ask(WEB, push(contracting("c")));
+    assert_eq!(rig.wait(DAY), "");
+    assert_eq!(rig.refusal(WEB, push(plain("a"))).word(), "below floor");
+}
+
+#[test]
+fn a_rollback_cancels_it() {
+    let mut rig = waiting();
+    assert_eq!(rig.ask(WEB, Request::Rollback), "h1 a, h2 a");
+    rig.refusal(WEB, Request::Contract);
+}
+
+#[test]
+fn a_manual_contract_holds_the_next_generation() {
+    let mut rig = waiting();
+    rig.ask(WEB, set_policy(|it| it.contract_after = crate::policy::ContractAfter::Manual));
+    rig.ask(WEB, push(schema(2, 1)));
+    assert_eq!(rig.wait(2 * DAY), "");
+    rig.assert_held("contract_pending");
+    assert_eq!(rig.ask(WEB, Request::Contract), "h1 bin/contract, h1 bin/migrate, h1 m2, h2 m2");
+}
+
+#[test]
+fn a_retiring_side_holds_it() {
+    let mut rig = waiting();
+    rig.report(2, Report::Overlap(Overlap { port: Some(81), retiring: Some(plain("a").id), warm: true }));
+    assert_eq!(rig.ask(WEB, Request::Contract), "");
+    rig.report(2, Report::Overlap(Overlap::default()));
+    assert_eq!(rig.run(), "h1 bin/contract");
+}
+
+#[test]
+fn a_failure_needs_a_verdict_and_quarantines_nothing() {
+    let mut rig = waiting();
+    rig.fails = "h1 bin/contract";
+    rig.ask(WEB, Request::Contract);
+    rig.assert_held("contract_failed");
+    assert_eq!((rig.floor(), rig.service(WEB).quarantine.len()), (1, 0));
+    rig.refusal(WEB, Request::Contract);
+    rig.fails = "";
+    assert_eq!(rig.ask(WEB, resolve("m1", Verdict::Retry)), "h1 bin/contract");
+}
+
+#[test]
+fn schema_set_drops_a_contract_below_the_new_floor() {
+    let mut rig = waiting();
+    rig.ask(WEB, Request::Stop);
+    rig.ask(WEB, Request::SetSchema { generation: 2 });
+    rig.ask(WEB, Request::Start);
+    assert_eq!(rig.ask(WEB, push(schema(2, 1))), "h1 bin/migrate, h1 m2, h2 m2");
+}
+
+#[test]
+fn a_late_partner_does_not_repeat_a_failed_contract() {
+    let mut rig = waiting();
+    rig.ask(WORKER, push(contracting("m1")));
+    rig.fails = "h1 bin/contract";
+    rig.ask(WEB, Request::Contract);
+    rig.ask(WORKER, set_policy(|it| it.schema_of = Some(name(WEB))));
+    assert_eq!(rig.wait(DAY), "");
+}

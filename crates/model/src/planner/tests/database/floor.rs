@@ -1,0 +1,142 @@
+//! P14, and pushes that are refused.
+
+use super::*;
+
+#[test]
+fn a_release_below_the_floor_is_refused_until_schema_set() {
+    let mut rig = Rig::new();
+    rig.enrol(1, WEB, true);
+    rig.ask(WEB, push_with(schema(1, 1), &[], true));
+    let below = Refusal::BelowFloor {
+        release: plain("a").id,
+        generation: 0,
+        floor: 1,
+        backup: Some("web.dump".into()),
+    };
+    assert_eq!(rig.refusal(WEB, Request::Rollback), below);
+    assert_eq!(rig.refusal(WEB, push(plain("a"))), below);
+    assert_eq!(rig.ask(WEB, Request::SetSchema { generation: 0 }), "");
+    assert_eq!(rig.ask(WEB, Request::Rollback), "h1 a, h2 a");
+    assert!(rig.ask(WEB, push_with(schema(1, 1), &[], true)).contains("bin/migrate"));
+}
+
+#[test]
+fn a_skipped_generation_is_refused() {
+    let mut rig = Rig::new();
+    assert_eq!(rig.refusal(WEB, push(schema(2, 1))).word(), "not tolerated");
+    rig.ask(WEB, push(schema(1, 0)));
+    assert_eq!(rig.ask(WEB, push(schema(2, 1))), "h1 bin/migrate, h1 m2, h2 m2");
+    assert_eq!(rig.floor(), 1);
+}
+
+#[test]
+fn tolerates_above_the_generation_is_refused() {
+    let mut rig = Rig::new();
+    assert!(rig.refusal(WEB, push_with(schema(1, 2), &[], true)).to_string().contains("above generation 1"));
+}
+
+#[test]
+fn a_schema_needs_one_migration_for_the_fleet() {
+    let mut rig = Rig::new();
+    let per_host = set_policy(|it| it.migrate = crate::policy::MigratePer::Host);
+    rig.ask(WORKER, per_host.clone());
+    rig.refusal(WORKER, push(schema(1, 0)));
+    rig.refusal(WEB, push_with(plain("m"), &[WORKER], false));
+    rig.ask(WEB, push(schema(1, 0)));
+    rig.refusal(WEB, per_host);
+}
+
+#[test]
+fn a_silent_and_excluded_host_holds_the_migration_until_it_is_gone() {
+    let mut rig = Rig::new();
+    rig.silence(2);
+    rig.ask(WEB, Request::Exclude { host: h(2) });
+    rig.ask(WEB, push(schema(1, 0)));
+    assert_eq!(rig.ask(WEB, push(schema(2, 1))), "");
+    rig.assert_held("old_release_runs");
+    let steps = vec![Step::GrantMigration { host: h(1), release: plain("m2").id }];
+    rig.play.apply(Act::Plan { service: name(WEB), planned_at: rig.service(WEB).changed, steps });
+    assert_eq!(rig.service(WEB).migration_lock, None);
+    rig.play.apply(Act::Depart { host: h(2), evidence: Evidence::Terminated });
+    assert_eq!(rig.run(), "h1 bin/migrate, h1 m2");
+}
+
+#[test]
+fn a_drained_host_returns_without_its_old_release() {
+    let mut rig = Rig::new();
+    rig.ask(WEB, set_policy(|it| it.max_unavailable = 2.try_into().unwrap()));
+    rig.ask(WEB, Request::Drain { host: h(2) });
+    rig.ask(WEB, push(schema(1, 0)));
+    rig.ask(WEB, push(schema(2, 1)));
+    rig.refusal(WEB, Request::BreakSlot { host: h(2) });
+    assert_eq!(rig.ask(WEB, Request::Admit { host: h(2) }), "h2 stops, h2 m2");
+}
+
+#[test]
+fn a_new_host_gets_no_release_below_the_floor() {
+    let mut rig = Rig::new();
+    rig.fails = "h1 m1";
+    rig.ask(WEB, push_with(schema(1, 1), &[], true));
+    rig.ask(WEB, Request::Abort { leave: true });
+    assert_eq!(rig.enrol(4, WEB, false), "");
+    rig.assert_held("below_floor");
+    assert_eq!(rig.refusal(WEB, Request::Restart).word(), "below floor");
+}
+
+#[test]
+fn the_floor_rises_at_the_grant_and_falls_if_nothing_starts() {
+    let mut rig = Rig::new();
+    rig.ask(WEB, push(schema(1, 0)));
+    rig.hangs = "h1 bin/migrate";
+    rig.ask(WEB, push(schema(2, 1)));
+    assert_eq!(rig.floor(), 1);
+    rig.refusal(WEB, Request::SetSchema { generation: 0 });
+    rig.end_task(MigrationEnd::NotStarted { reason: "it is gone".into() });
+    assert_eq!(rig.floor(), 0);
+}
+
+#[test]
+fn schema_set_cannot_raise_the_floor_above_running_code() {
+    let mut rig = Rig::new();
+    assert!(
+        rig.refusal(WEB, Request::SetSchema { generation: 1 }).to_string().contains("h1 may still run a")
+    );
+}
+
+#[test]
+fn a_failed_rollback_does_not_migrate_the_restored_database() {
+    let mut rig = Rig::new();
+    rig.ask(WEB, push(schema(1, 0)));
+    rig.ask(WEB, Request::SetSchema { generation: 0 });
+    rig.fails = "h2 a";
+    assert_eq!(rig.ask(WEB, Request::Rollback), "h1 a, h2 a");
+    assert_eq!(rig.phase(WEB), "halted");
+    assert_eq!(rig.enrol(4, WEB, false), "");
+    assert!(rig.refusal(WEB, ABORT).to_string().contains("--leave"));
+}
+
+#[test]
+fn a_fleet_with_older_agents_refuses_every_database_feature() {
+    let mut rig = Rig::new();
+    rig.play = Play::new();
+    rig.play.apply(Act::Enrol(Enrolment { level: 2, ..enrolment(1, WEB, true) }));
+    rig.run();
+    for request in [
+        push(schema(1, 0)),
+        push_with(plain("m"), &[], true),
+        push_with(plain("b"), &[WORKER], false),
+        set_policy(|it| it.downtime = true),
+        set_policy(|it| it.schema_of = Some(name(WORKER))),
+        set_policy(|it| it.contract_after = crate::policy::ContractAfter::Manual),
+        Request::Contract,
+        Request::SetSchema { generation: 0 },
+    ] {
+        assert!(rig.refusal(WEB, request).to_string().ends_with("level 3: upgrade the agents of h1"));
+    }
+    rig.ask(WEB, push(plain("m")));
+    let state = serde_json::to_string(&rig.play.fleet.services).unwrap()
+        + &serde_json::to_string(&rig.play.fleet.hosts).unwrap();
+    for key in ["backs_up", "database", "downtime", "generation", "joint", "contract", "schema"] {
+        assert!(!state.contains(key), "{key}");
+    }
+}

@@ -1,0 +1,271 @@
+//! The rules for databases and joint pushes, with the real planner and hosts that obey at once.
+
+mod backup;
+mod contract;
+mod downtime;
+mod floor;
+mod joint;
+mod partners;
+mod recovery;
+
+use std::time::Duration;
+
+use super::play::Play;
+use crate::{
+    HostId, Policy, Release, Schema, ServiceName,
+    fleet::*,
+    planner::{
+        Preview, plan,
+        preview::{End, MigrationAhead, Push, preview_each},
+    },
+};
+
+const WEB: &str = "web";
+const WORKER: &str = "worker";
+const ABORT: Request = Request::Abort { leave: false };
+
+fn h(number: u32) -> HostId {
+    format!("h{number}").parse().unwrap()
+}
+
+fn name(service: &str) -> ServiceName {
+    service.parse().unwrap()
+}
+
+/// A release without `[schema]`. It has a migration if its name starts with `m`.
+fn plain(id: &str) -> Release {
+    Release {
+        id: id.parse().unwrap(),
+        source: format!("/store/{id}"),
+        migrates: id.starts_with('m'),
+        schema: None,
+    }
+}
+
+/// The release `m{generation}`.
+fn schema(generation: u32, tolerates: u32) -> Release {
+    Release {
+        schema: Some(Schema { generation, tolerates, contracts: false }),
+        ..plain(&format!("m{generation}"))
+    }
+}
+
+/// A release of generation 1 with a contract.
+fn contracting(id: &str) -> Release {
+    Release { schema: Some(Schema { generation: 1, tolerates: 0, contracts: true }), ..plain(id) }
+}
+
+fn push_with(release: Release, also: &[&str], downtime: bool) -> Request {
+    let options = PushOptions { also: also.iter().copied().map(name).collect(), downtime };
+    Request::Push { release, policy: None, provenance: Default::default(), options }
+}
+
+fn push(release: Release) -> Request {
+    push_with(release, &[], false)
+}
+
+fn resolve(release: &str, verdict: Verdict) -> Request {
+    Request::ResolveMigration { release: plain(release).id, verdict }
+}
+
+fn set_policy(edit: impl FnOnce(&mut Policy)) -> Request {
+    let mut policy = Policy::default();
+    edit(&mut policy);
+    Request::SetPolicy { policy }
+}
+
+fn enrolment(host: u32, service: &str, backs_up: bool) -> Enrolment {
+    let declaration = Declaration { port: 80, probe: None, balancer: None, channel: None, backs_up };
+    Enrolment {
+        host: h(host),
+        state: "state".into(),
+        address: "127.0.0.1:1".parse().unwrap(),
+        zone: None,
+        declares: [(name(service), declaration)].into(),
+        level: SUPPORTED_LEVEL,
+        obeyed: None,
+        migrated: Default::default(),
+        migrated_before: Default::default(),
+    }
+}
+
+struct Rig {
+    play: Play,
+    /// What the hosts have done since the last request.
+    log: Vec<String>,
+    /// The line of the log that fails.
+    fails: &'static str,
+    /// The line of the log that does not end.
+    hangs: &'static str,
+}
+
+impl Rig {
+    /// `web` on h1 and h2, and `worker` on h3. All run `a`.
+    fn new() -> Self {
+        let mut rig = Self { play: Play::new(), log: Vec::new(), fails: "", hangs: "" };
+        for (host, service) in [(1, WEB), (2, WEB), (3, WORKER)] {
+            rig.enrol(host, service, false);
+        }
+        for service in [WEB, WORKER] {
+            rig.ask(service, push(plain("a")));
+        }
+        rig
+    }
+
+    fn partners() -> Self {
+        let mut rig = Self::new();
+        rig.ask(WORKER, set_policy(|it| it.schema_of = Some(name(WEB))));
+        rig
+    }
+
+    fn enrol(&mut self, host: u32, service: &str, backs_up: bool) -> String {
+        assert_eq!(self.play.apply(Act::Enrol(enrolment(host, service, backs_up))), Reply::Done);
+        self.run()
+    }
+
+    /// Makes a request that must be accepted, and returns what the hosts do then.
+    #[track_caller]
+    fn ask(&mut self, service: &str, request: Request) -> String {
+        let reply = self.play.ask(&name(service), request);
+        assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
+        self.run()
+    }
+
+    #[track_caller]
+    fn refusal(&mut self, service: &str, request: Request) -> Refusal {
+        let before = self.play.fleet.services.clone();
+        let Reply::Refused(refusal) = self.play.ask(&name(service), request) else {
+            panic!("it was accepted")
+        };
+        assert_eq!(self.play.fleet.services, before);
+        refusal
+    }
+
+    fn report(&mut self, host: u32, report: Report) {
+        assert_eq!(self.play.apply(Act::Report { host: h(host), service: name(WEB), report }), Reply::Done);
+    }
+
+    fn wait(&mut self, seconds: u64) -> String {
+        self.play.now = self.play.now + Duration::from_secs(seconds);
+        self.run()
+    }
+
+    fn silence(&mut self, host: u32) {
+        self.play.silent.insert(h(host));
+        self.wait(11);
+    }
+
+    fn service(&self, service: &str) -> &Service {
+        &self.play.fleet.services[&name(service)]
+    }
+
+    fn floor(&self) -> u32 {
+        self.service(WEB).database.floor.generation
+    }
+
+    /// The phase of the newest rollout that was requested.
+    fn phase(&self, service: &str) -> &'static str {
+        let service = self.service(service);
+        service.rollouts[&service.meant().unwrap()].phase.word()
+    }
+
+    #[track_caller]
+    fn assert_held(&self, expected: &str) {
+        assert!(self.play.holds.iter().any(|(hold, _)| hold.why.name() == expected), "{:?}", self.play.holds);
+    }
+
+    fn preview(&self, release: &Release, also: &[&str], downtime: bool) -> Result<Vec<Preview>, Refusal> {
+        let options = &PushOptions { also: also.iter().copied().map(name).collect(), downtime };
+        preview_each(
+            &self.play.fleet,
+            &self.play.sightings,
+            self.play.now,
+            Push { service: &name(WEB), release, policy: None, options },
+        )
+    }
+
+    /// Lets the leader and the hosts act until nothing happens.
+    fn run(&mut self) -> String {
+        for _ in 0..200 {
+            let fleet = self.play.fleet.clone();
+            for (host, _) in fleet.present() {
+                if self.play.silent.contains(host) {
+                    continue;
+                }
+                self.play.sightings.hear(host, self.play.now);
+                for (service, assigned) in self.play.fleet.assignment(host).services {
+                    if let Some(report) = self.next_report(host, &assigned) {
+                        self.play.apply(Act::Report { host: host.clone(), service, report });
+                    }
+                }
+            }
+            self.play.sightings.observe(&self.play.fleet, self.play.now);
+            let plan = plan(&self.play.fleet, &self.play.sightings, self.play.now);
+            self.play.holds = plan.holds;
+            for act in plan.acts {
+                self.play.apply(act);
+            }
+            if self.play.fleet.revision == fleet.revision {
+                return std::mem::take(&mut self.log).join(", ");
+            }
+        }
+        panic!("it does not settle: {:?}", self.log);
+    }
+
+    /// Whether the work succeeds; `None` while it hangs.
+    fn work(&mut self, line: String) -> Option<bool> {
+        let succeeds = (line != self.hangs).then_some(line != self.fails)?;
+        self.log.push(line);
+        Some(succeeds)
+    }
+
+    fn next_report(&mut self, host: &HostId, assigned: &ServiceAssignment) -> Option<Report> {
+        if let Some(release) = assigned.stage.iter().find(|it| !assigned.staged.contains(&it.id)) {
+            return Some(Report::Staged { release: release.id.clone() });
+        }
+        if let Some(grant) = &assigned.migrate {
+            let end = match self.work(format!("{host} {}", grant.step.task))? {
+                true => MigrationEnd::Succeeded,
+                false => MigrationEnd::Failed { reason: "exit code 1".into() },
+            };
+            return Some(Report::MigrationEnded {
+                fence: grant.fence,
+                end,
+                tail: "dumping\nweb.dump\n".into(),
+            });
+        }
+        let Some(grant) = &assigned.change else {
+            let back = Report::Availability {
+                availability: Availability::In,
+                cause: Cause::Surroundings,
+                reason: String::new(),
+                tail: "".into(),
+                of: None,
+            };
+            return (assigned.availability == Availability::Unknown).then_some(back);
+        };
+        let (fence, to) = (grant.fence, grant.to.as_ref().map_or("stops", |to| to.id.as_str()));
+        Some(match grant.phase {
+            from @ PhaseKind::Granted => Report::Moved { fence, from, to: PhaseKind::Draining, reason: None },
+            PhaseKind::Parked if grant.park => return None,
+            PhaseKind::Reverting => Report::Reverted { fence },
+            _ if grant.park => Report::Parked { fence },
+            _ if self.work(format!("{host} {to}"))? => Report::Changed { fence },
+            phase => Report::Failed {
+                fence,
+                failure: Failure { phase, cause: Cause::Release, reason: "it exits".into(), tail: "".into() },
+            },
+        })
+    }
+
+    /// Ends the program of `web` that hangs.
+    fn end_task(&mut self, end: MigrationEnd) {
+        let MigrationLock { host, fence, .. } = self.service(WEB).migration_lock.clone().unwrap();
+        self.play.apply(Act::Report {
+            host,
+            service: name(WEB),
+            report: Report::MigrationEnded { fence, end, tail: "".into() },
+        });
+        self.hangs = "";
+    }
+}
