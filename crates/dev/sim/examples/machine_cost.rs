@@ -55,7 +55,13 @@ impl Stand {
     }
 
     fn enrols(&mut self, host: &HostId) {
-        let declaration = Declaration { port: 80, probe: None, balancer: Some("lb".into()), channel: None };
+        let declaration = Declaration {
+            port: 80,
+            probe: None,
+            balancer: Some("lb".into()),
+            channel: None,
+            backs_up: false,
+        };
         let declares = self.services.iter().map(|service| (service.clone(), declaration.clone())).collect();
         self.apply(Act::Enrol(Enrolment {
             host: host.clone(),
@@ -98,10 +104,18 @@ impl Stand {
             wave_soak: Duration::ZERO,
             ..Policy::default()
         };
-        let release =
-            Release { id: name.parse().unwrap(), source: format!("/store/{name}"), migrates: false };
-        let request =
-            Request::Push { release: release.clone(), policy: Some(policy), provenance: Default::default() };
+        let release = Release {
+            id: name.parse().unwrap(),
+            source: format!("/store/{name}"),
+            migrates: false,
+            schema: None,
+        };
+        let request = Request::Push {
+            release: release.clone(),
+            policy: Some(policy),
+            provenance: Default::default(),
+            options: Default::default(),
+        };
         self.apply(Act::Ask { service: service.clone(), by: Default::default(), request });
         for host in self.fleet.hosts.keys().cloned().collect::<Vec<_>>() {
             self.report(&host, service, Report::Staged { release: release.id.clone() });

@@ -22,11 +22,11 @@ pub(crate) const ENOUGH: u64 = 2000;
 
 /// Makes a function that says the word for each variant, and the list of all its words: the compiler sees that no variant is missing.
 macro_rules! words {
-    ($(#[$doc:meta])* $vis:vis fn $word:ident($type:ty), $all:ident: $($pattern:pat => $name:literal,)+) => {
+    ($(#[$doc:meta])* $vis:vis fn $word:ident($type:ty), $all:ident: $($pattern:pat $(if $guard:expr)? => $name:literal,)+) => {
         $(#[$doc])*
         $vis fn $word(of: &$type) -> &'static str {
             match of {
-                $($pattern => $name,)+
+                $($pattern $(if $guard)? => $name,)+
             }
         }
 

@@ -60,6 +60,9 @@ struct Arguments {
     /// How many cores; all of them when absent.
     #[arg(long, value_name = "J")]
     jobs: Option<usize>,
+    /// Plays only the seeds whose services share a database: a third of them.
+    #[arg(long)]
+    databases: bool,
     /// When a promise is broken, says which one and by which seed, and looks no further.
     #[arg(long)]
     brief: bool,
@@ -93,7 +96,7 @@ fn replay(seed: u64, items: Option<&[usize]>) -> ExitCode {
     for service in &scenario.services {
         println!("{service:#?}");
     }
-    println!("{} hosts, {:?}", scenario.hosts, scenario.noise);
+    println!("{} hosts, {:?}, {:?}", scenario.hosts, scenario.noise, scenario.database);
     let ended = world::run(&scenario, true);
     for line in &ended.story {
         println!("{line}");
@@ -150,6 +153,7 @@ fn time_on_a_core() -> Option<Duration> {
 /// What all workers have found together.
 #[derive(Default)]
 struct Found {
+    played: u64,
     coverage: Coverage,
     rollouts: u64,
     broken: Option<(u64, Broken)>,
@@ -163,7 +167,7 @@ fn search(arguments: &Arguments) -> ExitCode {
     let began = Instant::now();
     std::thread::scope(|scope| {
         for _ in 0..jobs {
-            scope.spawn(|| work(&next, end, &found));
+            scope.spawn(|| work(&next, end, arguments.databases, &found));
         }
         progress(&next, arguments.from, end, began, &found);
     });
@@ -173,7 +177,7 @@ fn search(arguments: &Arguments) -> ExitCode {
     }
     match found.broken {
         None => {
-            let played = arguments.seeds;
+            let played = found.played;
             println!(
                 "sim: {played} seeds, {} rollouts, no promise broken, {} s",
                 found.rollouts,
@@ -195,16 +199,20 @@ fn covered(coverage: &Coverage, seeds: u64) -> ExitCode {
     if gaps.is_empty() || seeds < coverage::ENOUGH { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn work(next: &AtomicU64, end: u64, found: &Mutex<Found>) {
+fn work(next: &AtomicU64, end: u64, only_databases: bool, found: &Mutex<Found>) {
     loop {
         let seed = next.fetch_add(1, Ordering::Relaxed);
         if end <= seed {
             return;
         }
+        if only_databases && Scenario::draw(seed).database.is_none() {
+            continue;
+        }
         let ended = guarded(seed);
         let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
         found.coverage.add(&ended.coverage);
         found.rollouts += ended.rollouts;
+        found.played += 1;
         if let Some(broken) = ended.broken
             && found.broken.as_ref().is_none_or(|(first, _)| seed < *first)
         {

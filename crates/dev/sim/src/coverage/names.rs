@@ -1,7 +1,9 @@
 //! Every name that there is to be met, and those that cannot be.
 
 use model::{
-    fleet::{Act, Halt, Halting, Outcome, PhaseKind, Refusal, Report, Request, RolloutPhase, Step},
+    fleet::{
+        Act, Halt, Halting, Obstacle, Outcome, PhaseKind, Refusal, Report, Request, RolloutPhase, Step, Task,
+    },
     host::Effect,
     planner::Why,
 };
@@ -87,6 +89,7 @@ words! {
 words! {
     /// The word for what somebody asks.
     pub(crate) fn request_word(Request), REQUESTS:
+    Request::Push { options, .. } if !options.also.is_empty() => "joint push",
     Request::Push { .. } => "push",
     Request::Follow(_) => "follow",
     Request::Rollback => "rollback",
@@ -104,6 +107,8 @@ words! {
     Request::Include { .. } => "include",
     Request::Drain { .. } => "drain",
     Request::Admit { .. } => "admit",
+    Request::Contract => "contract",
+    Request::SetSchema { .. } => "schema set",
     Request::Stop => "stop",
     Request::Start => "start",
     Request::Sign { .. } => "sign",
@@ -135,6 +140,8 @@ words! {
     Step::EndStaging { .. } => "end staging",
     Step::Halt { .. } => "halt",
     Step::GrantMigration { .. } => "grant migration",
+    Step::GrantContract { .. } => "grant contract",
+    Step::StopHost { .. } => "stop host",
     Step::EndMigrating { .. } => "end migrating",
     Step::StartWave { .. } => "start wave",
     Step::EndWave { .. } => "end wave",
@@ -171,6 +178,8 @@ words! {
     Refusal::ReasonMissing => "reason missing",
     Refusal::GivesWay { .. } => "gives way",
     Refusal::Stopped { .. } => "stopped",
+    Refusal::BelowFloor { .. } => "below floor",
+    Refusal::NotTolerated { .. } => "not tolerated",
     Refusal::NotNow(_) => "not now",
 }
 
@@ -206,6 +215,8 @@ words! {
     Halt::NotStaged { .. } => "not staged",
     Halt::MigrationUnknown { .. } => "migration unknown",
     Halt::Failed { .. } => "failed",
+    Halt::BackupFailed { .. } => "backup failed",
+    Halt::NoWayBack { .. } => "no way back",
     Halt::SetBack { .. } => "set back",
 }
 
@@ -248,6 +259,14 @@ words! {
     Why::Halted { .. } => "halted",
     Why::Queued { .. } => "queued",
     Why::ConfigurationDiffers { .. } => "configuration_differs",
+    Why::Blocked { obstacle: Obstacle::OldRelease { .. } } => "old_release_runs",
+    Why::Blocked { obstacle: Obstacle::BelowFloor { .. } } => "below_floor",
+    Why::Blocked { obstacle: Obstacle::ContractPending { .. } } => "contract_pending",
+    Why::Blocked { obstacle: Obstacle::NoBackupHost { .. } } => "no_backup_host",
+    Why::Blocked { obstacle: Obstacle::OtherService { .. } } => "other_service",
+    Why::ContractFailed { .. } => "contract_failed",
+    Why::RunningTask { .. } => "migrating: backup or contract",
+    Why::NoWayBack { .. } => "halted: no way back",
     Why::NoHosts => "no_hosts",
 }
 
@@ -267,6 +286,9 @@ words! {
     Effect::VerifyAndStart { .. } => "verify and start",
     Effect::KeepRunning { .. } => "keep running",
     Effect::Probe { .. } => "probe",
+    Effect::Migrate { step, .. } if step.task == Task::Contract => "contract",
+    Effect::Migrate { step, .. } if step.task == Task::BackupForMigrate => "backup for a migration",
+    Effect::Migrate { step, .. } if step.task == Task::BackupForContract => "backup for a contract",
     Effect::Migrate { .. } => "migrate",
     Effect::StopMigration { .. } => "stop migration",
     Effect::ReadTail { .. } => "read tail",

@@ -2,8 +2,11 @@
 //!
 //! Absent on purpose: any influence on what happens.
 
+mod backup;
 mod batches;
+mod downtime;
 mod intent;
+mod joint;
 mod overridden;
 mod p01_capacity;
 mod p02_migrate_once;
@@ -18,14 +21,15 @@ mod p10_reasons;
 mod p11_acknowledged;
 mod p12_caller;
 mod p13_no_gap;
+mod p14_floor;
 mod recorded;
 mod users;
 
 use std::sync::Arc;
 
 use model::{
-    Fence, Release,
-    fleet::{Act, Command, Fleet, Reply},
+    Fence, Release, ReleaseId, ServiceName,
+    fleet::{Act, Change, Command, Fleet, HostService, MigrationLock, Reply, Request, Task},
 };
 
 use crate::{
@@ -45,10 +49,36 @@ pub(crate) struct Applied<'a> {
     pub(crate) reply: &'a Reply,
 }
 
+impl Applied<'_> {
+    /// The request that this entry has carried out. A duplicate gets the same reply, but writes no event.
+    fn request(&self) -> Option<&Request> {
+        let Act::Ask { request, .. } = self.act else { return None };
+        self.after.events.back().is_some_and(|event| event.revision == self.after.revision).then_some(request)
+    }
+
+    /// The migration lock that this entry has granted.
+    fn new_lock(&self, service: &ServiceName) -> Option<&MigrationLock> {
+        self.after
+            .services
+            .get(service)?
+            .migration_lock
+            .as_ref()
+            .filter(|lock| lock.fence.revision == self.after.revision)
+    }
+
+    /// The change that this entry has granted.
+    fn new_change<'a>(&self, here: &'a HostService) -> Option<&'a Change> {
+        here.change.as_ref().filter(|change| change.fence.revision == self.after.revision)
+    }
+}
+
 /// All of them, with what they remember.
 pub(crate) struct Invariants {
     pub(crate) batches: batches::Batches,
     intent: intent::Intent,
+    backups: backup::Backups,
+    downtime: downtime::Downtime,
+    floor: p14_floor::Floor,
     overridden: overridden::Overridden,
     capacity: p01_capacity::Capacity,
     pub(crate) migrate_once: p02_migrate_once::MigrateOnce,
@@ -63,6 +93,9 @@ impl Invariants {
         Self {
             batches: batches::Batches::default(),
             intent: intent::Intent::default(),
+            backups: backup::Backups::default(),
+            downtime: downtime::Downtime::default(),
+            floor: p14_floor::Floor::default(),
             overridden: overridden::Overridden::default(),
             capacity: p01_capacity::Capacity::new(scenario.services.len()),
             migrate_once: p02_migrate_once::MigrateOnce::default(),
@@ -86,6 +119,12 @@ impl Invariants {
         self.acknowledged.applied(applied)?;
         self.intent.applied(applied)?;
         recorded::applied(applied)?;
+        if world.scenario.database.is_some() {
+            self.floor.applied(applied);
+            self.downtime.applied(world, applied)?;
+            backup::applied(world, applied)?;
+            joint::applied(applied)?;
+        }
         p12_caller::applied(world, &self.overridden, applied)
     }
 
@@ -121,15 +160,39 @@ impl Invariants {
         self.failed.starts(world, host, service, release, fence)
     }
 
-    /// A migration is about to be started.
+    /// A keeper is about to start a process, on request or by itself.
+    pub(crate) fn spawns(&mut self, world: &World, spot: Spot, release: &ReleaseId) -> Verdict {
+        if self.overridden.was_hidden(spot) {
+            return Ok(());
+        }
+        self.floor.runs(world, spot, release)?;
+        self.downtime.runs(world, spot, release)
+    }
+
+    /// A program is about to be started under the migration lock.
     pub(crate) fn migrates(
         &mut self,
         world: &World,
-        host: HostNo,
-        service: ServiceNo,
+        spot: Spot,
         release: &Release,
+        fence: Fence,
+        task: Task,
     ) -> Verdict {
-        self.migrate_once.starts(world, host, service, release)
+        self.migrate_once.starts(world, spot, release, fence, task)?;
+        self.backups.starts(world, spot, release, task)?;
+        self.floor.task_starts(release, fence, task);
+        self.downtime.task_starts(fence);
+        let mut processes = world.scenario.sharing(spot.service).flat_map(|service| world.processes(service));
+        processes.try_for_each(|(spot, release)| self.spawns(world, spot, release))
+    }
+
+    /// Such a program has really succeeded.
+    pub(crate) fn task_succeeded(&mut self, world: &World, spot: Spot, release: &ReleaseId, task: Task) {
+        match task {
+            Task::Migrate => self.migrate_once.succeeded(world, spot, release),
+            Task::BackupForMigrate | Task::BackupForContract => self.backups.succeeded(spot, release),
+            Task::Contract => (),
+        }
     }
 
     /// A change has ended on a host, which has just written it down.

@@ -8,12 +8,17 @@ use model::{
 };
 
 use super::Applied;
-use crate::{HostNo, ServiceNo, world::World};
+use crate::{
+    HostNo, ServiceNo,
+    world::{Spot, World},
+};
 
 /// What operators answer for.
 #[derive(Default)]
 pub(crate) struct Overridden {
     hosts: BTreeSet<(ServiceNo, HostNo)>,
+    /// Those of them that the fleet could not see when it granted a migration lock.
+    hidden: BTreeSet<(ServiceNo, HostNo)>,
     /// Releases that one said may be used again.
     released: BTreeSet<(ServiceNo, ReleaseId)>,
 }
@@ -23,12 +28,21 @@ impl Overridden {
         self.hosts.contains(&(service, host))
     }
 
+    pub(crate) fn was_hidden(&self, spot: Spot) -> bool {
+        self.hidden.contains(&(spot.service, spot.host))
+    }
+
     /// Whether an operator has released it from quarantine.
     pub(crate) fn was_released(&self, service: ServiceNo, release: &ReleaseId) -> bool {
         self.released.contains(&(service, release.clone()))
     }
 
     pub(crate) fn applied(&mut self, world: &World, applied: &Applied<'_>) {
+        if world.services.iter().any(|name| applied.new_lock(name).is_some()) {
+            self.hidden.extend(
+                self.hosts.iter().filter(|(service, host)| !is_known(world, applied, *service, *host)),
+            );
+        }
         if let Some((service, host)) = broken(applied)
             && let (Some(service), Some(host)) = (world.service_number(service), world.number(host))
         {

@@ -1,7 +1,7 @@
 //! P1 capacity: no act of ours takes a host of a service out while more than `max_unavailable` of its hosts would then be out.
 //!
 //! Twice: at every grant and every leave to begin, as the fleet machine counts; and in truth, whenever a host that serves is disturbed, over the
-//! hosts that are out because of us. The exception is `stop`, during which hosts only leave.
+//! hosts that are out because of us. The exceptions are `stop`, during which hosts only leave, and the grants that stop hosts for a downtime.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use model::{
     fleet::{Availability, Fleet, HostService, PhaseKind, Purpose, RolloutKind, Service},
 };
 
-use super::{Applied, Verdict, overridden::Overridden};
+use super::{Applied, Verdict, downtime::is_stop, overridden::Overridden};
 use crate::{HostNo, ServiceNo, world::World};
 
 /// What it remembers.
@@ -49,6 +49,12 @@ impl Capacity {
                 stays_stopped(applied.after, name, service).map_err(|text| ("P1", text))?;
                 continue;
             }
+            let stops = applied
+                .after
+                .declaring(name)
+                .filter_map(|(_, here)| applied.new_change(here))
+                .filter(|it| is_stop(service, it));
+            self.stopped.extend(stops.filter_map(|change| Some((world.service_number(name)?, change.fence))));
             as_counted(applied.before, applied.after, name, service).map_err(|text| ("P1", text))?;
         }
         Ok(())
@@ -149,6 +155,9 @@ fn as_counted(before: &Fleet, after: &Fleet, name: &ServiceName, service: &Servi
         let then = before.hosts.get(host).and_then(|record| record.services.get(name));
         let change = then.and_then(|then| then.change.as_ref());
         let availability = then.map_or(Availability::Out, |then| then.availability);
+        if here.change.as_ref().is_some_and(|change| is_stop(service, change)) {
+            continue;
+        }
         if let Some(granted) = &here.change
             && change.map(|change| change.fence) != Some(granted.fence)
         {
@@ -192,6 +201,14 @@ fn slots(
     purpose: Purpose,
     host: &str,
 ) -> Result<(), String> {
+    // After a downtime, hosts that are out anyway start together.
+    let mut recent =
+        service.active().into_iter().chain(service.rollouts.values().next_back().map(AsRef::as_ref));
+    if (here.availability == Availability::Out || here.current.is_none())
+        && recent.any(|it| it.downtime.requested || it.downtime.stopped)
+    {
+        return Ok(());
+    }
     let policy = &service.policy;
     let back = service.active().is_some_and(|active| {
         matches!(active.kind, RolloutKind::RollbackOf { .. } | RolloutKind::Rollback)

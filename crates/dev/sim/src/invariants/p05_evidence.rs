@@ -23,9 +23,9 @@ pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
             else {
                 continue;
             };
-            // An operator's stop gives a stuck host a new grant in the same slot.
-            let is_stopped =
-                service.stopped.is_some() && change.phase == PhaseKind::Stuck && parks(act, host);
+            // An operator's stop or a downtime gives a stuck host a new grant in the same slot.
+            let is_stopped = change.phase == PhaseKind::Stuck
+                && (service.stopped.is_some() && parks(act, host) || stops(act, host));
             if holds(after, host, name, change.fence) || frees(act, host, change.fence) || is_stopped {
                 continue;
             }
@@ -56,6 +56,11 @@ fn holds(fleet: &Fleet, host: &HostId, service: &model::ServiceName, fence: Fenc
 
 fn parks(act: &Act, host: &HostId) -> bool {
     matches!(act, Act::Plan { steps, .. } if steps.contains(&Step::Park { host: host.clone() }))
+}
+
+fn stops(act: &Act, host: &HostId) -> bool {
+    let is_stop = |step: &Step| matches!(step, Step::StopHost { host: stopped, .. } if stopped == host);
+    matches!(act, Act::Plan { steps, .. } if steps.iter().any(is_stop))
 }
 
 fn frees(act: &Act, host: &HostId, of: Fence) -> bool {

@@ -21,7 +21,7 @@ pub(crate) struct FailedStaysFailed {
     /// And since when.
     at: BTreeMap<(ServiceNo, ReleaseId), At>,
     /// As of which revision a rollout is being taken back, and since when: it may be long after its release was condemned.
-    taken_back: BTreeMap<RolloutId, (Revision, At)>,
+    taken_back: BTreeMap<(ServiceNo, RolloutId), (Revision, At)>,
 }
 
 impl FailedStaysFailed {
@@ -55,7 +55,7 @@ impl FailedStaysFailed {
             let taken_back =
                 |rollout: &&Arc<Rollout>| matches!(rollout.phase, RolloutPhase::RollingBack { .. });
             for rollout in service.rollouts.values().filter(taken_back) {
-                self.taken_back.entry(rollout.id).or_insert((applied.after.revision, world.at));
+                self.taken_back.entry((number, rollout.id)).or_insert((applied.after.revision, world.at));
             }
             if let Some(active) = service.active() {
                 let condemned =
@@ -92,8 +92,8 @@ impl FailedStaysFailed {
                 format!("h{host} starts {} under a grant that is newer than its quarantine", release.id),
             ));
         }
-        let taken_back =
-            taken_back(world, host, service, fence).and_then(|rollout| self.taken_back.get(&rollout));
+        let taken_back = taken_back(world, host, service, fence)
+            .and_then(|rollout| self.taken_back.get(&(service, rollout)));
         let long_ago =
             self.at.get(&key).into_iter().chain(taken_back.map(|(_, at)| at)).all(|at| at + TOLD < world.at);
         let knows = here.agent.as_ref().and_then(|agent| agent.view);

@@ -2,7 +2,7 @@
 
 use model::fleet::{Outcome, PartState, Purpose, Rollout, RolloutPhase};
 
-use super::{Applied, Verdict};
+use super::{Applied, Verdict, downtime::is_stop};
 
 /// Whether a canary wave has soaked; or nobody who was there at the push is left.
 fn may_take(rollout: &Rollout) -> bool {
@@ -32,7 +32,7 @@ pub(crate) fn applied(applied: &Applied<'_>) -> Verdict {
             let known = before.hosts.get(host).and_then(|record| record.services.get(name));
             let new =
                 known.and_then(|known| known.change.as_ref()).is_none_or(|known| known.fence != change.fence);
-            if new && change.to.as_ref() != last {
+            if new && change.to.as_ref() != last && !is_stop(service, change) {
                 return Err((
                     "P7",
                     format!("{host} is to converge on {:?}, and {last:?} has completed", change.to),

@@ -20,8 +20,8 @@ use crate::{
 /// What it remembers.
 #[derive(Default)]
 pub(crate) struct Waits {
-    staging: BTreeMap<RolloutId, Stopwatch>,
-    soaking: BTreeMap<(RolloutId, u32), Stopwatch>,
+    staging: BTreeMap<(ServiceName, RolloutId), Stopwatch>,
+    soaking: BTreeMap<(ServiceName, RolloutId, u32), Stopwatch>,
 }
 
 /// How long something has lasted in truth, without pauses.
@@ -97,7 +97,7 @@ impl Waits {
             };
             let service = &applied.after.services[name];
             let canary = service.rollouts.get(&id).is_some_and(|rollout| rollout.has_canary());
-            let lasted = self.soaking.remove(&(id, *wave)).map_or(0, |mut watch| {
+            let lasted = self.soaking.remove(&(name.clone(), id, *wave)).map_or(0, |mut watch| {
                 watch.look(world.at, true);
                 watch.lasted
             });
@@ -113,9 +113,12 @@ impl Waits {
         let then = before.rollouts.get(&id).map(|then| &then.phase);
         if rollout.phase == RolloutPhase::Staging {
             if then != Some(&RolloutPhase::Staging) {
-                self.staging.insert(id, Stopwatch::new(at));
+                self.staging.insert((rollout.service.clone(), id), Stopwatch::new(at));
             }
-            self.staging.entry(id).or_insert_with(|| Stopwatch::new(at)).look(at, paused);
+            self.staging
+                .entry((rollout.service.clone(), id))
+                .or_insert_with(|| Stopwatch::new(at))
+                .look(at, paused);
         }
         let expired = matches!(
             &rollout.phase,
@@ -123,7 +126,7 @@ impl Waits {
         );
         if expired
             && then == Some(&RolloutPhase::Staging)
-            && let Some(mut watch) = self.staging.remove(&id)
+            && let Some(mut watch) = self.staging.remove(&(rollout.service.clone(), id))
         {
             watch.look(at, true);
             if watch.lasted < nearly(service.policy.deadlines.stage)
@@ -136,10 +139,13 @@ impl Waits {
         if rollout.phase == RolloutPhase::Rolling && !rollout.wave_soaked {
             if !wave_is_done(rollout) {
                 // Somebody came into it again: it soaks from its end on.
-                self.soaking.remove(&(id, wave));
+                self.soaking.remove(&(rollout.service.clone(), id, wave));
                 return Ok(());
             }
-            self.soaking.entry((id, wave)).or_insert_with(|| Stopwatch::new(at)).look(at, paused);
+            self.soaking
+                .entry((rollout.service.clone(), id, wave))
+                .or_insert_with(|| Stopwatch::new(at))
+                .look(at, paused);
         }
         Ok(())
     }
@@ -169,6 +175,8 @@ fn given(leader: &Leader) -> Verdict {
     for step in planned.flatten() {
         let (Step::Grant { host, .. }
         | Step::GrantMigration { host, .. }
+        | Step::GrantContract { host }
+        | Step::StopHost { host, .. }
         | Step::Converge { host }
         | Step::Park { host }) = step
         else {

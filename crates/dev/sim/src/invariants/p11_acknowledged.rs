@@ -34,7 +34,9 @@ impl Acknowledged {
 }
 
 fn joins(applied: &Applied<'_>) -> Verdict {
-    let Act::Ask { service, request: Request::Push { release, .. }, .. } = applied.act else { return Ok(()) };
+    let Act::Ask { service, request: Request::Push { release, options, .. }, .. } = applied.act else {
+        return Ok(());
+    };
     let Some(service) = applied.before.services.get(service) else { return Ok(()) };
     let to_it = |rollout: &model::fleet::Rollout| rollout.target.as_ref() == Some(release);
     let moving = service.active().is_some_and(|active| !active.is_rollback() && to_it(active));
@@ -42,7 +44,8 @@ fn joins(applied: &Applied<'_>) -> Verdict {
         Some(next) => to_it(next),
         None => moving,
     };
-    if target && matches!(applied.reply, Reply::Accepted(_)) {
+    // A joint push replaces a halted rollout of one of its services.
+    if target && options.also.is_empty() && matches!(applied.reply, Reply::Accepted(_)) {
         return Err((
             "P11",
             format!("{} is the target already, and its push began another rollout", release.id),

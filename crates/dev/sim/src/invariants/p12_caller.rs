@@ -109,7 +109,8 @@ fn truth(
             Ok(())
         }
         Outcome::RolledBack => {
-            if !condemned && !rollout.failures.is_empty() && !released {
+            // In a joint push, a failure may have been tolerated here before another service failed.
+            if !condemned && rollout.joint.is_empty() && !rollout.failures.is_empty() && !released {
                 let text =
                     format!("{} was rolled back after a failure, and its release may be used", rollout.id);
                 return Err(("P12", text));

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use model::fleet::{
     Act, Change, Fleet, HostService, MigrationEnd, MigrationState, PartState, Purpose, Report, Request,
-    Rollout, RolloutPhase, Service, Verdict as Word,
+    Rollout, RolloutPhase, Service, Task, Verdict as Word,
 };
 
-use super::{Applied, Verdict};
+use super::{Applied, Verdict, downtime::is_stop};
 
 pub(crate) fn applied(applied: &Applied<'_>) -> Verdict {
     let Applied { before, after, act, .. } = applied;
@@ -48,7 +48,7 @@ fn migrations(before: &Service, after: &Service, act: &Act) -> Result<(), String
             }
         }
     }
-    if running != usize::from(after.migration_lock.is_some()) {
+    if running != usize::from(after.migration_lock.as_ref().is_some_and(|lock| lock.task == Task::Migrate)) {
         return Err(format!("{running} migrations run, and the lock is {:?}", after.migration_lock));
     }
     Ok(())
@@ -68,6 +68,9 @@ fn follows(before: &MigrationState, after: &MigrationState, act: &Act) -> bool {
         Act::Report { report: Report::MigrationEnded { end: MigrationEnd::NotStarted { .. }, .. }, .. }
     );
     match (before, after) {
+        (_, MigrationState::Never) if matches!(act, Act::Ask { request: Request::SetSchema { .. }, .. }) => {
+            true
+        }
         (MigrationState::Succeeded, after) => *after == MigrationState::Succeeded,
         (MigrationState::Running { .. }, MigrationState::Never) => not_started,
         (MigrationState::Failed { .. } | MigrationState::Unknown { .. }, MigrationState::Never) => again,
@@ -79,7 +82,7 @@ fn follows(before: &MigrationState, after: &MigrationState, act: &Act) -> bool {
 
 /// A slot was given to a host.
 fn given(service: &Service, host: &model::HostId, here: &HostService, change: &Change) -> Verdict {
-    if change.purpose == Purpose::Park {
+    if change.purpose == Purpose::Park || is_stop(service, change) {
         return Ok(());
     }
     if here.excluded.is_some() || here.parked.is_some() {

@@ -10,12 +10,12 @@ use model::{
 use super::{Blow, Ill, Item, Length, Migration, Noise, Scenario, Service, Traits, Work};
 use crate::{Chance, HostNo};
 
-const NAMES: [&str; 3] = ["web", "api", "jobs"];
-const RELEASES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+pub(super) const NAMES: [&str; 3] = ["web", "api", "jobs"];
+pub(super) const RELEASES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 /// Most hosts of a drawn fleet.
 const HOSTS: u64 = 12;
 /// When the first push comes, in milliseconds: after the fleet has formed.
-const FIRST_PUSH: u64 = 2_000;
+pub(super) const FIRST_PUSH: u64 = 2_000;
 
 impl Scenario {
     /// Draws one: small fleets mostly, with anything going wrong.
@@ -32,12 +32,14 @@ impl Scenario {
         let count = if several { chance.between(2, 3) } else { 1 };
         let services = NAMES.iter().take(usize::try_from(count).unwrap_or(1));
         let services: Vec<Service> = services.map(|name| service(&mut chance, name, hosts)).collect();
-        let mut scenario = Self { seed, hosts, services, items: Vec::new(), noise: noise(&mut chance) };
+        let mut scenario =
+            Self { seed, hosts, services, items: Vec::new(), noise: noise(&mut chance), database: None };
         scenario.items = items(&mut chance, &scenario);
         scenario.services.iter_mut().for_each(|service| overlap(&mut Chance::new(seed, 6), service));
         scenario.services.iter_mut().for_each(|service| instances(&mut Chance::new(seed, 9), service));
         let incidents = incidents(&mut Chance::new(seed, 8), &scenario);
         scenario.items.extend(incidents);
+        super::database::add(&mut Chance::new(seed, 523), &mut scenario);
         scenario.items.sort_by_key(|(at, _)| *at);
         scenario
     }
@@ -46,7 +48,14 @@ impl Scenario {
     #[must_use]
     pub(crate) fn calm(seed: u64, hosts: usize, pushes: usize) -> Self {
         let mut chance = Chance::new(seed, 1);
-        let good = |id| Traits { id, migration: None, healthy_after: Length(300), ill: None, deaf: false };
+        let good = |id| Traits {
+            id,
+            migration: None,
+            healthy_after: Length(300),
+            ill: None,
+            deaf: false,
+            schema: None,
+        };
         let service = Service {
             name: NAMES[0],
             headful: true,
@@ -64,12 +73,19 @@ impl Scenario {
             let at = FIRST_PUSH + 60_000 * hosts as u64 / 3 * number as u64;
             (at + chance.below(10), Item::Push { service: 0, release: number % RELEASES.len() })
         });
-        Self { seed, hosts, services: vec![service], items: pushes.collect(), noise: Noise::CALM }
+        Self {
+            seed,
+            hosts,
+            services: vec![service],
+            items: pushes.collect(),
+            noise: Noise::CALM,
+            database: None,
+        }
     }
 }
 
 /// Gives some services a second port, and drains that outlast a change.
-fn overlap(chance: &mut Chance, service: &mut Service) {
+pub(super) fn overlap(chance: &mut Chance, service: &mut Service) {
     if service.headful && chance.one_in(3) {
         (service.beside, service.singleton) = (true, chance.one_in(10));
         service.policies[2].beside = chance.one_in(2);
@@ -101,7 +117,7 @@ fn noise(chance: &mut Chance) -> Noise {
     }
 }
 
-fn service(chance: &mut Chance, name: &'static str, hosts: usize) -> Service {
+pub(super) fn service(chance: &mut Chance, name: &'static str, hosts: usize) -> Service {
     let headful = !chance.one_in(4);
     let policies = (0..3).map(|_| policy(chance)).collect();
     let mut releases: Vec<Traits> = RELEASES.iter().map(|id| traits(chance, id, hosts)).collect();
@@ -152,6 +168,7 @@ fn policy(chance: &mut Chance) -> Policy {
         settle: if chance.one_in(3) { seconds(chance, 0, 1000) } else { Duration::ZERO },
         stop_grace: Duration::from_secs(3),
         beside: true,
+        ..Policy::default()
     }
 }
 
@@ -177,6 +194,7 @@ fn traits(chance: &mut Chance, id: &'static str, hosts: usize) -> Traits {
         healthy_after: length(chance, 2000),
         ill: ill.map(|ill| (ill, only)),
         deaf: chance.one_in(6),
+        schema: None,
     }
 }
 
@@ -226,7 +244,7 @@ fn incidents(chance: &mut Chance, scenario: &Scenario) -> Vec<(u64, Item)> {
     timed.collect()
 }
 
-fn ask(chance: &mut Chance, scenario: &Scenario) -> Item {
+pub(super) fn ask(chance: &mut Chance, scenario: &Scenario) -> Item {
     let service = chance.index(scenario.services.len());
     let host = chance.index(scenario.hosts);
     match chance.below(20) {
@@ -249,7 +267,7 @@ fn ask(chance: &mut Chance, scenario: &Scenario) -> Item {
     }
 }
 
-fn fault(chance: &mut Chance, scenario: &Scenario) -> Item {
+pub(super) fn fault(chance: &mut Chance, scenario: &Scenario) -> Item {
     let service = chance.index(scenario.services.len());
     let host = chance.index(scenario.hosts);
     let length = length(chance);

@@ -27,6 +27,12 @@ impl fmt::Display for Length {
 pub(crate) enum Item {
     /// CI pushes a release.
     Push { service: ServiceNo, release: usize },
+    /// CI pushes a release to these services at once.
+    Deploy { services: Vec<ServiceNo>, release: usize, downtime: bool },
+    /// An operator ends the wait of a contract.
+    Contract { service: ServiceNo },
+    /// An operator restores the database of the previous release, and runs `schema set`.
+    Restore { service: ServiceNo },
     /// CI pushes what was pushed last once more.
     Again { service: ServiceNo },
     /// An operator rolls back.
@@ -241,6 +247,10 @@ words! {
     /// The word for something that happens.
     pub(crate) fn item_word(Item), ITEMS:
     Item::Push { .. } => "push",
+    Item::Deploy { downtime: false, .. } => "push to a shared database",
+    Item::Deploy { downtime: true, .. } => "push with downtime",
+    Item::Contract { .. } => "contract",
+    Item::Restore { .. } => "restore the database",
     Item::Again { .. } => "push again",
     Item::Rollback { .. } => "rollback",
     Item::Race { .. } => "two operators at once",

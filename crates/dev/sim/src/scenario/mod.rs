@@ -3,13 +3,15 @@
 //! All that has a name is drawn here, before anything runs, so that a failure can be played again without some of it. What has no name (how
 //! long each message takes) is drawn while it runs, from the same seed.
 
+mod database;
 mod draw;
 mod item;
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
-use model::{Policy, Release};
+use model::{Policy, Release, Schema};
 
+pub(crate) use self::database::Database;
 pub(crate) use self::item::{AMID, BLOWS, Blow, ITEMS, Item, Length, Work, blow_word, item_word};
 use crate::{At, HostNo, ServiceNo};
 
@@ -26,6 +28,8 @@ pub(crate) struct Scenario {
     pub(crate) items: Vec<(At, Item)>,
     /// What is drawn while it runs.
     pub(crate) noise: Noise,
+    /// The database that all services share. Without it, each has its own, and only plain migrations.
+    pub(crate) database: Option<Database>,
 }
 
 /// A service.
@@ -68,6 +72,8 @@ pub(crate) struct Traits {
     pub(crate) ill: Option<(Ill, Option<HostNo>)>,
     /// It ignores SIGTERM.
     pub(crate) deaf: bool,
+    /// Its `[schema]`.
+    pub(crate) schema: Option<Schema>,
 }
 
 /// What can be wrong with a release.
@@ -128,7 +134,12 @@ impl Traits {
     #[must_use]
     pub(crate) fn release(&self) -> Release {
         let id = self.id.parse().unwrap_or_else(|_| unreachable!("the simulator's names are valid"));
-        Release { id, source: format!("/store/{}", self.id), migrates: self.migration.is_some() }
+        Release {
+            id,
+            source: format!("/store/{}", self.id),
+            migrates: self.migration.is_some(),
+            schema: self.schema,
+        }
     }
 
     /// What is wrong with it on this host.
@@ -179,6 +190,18 @@ impl Scenario {
     #[must_use]
     pub(crate) fn ends(&self) -> At {
         self.items.iter().map(|(at, item)| at + item.lasts()).max().unwrap_or_default()
+    }
+
+    /// The services on the database of `service`, including itself.
+    #[must_use]
+    pub(crate) fn sharing(&self, service: ServiceNo) -> Range<ServiceNo> {
+        if self.database.is_some() { 0..self.services.len() } else { service..service + 1 }
+    }
+
+    /// Whether the host has `before_migrate` for the service.
+    #[must_use]
+    pub(crate) fn backs_up(&self, host: HostNo, service: ServiceNo) -> bool {
+        self.database.as_ref().is_some_and(|database| database.backup_hosts.contains(&(host % 2, service)))
     }
 
     /// The service, by its place.

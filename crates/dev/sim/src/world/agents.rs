@@ -206,12 +206,13 @@ impl World {
     fn enrol(&mut self, host: HostNo) {
         let odd = &self.hosts[host].odd;
         let declares =
-            self.scenario.services.iter().zip(&self.services).zip(odd).map(|((spec, name), odd)| {
+            self.scenario.services.iter().zip(&self.services).enumerate().map(|(service, (spec, name))| {
                 let declaration = Declaration {
-                    port: if 0 < *odd { 81 } else { 80 },
+                    port: if 0 < odd[service] { 81 } else { 80 },
                     probe: spec.probe.then(|| "GET /".into()),
                     balancer: spec.headful.then(|| "group".into()),
                     channel: None,
+                    backs_up: self.scenario.backs_up(host, service),
                 };
                 (name.clone(), declaration)
             });
@@ -314,7 +315,10 @@ impl World {
             return;
         }
         agent.view = Some(assignment.revision);
-        let again = !agent.enrolling && assignment.asks_who(&proposer, agent.enrolled_in);
+        let mut hooks = self.services.iter().enumerate().filter(|(it, _)| self.scenario.backs_up(host, *it));
+        let is_hook_unknown = hooks.any(|(_, name)| assignment.without_backup.contains(name));
+        let again =
+            !agent.enrolling && (assignment.asks_who(&proposer, agent.enrolled_in) || is_hook_unknown);
         if assignment.enrolled && mine && again {
             self.enrol(host);
         }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use model::{
     Fence, Release,
+    fleet::{Task, TaskStep},
     host::{Denied, Effect, Event, FaultKind, FaultSeen, Miss, Observation, TargetHealth, Ticket},
 };
 
@@ -76,7 +77,9 @@ impl World {
                 self.keep_running(from, spots, ticket, fence, keep);
             }
             Effect::Probe { ticket } => self.probe(from, spots, ticket),
-            Effect::Migrate { ticket, fence, release } => self.migrate(from, ticket, fence, &release),
+            Effect::Migrate { ticket, fence, release, step } => {
+                self.migrate(from, ticket, fence, &release, step);
+            }
             Effect::StopMigration { ticket, fence, .. } => {
                 self.stop_migration(from, ticket, fence);
             }
@@ -274,17 +277,31 @@ impl World {
         self.answer(from, 1, Event::Kept { ticket, result: Ok(()) });
     }
 
-    fn migrate(&mut self, from: Caller, ticket: Ticket, fence: Fence, release: &Release) {
+    fn migrate(&mut self, from: Caller, ticket: Ticket, fence: Fence, release: &Release, step: TaskStep) {
+        let lacks_backup = self.scenario.backs_up(from.spot.host, from.spot.service)
+            && !step.backed_up
+            && !step.task.is_backup();
         let verified = self.is_staged(from.spot.host, from.spot.service, &release.id);
         let result = match verified {
             Err(fault) => Err(Denied::Fault(fault)),
-            Ok(()) => self.migrates(from, fence, release),
+            // The lock was granted before the fleet had recorded the hook.
+            Ok(()) if lacks_backup => Err(Denied::Fault(FaultSeen {
+                kind: FaultKind::Permanent,
+                text: "no backup was made".into(),
+            })),
+            Ok(()) => self.migrates(from, fence, release, step.task),
         };
         let after = self.chance.between(1, 30);
         self.answer(from, after, Event::MigrateCalled { ticket, result });
     }
 
-    fn migrates(&mut self, from: Caller, fence: Fence, release: &Release) -> Result<Observation, Denied> {
+    fn migrates(
+        &mut self,
+        from: Caller,
+        fence: Fence,
+        release: &Release,
+        task: Task,
+    ) -> Result<Observation, Denied> {
         let keeper = self.keeper_mut(from.spot);
         if let Some(newest) = keeper.newest_migration.filter(|newest| fence < *newest) {
             return Err(Denied::Stale { newest });
@@ -298,10 +315,8 @@ impl World {
             }
         }
         keeper.newest_migration = Some(fence);
-        self.watch(|invariants, world| {
-            invariants.migrates(world, from.spot.host, from.spot.service, release)
-        });
-        self.spawn_migration(from.spot, &release.id, fence);
+        self.watch(|invariants, world| invariants.migrates(world, from.spot, release, fence, task));
+        self.spawn_migration(from.spot, &release.id, fence, task);
         self.amid(from.spot.host, from.spot.service, Work::Migration);
         Ok(self.observed(from.spot))
     }

@@ -28,6 +28,9 @@ impl World {
         }
         match item {
             Item::Push { service, release } => self.push(service, release),
+            Item::Deploy { services, release, downtime } => self.deploy(&services, release, downtime),
+            Item::Contract { service } => self.ask(service, Request::Contract),
+            Item::Restore { service } => self.restore(service),
             Item::Again { service } => self.push_again(service),
             Item::Rollback { service } => self.ask(service, Request::Rollback),
             Item::Race { service, abort } => self.race(service, abort),

@@ -2,6 +2,7 @@
 
 use model::{
     Fence, ReleaseId,
+    fleet::Task,
     host::{Denied, Event, Exit, FaultKind, FaultSeen, Observation, Ticket, ledger::MigrationProgress},
 };
 
@@ -41,12 +42,17 @@ pub(crate) struct Process {
     pub(crate) stopping: bool,
 }
 
-/// A run of `bin/migrate`.
+/// A run of `bin/migrate`, `bin/contract` or `before_migrate`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MigrationRun {
     pub(crate) release: ReleaseId,
     pub(crate) fence: Fence,
     pub(crate) number: u64,
+    pub(crate) task: Task,
+    /// Its exit code, unless it is stopped.
+    code: i32,
+    /// The keeper that replaced a dead one has started this backup or contract, and so sees its end.
+    is_own: bool,
     pub(crate) end: Option<Exit>,
 }
 
@@ -184,6 +190,7 @@ impl World {
     /// A process is started. Returns its pid.
     pub(super) fn spawn(&mut self, spot: Spot, release: &ReleaseId, fence: Fence, restarts: u32) {
         let traits = self.traits(spot.service, release).clone();
+        self.watch(|invariants, world| invariants.spawns(world, spot, release));
         let started = self.at;
         let keeper = self.keeper_mut(spot);
         keeper.pid += 1;
@@ -298,16 +305,17 @@ impl World {
         }
     }
 
-    /// `bin/migrate` is started.
-    pub(super) fn spawn_migration(&mut self, spot: Spot, release: &ReleaseId, fence: Fence) {
-        let traits = self.traits(spot.service, release).clone();
+    /// A program is started under the migration lock.
+    pub(super) fn spawn_migration(&mut self, spot: Spot, release: &ReleaseId, fence: Fence, task: Task) {
+        let (takes, code) = self.course_of(task, spot, release);
         let keeper = self.keeper_mut(spot);
         keeper.migrations += 1;
         let number = keeper.migrations;
-        keeper.migration = Some(MigrationRun { release: release.clone(), fence, number, end: None });
-        let takes = traits.migrates_on(spot.host).0.ms() + 1;
-        self.told(|| format!("{spot}: bin/migrate of {release} runs"));
-        self.later(takes, Happening::MigrationEnds { spot, run: number });
+        let is_own = keeper.adopted && task != Task::Migrate;
+        keeper.migration =
+            Some(MigrationRun { release: release.clone(), fence, number, task, code, is_own, end: None });
+        self.told(|| format!("{spot}: {task} of {release} runs"));
+        self.later(takes.ms() + 1, Happening::MigrationEnds { spot, run: number });
         self.keeper_news(spot);
     }
 
@@ -317,8 +325,8 @@ impl World {
         if migration.number != run || migration.end.is_some() || !self.hosts[spot.host].power {
             return;
         }
-        let (_, code) = self.traits(spot.service, &migration.release).migrates_on(spot.host);
-        let exit = if keeper.adopted { Exit::Unknown } else { Exit::Code(code) };
+        let code = migration.code;
+        let exit = if keeper.adopted && !migration.is_own { Exit::Unknown } else { Exit::Code(code) };
         self.end_migration(spot, exit, code == 0);
     }
 
@@ -328,10 +336,12 @@ impl World {
             return;
         }
         migration.end = Some(exit);
-        let release = migration.release.clone();
-        self.told(|| format!("{spot}: bin/migrate of {release} ends: {exit:?}"));
-        self.watch(|invariants, _| {
-            invariants.migrate_once.ended(spot.host, spot.service, &release, well);
+        let (release, task) = (migration.release.clone(), migration.task);
+        self.told(|| format!("{spot}: {task} of {release} ends: {exit:?}"));
+        self.watch(|invariants, world| {
+            if well {
+                invariants.task_succeeded(world, spot, &release, task);
+            }
             Ok(())
         });
         self.keeper_news(spot);

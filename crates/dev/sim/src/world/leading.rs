@@ -43,6 +43,8 @@ pub(crate) struct Leader {
     frozen: Option<Arc<Fleet>>,
     todo: VecDeque<Act>,
     planned: bool,
+    /// It delays a refused plan. Partners plan from one state, so the plan of one can invalidate that of another.
+    is_backing_off: bool,
     wake: Option<At>,
     sequence: u64,
     successors: planner::Successors,
@@ -64,7 +66,7 @@ impl Leader {
 
     /// It has something to propose.
     pub(crate) fn is_busy(&self) -> bool {
-        !self.todo.is_empty()
+        !self.todo.is_empty() || self.is_backing_off
     }
 }
 
@@ -157,6 +159,7 @@ impl World {
             frozen: None,
             todo: VecDeque::new(),
             planned: false,
+            is_backing_off: false,
             wake: None,
             sequence: 0,
             refused: BTreeMap::new(),
@@ -244,6 +247,7 @@ impl World {
             let name = hold_word(&self.leaders[place].holds[number].why);
             self.coverage.met(Group::Hold, name);
         }
+        self.leaders[place].is_backing_off = pauses.is_some() && 1 < self.scenario.sharing(0).len();
         self.watch(|invariants, world| invariants.planned(world, &world.leaders[place], &fleet));
         if busy {
             let after = self.message();

@@ -2,6 +2,7 @@
 
 mod agents;
 mod balancer;
+mod database;
 mod effects;
 mod faults;
 mod happening;

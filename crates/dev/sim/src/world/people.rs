@@ -86,15 +86,22 @@ impl World {
         let spec = self.scenario.service(service);
         let release = spec.releases[release].release();
         let first = self.pushed.iter().all(|pushed| pushed.service != service);
-        let policy = first.then(|| spec.policies[0].clone());
-        self.ask(service, Request::Push { release, policy, provenance: Default::default() });
+        let policy = (first || self.lacks_policy(service)).then(|| spec.policies[0].clone());
+        self.ask(
+            service,
+            Request::Push { release, policy, options: Default::default(), provenance: Default::default() },
+        );
     }
 
     pub(super) fn push_again(&mut self, service: ServiceNo) {
         let last = self.pushed.iter().rev().find(|pushed| pushed.service == service);
         let Some(release) = last.map(|pushed| pushed.release.clone()) else { return };
         let release = self.traits(service, &release).release();
-        self.ask(service, Request::Push { release, policy: None, provenance: Default::default() });
+        let policy = self.lacks_policy(service).then(|| self.scenario.service(service).policies[0].clone());
+        self.ask(
+            service,
+            Request::Push { release, policy, options: Default::default(), provenance: Default::default() },
+        );
     }
 
     /// Two operators decide from the same status, and their requests arrive in any order.
@@ -112,6 +119,9 @@ impl World {
 
     /// The leader reads the channel, and proposes what it finds.
     pub(super) fn read_channel(&mut self, service: ServiceNo, release: Option<usize>) {
+        if self.lacks_policy(service) {
+            return;
+        }
         let known = self.fleet.services.get(&self.services[service]);
         let before = known.and_then(|known| known.channels.get(CHANNEL)).map(|heard| heard.mark.clone());
         let (mark, found) =

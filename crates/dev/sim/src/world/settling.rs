@@ -13,7 +13,7 @@ use crate::{At, HostNo, ServiceNo};
 /// Longest time until everything has settled, in milliseconds.
 pub(super) const LIMIT: At = 3 * 3600 * 1000;
 /// Between two rounds of the operator, in milliseconds.
-const ROUND: u64 = 30_000;
+pub(super) const ROUND: u64 = 30_000;
 
 impl World {
     pub(super) fn is_over(&self) -> bool {
@@ -35,6 +35,9 @@ impl World {
             for request in self.what_helps(service) {
                 self.ask(service, request);
             }
+        }
+        if self.scenario.database.is_some() {
+            self.tend_database();
         }
         self.later(ROUND, Happening::Tidy);
     }
@@ -138,6 +141,7 @@ impl World {
                 .is_none_or(|known| known.active.is_none() && known.stopped.is_none())
         });
         services
+            && self.is_database_settled()
             && (0..self.hosts.len()).all(|host| {
                 self.hosts[host].terminated
                     || (0..self.services.len()).all(|service| self.host_is_settled(host, service))
@@ -161,7 +165,8 @@ impl World {
             ledger.serving.as_ref().is_some_and(|it| self.traits(number, &it.id).ill_on(host).is_some());
         let hopeless =
             wanted.is_none_or(|wanted| known.failed.as_ref().is_some_and(|(it, _)| *it == wanted.id));
-        let rests = ledger.change.is_none() && ledger.other().is_none() || stuck && (ill || hopeless);
+        let rests = ledger.change.is_none() && ledger.other().is_none()
+            || stuck && (ill || hopeless || self.awaits_newer_release(number));
         if !agent.enrolled || !rests || !ledger.reports.is_empty() {
             return false;
         }
@@ -180,6 +185,7 @@ impl World {
             || known.current.as_ref() == wanted
             || (wanted.is_some() && failed == wanted.map(|wanted| &wanted.id))
             || barred
+            || self.awaits_newer_release(number)
             || service.mixed;
         let well = known.current.as_ref().is_none_or(|current| {
             let ill = self.traits(number, &current.id).ill_on(host).is_some();

@@ -2,7 +2,10 @@
 
 use std::fmt;
 
-use model::host::{Ledger, Observation, Side, combine};
+use model::{
+    ReleaseId,
+    host::{Ledger, Observation, Side, combine},
+};
 
 use super::{Keeper, Target, World};
 use crate::{HostNo, ServiceNo};
@@ -91,6 +94,14 @@ impl World {
     pub(super) fn spots(&self, host: HostNo) -> impl Iterator<Item = Spot> + use<> {
         let sides = (0..self.services.len()).flat_map(|service| Spot::both(host, service));
         sides.flat_map(|side| self.instances(side)).collect::<Vec<_>>().into_iter()
+    }
+
+    /// Every process of a service, on any host.
+    pub(crate) fn processes(&self, service: ServiceNo) -> impl Iterator<Item = (Spot, &ReleaseId)> {
+        let sides = (0..self.hosts.len()).flat_map(move |host| Spot::both(host, service));
+        sides
+            .flat_map(|side| self.instances(side))
+            .filter_map(|spot| Some((spot, &self.keeper(spot).process()?.release)))
     }
 
     /// What the agent learns when it asks the keepers of both sides.

@@ -1,0 +1,78 @@
+//! No migration or contract starts without its backup. A veto halts the rollout and quarantines nothing.
+
+use std::collections::BTreeMap;
+
+use model::{
+    HostId, Release, ReleaseId, ServiceName,
+    fleet::{Act, MigrationEnd, Report, RolloutPhase, Task},
+    policy::MigratePer,
+};
+
+use super::{Applied, Verdict};
+use crate::world::{Spot, World};
+
+/// The successful backups that no program has followed yet.
+#[derive(Default)]
+pub(crate) struct Backups(BTreeMap<Spot, ReleaseId>);
+
+impl Backups {
+    pub(crate) fn succeeded(&mut self, spot: Spot, release: &ReleaseId) {
+        self.0.insert(spot, release.clone());
+    }
+
+    pub(crate) fn starts(&mut self, world: &World, spot: Spot, release: &Release, task: Task) -> Verdict {
+        let has_backup = self.0.remove(&spot).as_ref() == Some(&release.id);
+        if !has_backup && !task.is_backup() && world.scenario.backs_up(spot.host, spot.service) {
+            return Err(("backup", format!("{spot} starts {task} of {} without a backup", release.id)));
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
+    let backs_up = |host: &HostId, name: &ServiceName| {
+        world
+            .number(host)
+            .zip(world.service_number(name))
+            .is_some_and(|(host, service)| world.scenario.backs_up(host, service))
+    };
+    for (name, service) in &applied.after.services {
+        if let Some(lock) = applied.new_lock(name).filter(|lock| !backs_up(&lock.host, name))
+            && service.migrations.get(&lock.release.id).is_none_or(|it| it.per == MigratePer::Fleet)
+            && service
+                .database
+                .partners
+                .iter()
+                .chain([name])
+                .any(|name| applied.after.declaring(name).any(|(_, here)| here.declaration.backs_up))
+        {
+            return Err((
+                "backup",
+                format!("{} gets the lock, but only other hosts have before_migrate", lock.host),
+            ));
+        }
+        let Some(before) = applied.before.services.get(name) else { continue };
+        let Some(lock) = before.migration_lock.as_ref().filter(|lock| lock.task.is_backup()) else {
+            continue;
+        };
+        let succeeded = matches!(
+            applied.act,
+            Act::Report { report: Report::MigrationEnded { end: MigrationEnd::Succeeded, .. }, .. }
+        );
+        if succeeded || service.migration_lock.as_ref() == Some(lock) {
+            continue;
+        }
+        if before.quarantine != service.quarantine {
+            return Err(("P6", format!("a failed backup quarantines {}", lock.release.id)));
+        }
+        let goes_on = service.active().is_some_and(|it| {
+            it.phase == RolloutPhase::Migrating
+                && !it.is_rollback()
+                && it.target.as_ref() == Some(&lock.release)
+        });
+        if goes_on && lock.task == Task::BackupForMigrate {
+            return Err(("backup", format!("the rollout of {name} continues after a veto")));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,153 @@
+//! Hosts stop for a downtime only if the push or the policy asks for it. Nothing runs during its migration, and without `[schema]` only
+//! an operator brings old code back.
+
+use std::collections::BTreeMap;
+
+use model::{
+    Fence, ReleaseId, RolloutId,
+    fleet::{
+        Act, Availability, Change, HostService, MigrationState, Outcome, PhaseKind, Purpose, Reply, Request,
+        RolloutKind, RolloutPhase, Service, Task,
+    },
+    policy::MigratePer,
+};
+
+use super::{Applied, Verdict};
+use crate::{
+    ServiceNo,
+    world::{Spot, World},
+};
+
+#[derive(Default)]
+pub(crate) struct Downtime {
+    /// The pushes that need a downtime, and whether they have the flag.
+    asked: BTreeMap<RolloutId, bool>,
+    /// The services that must be down while a migration has the lock.
+    down: BTreeMap<ServiceNo, Down>,
+    /// The last rollout whose migration may have broken any earlier code.
+    unchecked: BTreeMap<ServiceNo, RolloutId>,
+}
+
+struct Down {
+    fence: Fence,
+    rollout: RolloutId,
+    has_schema: bool,
+    has_started: bool,
+}
+
+/// Whether this is a grant to stop for a downtime: the only one that is exempt from P1.
+pub(super) fn is_stop(service: &Service, change: &Change) -> bool {
+    change.purpose == Purpose::Converge
+        && change.to.is_none()
+        && service.active().is_some_and(|it| {
+            it.downtime.requested && it.phase == RolloutPhase::Migrating && it.paused.is_none()
+        })
+}
+
+fn has_migrated(service: &Service, release: &ReleaseId) -> bool {
+    service
+        .migrations
+        .get(release)
+        .is_some_and(|it| it.per == MigratePer::Host || it.fleet == MigrationState::Succeeded)
+}
+
+impl Downtime {
+    pub(crate) fn applied(&mut self, world: &World, applied: &Applied<'_>) -> Verdict {
+        let services = &applied.after.services;
+        if let (Act::Ask { service, .. }, Some(request), Reply::Accepted(id)) =
+            (applied.act, applied.request(), applied.reply)
+            && let Some(rollout) = services[service]
+                .rollouts
+                .get(id)
+                .filter(|it| it.kind == RolloutKind::Push && id.0 == applied.after.revision.0)
+        {
+            let has_flag = matches!(request, Request::Push { options, .. } if options.downtime);
+            let migrates = rollout
+                .target
+                .as_ref()
+                .is_some_and(|it| it.migrates && !has_migrated(&services[service], &it.id));
+            if has_flag || migrates && services.values().any(|it| it.policy.downtime) {
+                self.asked.insert(*id, has_flag);
+            }
+        }
+        self.down.retain(|_, down| {
+            services
+                .values()
+                .any(|it| it.migration_lock.as_ref().is_some_and(|lock| lock.fence == down.fence))
+        });
+        let lock =
+            services.keys().find_map(|name| applied.new_lock(name)).filter(|lock| lock.task == Task::Migrate);
+        for (number, name) in world.services.iter().enumerate() {
+            let Some(service) = services.get(name) else { continue };
+            let Some((active, target)) = service.active().and_then(|it| Some((it, it.target.as_ref()?)))
+            else {
+                continue;
+            };
+            let asked = self.asked.get(&active.id).copied().filter(|_| active.kind == RolloutKind::Push);
+            if let Some(lock) = lock.filter(|lock| lock.release == *target && asked.is_some()) {
+                self.down.insert(
+                    number,
+                    Down {
+                        fence: lock.fence,
+                        rollout: active.id,
+                        has_schema: target.schema.is_some(),
+                        has_started: false,
+                    },
+                );
+            }
+            let hosts = || applied.after.declaring(name).map(|(_, here)| here);
+            if !hosts().filter_map(|here| applied.new_change(here)).any(|change| is_stop(service, change)) {
+                continue;
+            }
+            let is_first =
+                applied.before.services.values().filter_map(Service::active).all(|it| !it.downtime.stopped);
+            if asked.is_none_or(|has_flag| is_first && !has_flag && has_migrated(service, &target.id)) {
+                return Err(("P1", format!("{} stops {name} without need", active.id)));
+            }
+            let is_silent = |here: &HostService| {
+                here.availability == Availability::Unknown
+                    && here.current.is_some()
+                    && here.change.as_ref().is_none_or(|it| it.phase != PhaseKind::Parked)
+            };
+            if is_first && hosts().any(is_silent) {
+                return Err((
+                    "P1",
+                    format!("{} stops {name}, but a silent host will hold the migration", active.id),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn task_starts(&mut self, fence: Fence) {
+        for (service, down) in self.down.iter_mut().filter(|(_, down)| down.fence == fence) {
+            down.has_started = true;
+            if !down.has_schema {
+                self.unchecked.insert(*service, down.rollout);
+            }
+        }
+    }
+
+    pub(crate) fn runs(&self, world: &World, spot: Spot, release: &ReleaseId) -> Verdict {
+        if let Some(down) = self.down.get(&spot.service).filter(|down| down.has_started) {
+            return Err((
+                "downtime",
+                format!("{spot} runs {release} during the migration of {}", down.rollout),
+            ));
+        }
+        let Some((since, service)) = self.unchecked.get(&spot.service).zip(world.known(spot.service)) else {
+            return Ok(());
+        };
+        let is_wanted = service.rollouts.range(*since..).any(|(_, it)| {
+            let is_automatic = matches!(it.kind, RolloutKind::RollbackOf { aborted: false, .. });
+            !is_automatic && it.target.as_ref().is_some_and(|target| target.id == *release)
+                || it.outcome() == Some(&Outcome::Aborted)
+                    && it.before.as_ref().is_some_and(|before| before.id == *release)
+        });
+        if is_wanted {
+            Ok(())
+        } else {
+            Err(("downtime", format!("{spot} returns to {release} by itself after the migration of {since}")))
+        }
+    }
+}

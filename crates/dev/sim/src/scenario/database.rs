@@ -1,0 +1,109 @@
+//! Adds a shared database to a third of the scenarios: generations, contracts, backups, downtime and joint pushes.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use model::{
+    Schema,
+    policy::{ContractAfter, MigratePer},
+};
+
+use super::{
+    Item, Length, Migration, Scenario,
+    draw::{self, FIRST_PUSH, NAMES, RELEASES},
+};
+use crate::{Chance, HostNo, ServiceNo};
+
+/// The database of all services.
+#[derive(Debug, Clone)]
+pub(crate) struct Database {
+    /// The hosts with `before_migrate` for a service: 0 means the even ones, and 1 the odd ones.
+    pub(crate) backup_hosts: BTreeSet<(HostNo, ServiceNo)>,
+    /// Backups and contracts of a thousand that fail or hang.
+    pub(crate) failing: u64,
+}
+
+pub(super) fn add(chance: &mut Chance, scenario: &mut Scenario) {
+    if !chance.one_in(3) {
+        return;
+    }
+    if scenario.services.len() == 1 && chance.one_in(3) {
+        let mut partner = draw::service(chance, NAMES[1], scenario.hosts);
+        draw::overlap(chance, &mut partner);
+        scenario.services.push(partner);
+        scenario.items.push((FIRST_PUSH + chance.below(1000), Item::Push { service: 1, release: 0 }));
+    }
+    let has_backups = chance.one_in(2);
+    let hosts = (0..scenario.services.len()).flat_map(|service| [(0, service), (1, service)]);
+    let backup_hosts = hosts.filter(|_| has_backups && !chance.one_in(3)).collect();
+    scenario.database = Some(Database { backup_hosts, failing: *chance.pick(&[0, 200, 500]) });
+    releases(chance, scenario);
+    policies(chance, scenario);
+    items(chance, scenario);
+}
+
+/// A release has the same schema and migration in every service, but may be ill in only one.
+fn releases(chance: &mut Chance, scenario: &mut Scenario) {
+    let (has_schema, mut generation) = (!chance.one_in(4), u32::from(chance.one_in(2)));
+    for number in 0..RELEASES.len() {
+        let sound = Migration { takes: Length(*chance.pick(&[0, 500, 5000])), code: 0, only: None };
+        let migration = scenario.services[0].releases[number].migration.or(chance.one_in(2).then_some(sound));
+        let tolerates = generation.saturating_sub(*chance.pick(&[0, 1, 1, 1, 2]));
+        let schema = Schema { generation, tolerates, contracts: chance.one_in(2) };
+        for service in &mut scenario.services {
+            let release = &mut service.releases[number];
+            (release.migration, release.schema) =
+                (migration, (has_schema && 0 < generation).then_some(schema));
+            release.ill.take_if(|_| chance.one_in(3));
+        }
+        generation += u32::from(!chance.one_in(3));
+    }
+}
+
+fn policies(chance: &mut Chance, scenario: &mut Scenario) {
+    let may_migrate_per_host =
+        scenario.services.len() == 1 && scenario.services[0].releases.iter().all(|it| it.schema.is_none());
+    for (number, service) in scenario.services.iter_mut().enumerate() {
+        for policy in &mut service.policies {
+            policy.downtime = chance.one_in(5);
+            policy.schema_of = NAMES[0].parse().ok().filter(|_| 0 < number);
+            let wait = ContractAfter::Wait(Duration::from_secs(*chance.pick(&[0, 0, 10, 90])));
+            policy.contract_after = if chance.one_in(5) { ContractAfter::Manual } else { wait };
+            if policy.downtime || !may_migrate_per_host {
+                policy.migrate = MigratePer::Fleet;
+            }
+        }
+    }
+}
+
+/// Replaces the later pushes by a series in the order of generations, with more requests and faults around each.
+fn items(chance: &mut Chance, scenario: &mut Scenario) {
+    scenario.items.retain(|(_, item)| !matches!(item, Item::Push { release: 1.., .. }));
+    let (count, apart) = (scenario.services.len(), *chance.pick(&[15_000, 40_000, 80_000]));
+    let mut at = FIRST_PUSH + 10_000;
+    for release in 1..=1 + chance.index(4) {
+        at += chance.below(apart);
+        let (service, host) = (chance.index(count), chance.index(scenario.hosts));
+        let (order, downtime) = ((0..count).map(|it| (service + it) % count), chance.one_in(3));
+        let order: Vec<ServiceNo> = order.filter(|it| *it == service || !chance.one_in(8)).collect();
+        for services in order.chunks(if chance.one_in(3) { 1 } else { count }) {
+            scenario.items.push((
+                at + chance.below(2000),
+                Item::Deploy { services: services.to_vec(), release, downtime },
+            ));
+        }
+        let series = match chance.below(10) {
+            0 => vec![Item::Contract { service }, Item::Rollback { service }],
+            1 => vec![Item::Restore { service }, Item::Rollback { service }, Item::Again { service }],
+            2 => vec![Item::Drain { service, host }, Item::Admit { service, host }],
+            3 => vec![Item::Exclude { service, host }, Item::Contract { service }],
+            4 => vec![Item::Unquarantine { service }, Item::Resume { service }],
+            5 | 6 => vec![draw::ask(chance, scenario), draw::ask(chance, scenario)],
+            _ => vec![draw::fault(chance, scenario)],
+        };
+        let mut then = at - 5000;
+        for item in series {
+            then += chance.below(apart / 2);
+            scenario.items.push((then, item));
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! The operators of a shared database: their pushes and restores, and how they end its holds when the faults are over.
+
+use model::{
+    Policy, Release, ReleaseId,
+    fleet::{Halting, MigrationState, Obstacle, PushOptions, Request, RolloutPhase, Service, Task, Verdict},
+    planner::{Hold, Why},
+};
+
+use super::{Spot, World, settling::ROUND};
+use crate::{ServiceNo, scenario::Length};
+
+/// The operator gives up on blocked rollouts once in this many rounds.
+const PATIENCE: u64 = 4;
+
+impl World {
+    pub(crate) fn known(&self, service: ServiceNo) -> Option<&Service> {
+        self.fleet.services.get(&self.services[service])
+    }
+
+    /// Whether the fleet has yet to learn that the service shares the database. Each push then brings the policy.
+    pub(super) fn lacks_policy(&self, service: ServiceNo) -> bool {
+        self.scenario.database.is_some()
+            && self.known(service).is_none_or(|it| it.policy == Policy::default())
+    }
+
+    pub(super) fn deploy(&mut self, services: &[ServiceNo], release: usize, downtime: bool) {
+        if services.iter().any(|service| self.lacks_policy(*service)) {
+            return services.iter().for_each(|service| self.push(*service, release));
+        }
+        let release = self.scenario.service(services[0]).releases[release].release();
+        let also = services[1..].iter().map(|service| self.services[*service].clone()).collect();
+        let options = PushOptions { also, downtime };
+        self.ask(
+            services[0],
+            Request::Push { release, policy: None, provenance: Default::default(), options },
+        );
+    }
+
+    /// The database itself is restored at the moment when the fleet accepts this.
+    pub(super) fn restore(&mut self, service: ServiceNo) {
+        let previous =
+            self.known(service).and_then(|it| it.completed.iter().nth_back(usize::from(it.active.is_none())));
+        if let Some(generation) = previous.map(Release::generation) {
+            self.ask(service, Request::SetSchema { generation });
+        }
+    }
+
+    /// The duration and exit code of a program that starts now.
+    pub(super) fn course_of(&mut self, task: Task, spot: Spot, release: &ReleaseId) -> (Length, i32) {
+        if task == Task::Migrate {
+            return self.traits(spot.service, release).migrates_on(spot.host);
+        }
+        let failing = self.scenario.database.as_ref().map_or(0, |database| database.failing);
+        let takes = Length(*self.chance.pick(&[0, 500, 5000]));
+        if !self.settling && self.chance.per_mille(failing) {
+            *self.chance.pick(&[(takes, 1), (Length(60_000), 0)])
+        } else {
+            (takes, 0)
+        }
+    }
+
+    fn holds(&self, service: ServiceNo) -> impl Iterator<Item = &Hold> {
+        let all = self.leaders.last().into_iter().flat_map(|leader| &leader.holds);
+        all.filter(move |hold| hold.service == self.services[service])
+    }
+
+    pub(super) fn tend_database(&mut self) {
+        let round = self.at / ROUND;
+        for service in 0..self.services.len() {
+            let Some(known) = self.known(service) else { continue };
+            let (mut requests, mut is_blocked) = (Vec::new(), false);
+            for hold in self.holds(service) {
+                is_blocked |= hold.rollout == known.active && needs_operator(&hold.why);
+                match &hold.why {
+                    Why::ContractFailed { release, .. } => {
+                        let verdict =
+                            if round.is_multiple_of(2) { Verdict::Retry } else { Verdict::Succeeded };
+                        requests.push(Request::ResolveMigration { release: release.clone(), verdict });
+                    }
+                    Why::Blocked { obstacle: Obstacle::ContractPending { .. } } => {
+                        requests.push(Request::Contract);
+                    }
+                    Why::BudgetSpent { .. } | Why::MigrationFailed { .. } => is_blocked = true,
+                    _ => (),
+                }
+            }
+            is_blocked |= known
+                .active()
+                .is_some_and(|it| matches!(it.phase, RolloutPhase::Halted { during: Halting::Rolling, .. }));
+            if let Some(active) = known.active().filter(|_| is_blocked && round.is_multiple_of(PATIENCE)) {
+                if let Some(before) = active.before.as_ref().filter(|before| !known.allows(before)) {
+                    requests.extend([Request::Pause, Request::SetSchema { generation: before.generation() }]);
+                }
+                // The second is refused if the first has started a rollback.
+                requests.extend([false, true].map(|leave| Request::Abort { leave }));
+            }
+            requests.into_iter().for_each(|request| self.ask(service, request));
+        }
+    }
+
+    fn is_held(&self, service: ServiceNo) -> bool {
+        self.holds(service).any(|hold| needs_operator(&hold.why) || hold.why == Why::NoHosts)
+    }
+
+    /// Whether the completed release does not fit the database, and a hold says so.
+    pub(super) fn awaits_newer_release(&self, service: ServiceNo) -> bool {
+        self.is_held(service)
+            && self.known(service).is_some_and(|known| {
+                known.last_completed().is_some_and(|last| {
+                    !known.allows(last)
+                        || last.schema.is_some()
+                            && known.migration(last, &self.hosts[0].name) == MigrationState::Never
+                })
+            })
+    }
+
+    /// No program runs, and each remaining contract is manual or held with a reason.
+    pub(super) fn is_database_settled(&self) -> bool {
+        self.scenario.database.is_none()
+            || (0..self.services.len()).all(|service| {
+                self.known(service).is_none_or(|known| {
+                    let is_due = known
+                        .contract
+                        .as_ref()
+                        .is_some_and(|it| it.due_in(&known.policy, it.waited).is_some());
+                    known.migration_lock.is_none() && (!is_due || self.is_held(service))
+                })
+            })
+    }
+}
+
+/// Waiting for another service must end by itself, so that services that wait for each other are found.
+fn needs_operator(why: &Why) -> bool {
+    matches!(why, Why::Blocked { obstacle } if !matches!(obstacle, Obstacle::OtherService { .. }))
+}
