@@ -236,6 +236,8 @@ impl Stage {
             by: by("a test"),
             provenance: None,
             basis: None,
+            also: Vec::new(),
+            downtime: Default::default(),
         };
         let mut client = client(self.fleet.agents[number].address).await?;
         Ok(client.push(request).await.map(tonic::Response::into_inner))

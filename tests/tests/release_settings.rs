@@ -43,8 +43,8 @@ async fn an_invalid_manifest_stops_nothing() -> Result<()> {
     let (stage, _) = Stage::serving(1).await?;
     let pid = service_pid(&stage.fleet.agents[0])?;
     let source = release(&stage, &Recipe::good("two"), "[environment]\nPORT = '1'")?;
-    done(&stage, &[0], &format!("push {source}")).await?;
-    says(&stage, "status", "deployinator.toml: variable \"PORT\" is set by Deployinator").await?;
+    let refusal = "deployinator.toml: variable \"PORT\" is set by Deployinator";
+    ends_with(&stage, &[], 0, &format!("push {source}"), (5, refusal)).await?;
     assert_eq!((service_pid(&stage.fleet.agents[0])?, stage.migrations_of("two")), (pid, 0));
     Ok(())
 }
@@ -75,5 +75,20 @@ async fn a_command_replaces_bin_serve_and_is_checked_first() -> Result<()> {
         says(&stage, "status", "no executable bin/worker").await?;
         assert_eq!(service_pid(&stage.fleet.agents[0])?, pid);
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drained_host_offers_no_release_below_the_floor() -> Result<()> {
+    let (stage, _) = Stage::serving(2).await?;
+    let drained = &stage.fleet.agents[1];
+    let link = drained.state.join("current/web");
+    done(&stage, &[0], &format!("hosts drain {} --wait", drained.host)).await?;
+    assert!(link.is_symlink());
+    let source = release(&stage, &Recipe::good("two"), "[schema]\ngeneration = 1\ntolerates = 1")?;
+    done(&stage, &[0], &format!("push {source} --downtime --wait")).await?;
+    tests::within("the link is removed", async || (!link.is_symlink()).then_some(())).await?;
+    ends_with(&stage, &[], 1, &format!("run --host {} -- true", drained.host), (5, "below the schema floor"))
+        .await?;
     Ok(())
 }

@@ -56,5 +56,6 @@ fn declaration(service: &config::Service) -> Declaration {
         probe: service.probe.as_ref().map(ToString::to_string),
         balancer: service.balancer.as_ref().map(adapters::declared),
         channel: service.channel.as_ref().map(|channel| channel.url.to_string()),
+        backs_up: service.programs.before_migrate.is_some(),
     }
 }

@@ -27,6 +27,7 @@ mod order;
 mod originals;
 mod read;
 mod shelf;
+mod summary;
 mod trouble;
 mod uses;
 mod write;
@@ -165,7 +166,7 @@ impl ReleaseStore for Store {
         let resolved = tokio::task::spawn_blocking(move || shelf.resolve(&path)).await;
         let attempted = || format!("resolve {source}");
         match resolved {
-            Ok(Ok((id, migrates))) => Ok(Release { id, source: source.to_owned(), migrates }),
+            Ok(Ok((id, summary))) => summary.release(id, source),
             Ok(Err(Trouble::Unfit(problem))) => Err(invalid(problem)),
             Ok(Err(trouble)) => Err(trouble.into_fault(&attempted()).into()),
             Err(ended) => Err(Fault::new(FaultKind::Transient, attempted(), ended).into()),

@@ -24,6 +24,7 @@ use crate::{
     order::{Order, surplus},
     originals::Originals,
     read,
+    summary::Summary,
     trouble::Trouble,
     uses::{self, Uses},
     write,
@@ -61,10 +62,10 @@ impl Shelf {
         Ok(Self { folder, keep, limits, order, originals, changed, worn, mending })
     }
 
-    /// Which release `source` holds, and whether it migrates.
-    pub(crate) fn resolve(&self, source: &Path) -> Result<(ReleaseId, bool), Trouble> {
+    /// Which release `source` holds.
+    pub(crate) fn resolve(&self, source: &Path) -> Result<(ReleaseId, Summary), Trouble> {
         let (entries, migrates) = self.look_at_source(source)?;
-        Ok((read::list(source, &entries)?.id(), migrates))
+        Ok((read::list(source, &entries)?.id(), Summary::read(source, migrates)))
     }
 
     fn look_at_source(&self, source: &Path) -> Result<(Vec<Entry>, bool), Trouble> {

@@ -11,11 +11,17 @@ use std::{
 
 use model::{ServiceName, host::Ledger};
 
-use crate::checks::Directories;
+use crate::driver::Site;
 
-/// Makes the link match the ledger. A failure must not stop the service, and is retried at the next ledger write.
-pub(crate) fn update(directories: &Directories, service: &ServiceName, ledger: &Ledger) {
-    let target = ledger.serving.as_ref().map(|release| directories.releases.join(release.id.as_str()));
+/// Makes the link match the ledger and the schema floor. A failure must not stop the service, and is retried at the next ledger write.
+pub(crate) fn update(site: &Site, service: &ServiceName, ledger: &Ledger) {
+    let (directories, assigned) = (&site.directories, site.assignments.borrow().clone());
+    if ledger.serving.is_some() && ledger.is_idle() && !assigned.enrolled {
+        // The floor is not known yet, and may have risen while the host was drained.
+        return;
+    }
+    let release = ledger.serving.as_ref().filter(|release| !assigned.is_below_floor(service, release));
+    let target = release.map(|release| directories.releases.join(release.id.as_str()));
     if let Err(error) = set(&directories.state.join("current"), service, target.as_deref()) {
         tracing::warn!(%service, %error, "cannot update the link to the current release");
     }

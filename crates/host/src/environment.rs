@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use model::{HostId, ServiceName};
+use model::{HostId, Release, ServiceName};
 
 /// The NixOS equivalent of `/usr/bin`.
 const NIXOS_BIN: &str = "/run/current-system/sw/bin";
@@ -49,6 +49,24 @@ impl ReleaseVariables {
             cluster: settings.cluster.name.to_string(),
             nix_store,
             configured: service.environment.keys().cloned().collect(),
+        }
+    }
+
+    /// Checks that the fleet's record of a release matches its files. An older agent, or a cache, may have misreported them.
+    pub(crate) fn check_schema(&self, release: &Release, root: &Path) -> Result<(), String> {
+        match (manifest::schema_of(root, self.nix_store.as_deref()), release.schema) {
+            (Ok(found), pushed) if found == pushed => Ok(()),
+            // Older agents accept any file of that name.
+            (Err(_), None) => Ok(()),
+            (Err(error), Some(_)) => Err(error.to_string()),
+            (Ok(_), None) => Err(format!(
+                "its {} was ignored by the agent that took the push; upgrade all agents, and push it again",
+                manifest::FILE
+            )),
+            (Ok(_), Some(_)) => Err(format!(
+                "its {} or bin/contract differs from what was pushed; push it again",
+                manifest::FILE
+            )),
         }
     }
 

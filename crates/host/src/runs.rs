@@ -50,6 +50,9 @@ pub enum RunError {
     /// No rollout has succeeded on this host.
     #[error("the service has no current release on this host")]
     NoRelease,
+    /// The floor rose while this host was drained.
+    #[error("this host's release is below the schema floor")]
+    BelowFloor,
     /// Too many commands are running.
     #[error("{MAX_RUNNING} commands of the service are running on this host, which is the limit")]
     TooMany,
@@ -81,6 +84,9 @@ pub async fn start(
     let state_dir = &world.site.directories.state;
     let ledger = ledger::load(&ledger::service_dir(state_dir, service))?;
     let release = ledger.serving.ok_or(RunError::NoRelease)?;
+    if world.site.assignments.borrow().is_below_floor(service, &release) {
+        return Err(RunError::BelowFloor);
+    }
     let root = world.store.verify(&release.id).await?;
     let fence = ledger.fence.unwrap_or(Fence { incarnation: Incarnation::default(), revision: Revision(0) });
     let mut launch = world.describe(fence, &release, root, Purpose::Command(program, arguments)).await?;

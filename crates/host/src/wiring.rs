@@ -194,6 +194,7 @@ fn worlds(
         let directories = checks::directories(host_context.settings);
         let mut site = Site::new(directories.releases, directories.state, checks::addresses(configured));
         site.release_variables = environment::ReleaseVariables::new(host_context.settings, configured);
+        site.assignments = wiring.assignments.clone();
         (site.side, site.keepers) = (*side, configured.programs.holds_socket.then(|| dir.clone()));
         let world = Arc::new(World {
             address: configured.address,

@@ -3,7 +3,7 @@
 use std::{
     fs::{self, File},
     io::{self, Read as _},
-    os::fd::AsRawFd as _,
+    os::{fd::AsRawFd as _, unix::fs::MetadataExt as _},
     path::Path,
 };
 
@@ -43,4 +43,21 @@ pub fn read(root: &Path, nix_store: Option<&Path>) -> Result<Manifest, Error> {
     let mut bytes = Vec::new();
     file.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes).map_err(unreadable)?;
     parse(&bytes)
+}
+
+/// Reads [`model::Release::schema`] from the release in `root`.
+///
+/// # Errors
+/// The manifest is unusable, or it has `[schema]` and `bin/contract` cannot be run.
+pub fn schema_of(root: &Path, nix_store: Option<&Path>) -> Result<Option<model::Schema>, Error> {
+    let manifest = read(root, nix_store)?;
+    let path = root.join("bin/contract");
+    // As with bin/migrate, only a store path may have a link here.
+    let contract = if nix_store.is_some() { fs::metadata(path) } else { fs::symlink_metadata(path) }.ok();
+    let is_broken = contract.as_ref().is_some_and(|it| !it.is_file() || it.mode() & 0o111 == 0);
+    if manifest.schema.is_some() && is_broken {
+        let problem = "has [schema], but bin/contract is not an executable file";
+        return Err(Error::new(problem, "chmod +x it or remove it, and push again"));
+    }
+    Ok(manifest.release_schema(contract.is_some()))
 }

@@ -9,7 +9,10 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-pub use self::{file::read, tables::parse};
+pub use self::{
+    file::{read, schema_of},
+    tables::parse,
+};
 
 /// The file's name, in the root of a release.
 pub const FILE: &str = "deployinator.toml";
@@ -37,6 +40,17 @@ pub struct Schema {
 }
 
 impl Manifest {
+    /// The value of [`model::Release::schema`]. `bin/contract` has a meaning only with `[schema]`.
+    #[must_use]
+    pub fn release_schema(&self, has_contract: bool) -> Option<model::Schema> {
+        match self.schema {
+            Some(Schema { generation, tolerates }) => {
+                Some(model::Schema { generation, tolerates, contracts: has_contract })
+            }
+            None => (*self != Self::default()).then(model::Schema::default),
+        }
+    }
+
     /// The variables of `[environment]`, overridden by those of `[environment.CLUSTER]`.
     #[must_use]
     pub fn environment(&self, cluster: &str) -> BTreeMap<String, String> {

@@ -2,7 +2,16 @@
 
 use std::{fs, io::ErrorKind, os::unix::fs::PermissionsExt as _, path::Path};
 
+use model::Release;
+
 use crate::{path::StorePath, trouble::Trouble};
+
+/// Reads a release from the local store.
+pub(crate) fn release(path: &StorePath) -> Result<Release, Trouble> {
+    let (migrates, root) = (migrates(path)?, path.to_path());
+    let schema = manifest::schema_of(&root, root.parent()).map_err(Trouble::Manifest)?;
+    Ok(Release { id: path.release(), source: path.to_string(), migrates, schema })
+}
 
 /// Whether it brings `bin/migrate`.
 ///

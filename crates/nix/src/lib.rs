@@ -25,6 +25,7 @@
 //!   `bin/migrate`. Every host checks that answer when it stages the release, so a cache that was wrong delays a
 //!   rollout, and gets no host past its migration.
 
+mod cached_content;
 mod caches;
 mod command;
 mod content;
@@ -152,15 +153,15 @@ impl Store {
 }
 
 impl Inner {
-    /// Which of the two it is, here or in a cache: with `bin/migrate` or without.
-    async fn migrates(&self, path: &StorePath) -> Result<bool, Trouble> {
+    /// Reads a release from the local store, or else from a cache.
+    async fn release(&self, path: &StorePath) -> Result<Release, Trouble> {
         if self.is_valid(path).await? {
-            return content::migrates(path);
+            return content::release(path);
         }
         let _turn = self.turn.lock().await;
         let settings = self.settings().await?;
         let found = self.find(path, &settings).await?;
-        self.migrates_there(&found, path).await
+        self.cached_release(&found.cache, path).await
     }
 
     async fn is_valid(&self, path: &StorePath) -> Result<bool, Trouble> {
@@ -202,14 +203,14 @@ impl ReleaseStore for Store {
         };
         let path = StorePath::parse(&self.inner.options.store_dir, source);
         let path = path.map_err(|problem| refused(Trouble::NotAPath(problem)))?;
-        let migrates = match timeout(RESOLVE_LIMIT, self.inner.migrates(&path)).await {
+        let release = match timeout(RESOLVE_LIMIT, self.inner.release(&path)).await {
             Ok(answer) => answer.map_err(refused)?,
             Err(_) => {
                 let text = format!("no answer within {} s", RESOLVE_LIMIT.as_secs());
                 return Err(Fault::new(FaultKind::Transient, attempted(), text).into());
             }
         };
-        Ok(Release { id: path.release(), source: source.to_owned(), migrates })
+        Ok(Release { source: source.to_owned(), ..release })
     }
 
     async fn stage(&self, release: &Release, progress: &Progress) -> Result<(), Fault> {

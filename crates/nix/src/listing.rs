@@ -2,7 +2,6 @@
 
 use std::{
     fmt,
-    io::Read,
     path::{Component, Path, PathBuf},
 };
 
@@ -14,7 +13,7 @@ use serde_json::Value;
 
 use crate::path::StorePath;
 
-/// What a listing says of `bin`.
+/// What a listing says of one entry, usually `bin`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Programs {
     /// They are there.
@@ -23,6 +22,8 @@ pub(crate) enum Programs {
         serve: bool,
         /// The same of `bin/migrate`.
         migrate: bool,
+        /// The same of `bin/contract`.
+        contract: bool,
     },
     /// `bin` is a link.
     Elsewhere(String),
@@ -32,8 +33,8 @@ pub(crate) enum Programs {
     Missing,
 }
 
-/// Reads what is said of `bin` alone, as `nix store ls --json -R PATH/bin` prints it.
-pub(crate) fn programs(bin: &Value) -> Result<Programs, String> {
+/// Reads one entry of a listing.
+fn programs(bin: &Value) -> Result<Programs, String> {
     let kind = |value: &Value| value.get("type").and_then(Value::as_str).unwrap_or_default().to_owned();
     match kind(bin).as_str() {
         "directory" => {
@@ -43,7 +44,11 @@ pub(crate) fn programs(bin: &Value) -> Result<Programs, String> {
                     kind(entry) == "symlink" || entry.get("executable") == Some(&Value::Bool(true))
                 })
             };
-            Ok(Programs::Here { serve: can_start("serve"), migrate: can_start("migrate") })
+            Ok(Programs::Here {
+                serve: can_start("serve"),
+                migrate: can_start("migrate"),
+                contract: can_start("contract"),
+            })
         }
         "symlink" => match bin.get("target").and_then(Value::as_str) {
             Some(target) => Ok(Programs::Elsewhere(target.to_owned())),
@@ -54,10 +59,10 @@ pub(crate) fn programs(bin: &Value) -> Result<Programs, String> {
 }
 
 /// Reads the listing of a whole store path, as `write-nar-listing` has it written, for what it says of one place inside.
-pub(crate) fn programs_at(place: &Place, listing: impl Read) -> Result<Programs, String> {
+pub(crate) fn programs_at(place: &Place, listing: &str) -> Result<Programs, String> {
     let mut keys = vec!["root"];
     keys.extend(place.inside.iter().flat_map(|name| ["entries", name.as_str()]));
-    let mut json = serde_json::Deserializer::from_reader(listing);
+    let mut json = serde_json::Deserializer::from_str(listing);
     let found = Inside(&keys).deserialize(&mut json).map_err(|error| error.to_string())?;
     found.map_or(Ok(Programs::Missing), |bin| programs(&bin))
 }
@@ -107,9 +112,13 @@ pub(crate) struct Place {
 }
 
 impl Place {
-    /// Where the programs of a release are.
-    pub(crate) fn bin(path: &StorePath) -> Self {
-        Self { path: path.clone(), inside: vec!["bin".to_owned()] }
+    /// An entry in the root of a store path.
+    pub(crate) fn new(path: &StorePath, name: &str) -> Self {
+        Self { path: path.clone(), inside: vec![name.to_owned()] }
+    }
+
+    pub(crate) fn path(&self) -> &StorePath {
+        &self.path
     }
 
     /// Where a link at this place leads; nothing where that is outside the store.

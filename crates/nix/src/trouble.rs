@@ -26,6 +26,9 @@ pub(crate) enum Trouble {
     /// It is a store path, but no release.
     #[error("{path} is not a release: {problem}")]
     Unfit { path: String, problem: String },
+    /// Its `deployinator.toml` is unusable.
+    #[error("{}: {}", manifest::FILE, .0.problem)]
+    Manifest(manifest::Error),
     /// It was pushed as something that it is not.
     #[error(
         "{path} {}, but was pushed as a release {}: the cache reported different contents at the time of the push; push it again",
@@ -157,6 +160,7 @@ impl Trouble {
             },
             Self::NotAPath(_)
             | Self::Unfit { .. }
+            | Self::Manifest(_)
             | Self::OtherStory { .. }
             | Self::NoCaches { .. }
             | Self::NotSigned { .. }
@@ -175,6 +179,7 @@ impl Trouble {
         match self {
             Self::NotAPath(_) => Some("push a store path, or a link to one such as ./result"),
             Self::Unfit { .. } => Some("push a store path with an executable bin/serve"),
+            Self::Manifest(error) => Some(error.next),
             Self::NotInCache { .. } => {
                 Some("publish it, such as with `nix copy --to CACHE PATH`, and push it again")
             }

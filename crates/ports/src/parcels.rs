@@ -50,10 +50,10 @@ pub enum Extent {
 }
 
 /// The result of an import.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug)]
 pub struct Imported {
-    /// Whether the release has `bin/migrate`.
-    pub migrates: bool,
+    /// The release as an upload, or why it cannot be pushed. An older agent may have accepted it, so it can still be staged.
+    pub release: Result<Release, NotARelease>,
     /// Whether the same parcel is enough for the service's other hosts.
     pub suits_other_hosts: bool,
 }

@@ -98,7 +98,13 @@ pub(crate) async fn enrol(
             }
             Ok((revision, _)) => {
                 enrolled.send_replace(true);
-                let must_enrol_again = |now: &Arc<Assignment>| now.asks_who(link.proposer(), revision);
+                let backs_up = |name| declares.get(&name).is_some_and(|it| it.backs_up);
+                let must_enrol_again = |now: &Arc<Assignment>| {
+                    // Below level 3, the fleet dropped this part of the enrolment.
+                    let lacks_backup =
+                        revision <= now.revision && now.without_backup.iter().cloned().any(backs_up);
+                    lacks_backup || now.asks_who(link.proposer(), revision)
+                };
                 address_changes::note_enrolled(&context);
                 let is_running = tokio::select! {
                     asked = async { assigned.wait_for(must_enrol_again).await.is_ok() } => asked,

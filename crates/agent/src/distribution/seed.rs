@@ -47,7 +47,7 @@ impl Distribution {
         let has_receivers = info.hosts.iter().any(|peer| peer.host != *self.link.host());
         if has_receivers {
             let base = info.last_completed.filter(|base| *base != release.id);
-            self.seed((service.clone(), release.id.clone()), release.migrates, Content::Export(base)).await;
+            self.seed(service.clone(), release.clone(), Content::Export(base)).await;
         }
         has_receivers
     }
@@ -67,11 +67,12 @@ impl Distribution {
     }
 
     /// Starts to offer a release. Returns when the leader knows, or has not answered in time.
-    pub(super) async fn seed(self: &Arc<Self>, key: Key, migrates: bool, content: Content) {
+    pub(super) async fn seed(self: &Arc<Self>, service: ServiceName, release: Release, content: Content) {
+        let key = (service.clone(), release.id.clone());
         if self.keep_seeding(&key) {
             return;
         }
-        self.offer(&key, migrates, None).await;
+        self.offer(&service, &release, None).await;
         let (packed, seed) = watch::channel(None);
         if !lock(&self.seeds).entry(key.clone()).or_insert_with(|| seed.clone()).same_channel(&seed) {
             return;
@@ -80,13 +81,13 @@ impl Distribution {
         self.context.tasks.spawn("release seed", async move {
             let parcel = tokio::select! {
                 parcel = this.pack(&key.1, content) => parcel,
-                never = this.offer_while_packing(&key, migrates) => match never {},
+                never = this.offer_while_packing(&service, &release) => match never {},
             };
             match parcel {
                 Ok(parcel) => {
                     this.parcels.add(&parcel);
                     packed.send_replace(Some(parcel.clone()));
-                    this.offer_until_idle(&key, migrates, &parcel).await;
+                    this.offer_until_idle(&service, &release, &parcel).await;
                 }
                 Err(error) => tracing::warn!(release = %key.1, "cannot pack a release for other hosts: {}", Chain(&error)),
             }
@@ -110,24 +111,29 @@ impl Distribution {
         Parcel::complete(spool).await
     }
 
-    async fn offer_while_packing(&self, key: &Key, migrates: bool) -> std::convert::Infallible {
+    async fn offer_while_packing(
+        &self,
+        service: &ServiceName,
+        release: &Release,
+    ) -> std::convert::Infallible {
         loop {
             sleep(OFFER_INTERVAL).await;
-            self.offer(key, migrates, None).await;
+            self.offer(service, release, None).await;
         }
     }
 
-    async fn offer_until_idle(&self, key: &Key, migrates: bool, parcel: &Parcel) {
+    async fn offer_until_idle(&self, service: &ServiceName, release: &Release, parcel: &Parcel) {
         let mut limit = IDLE_TIMEOUT;
         while parcel.idle_for() < limit {
-            limit = if self.offer(key, migrates, Some(parcel.digest)).await { LINGER } else { IDLE_TIMEOUT };
+            limit =
+                if self.offer(service, release, Some(parcel.digest)).await { LINGER } else { IDLE_TIMEOUT };
             sleep(OFFER_INTERVAL).await;
         }
     }
 
     /// Returns whether all hosts have staged the release.
-    async fn offer(&self, (service, release): &Key, migrates: bool, parcel: Option<Digest>) -> bool {
-        let offer = Question::Offer { release: release.clone(), migrates, parcel };
+    async fn offer(&self, service: &ServiceName, release: &Release, parcel: Option<Digest>) -> bool {
+        let offer = Question::Offer { release: release.clone(), parcel };
         self.ask(service, offer, OFFER_TIMEOUT).await.unwrap_or(false)
     }
 }

@@ -35,7 +35,7 @@ pub(super) enum Question {
     /// Answered with a [`ServiceInfo`].
     Describe,
     /// The caller seeds a release; `parcel` is `None` while it packs. Answered with whether all hosts have staged the release.
-    Offer { release: ReleaseId, migrates: bool, parcel: Option<Digest> },
+    Offer { release: Release, parcel: Option<Digest> },
     /// Answered with a [`Route`].
     Locate { release: ReleaseId },
 }
@@ -50,10 +50,10 @@ pub(crate) struct Peer {
 pub(crate) struct ServiceInfo {
     /// The service's hosts that are not silent, by name.
     pub(crate) hosts: Vec<Peer>,
-    /// The releases that were pushed to the service, and whether each has a migration.
-    pub(crate) pushed: BTreeMap<ReleaseId, bool>,
+    /// The releases that were pushed to the service, as uploads: their sources may contain tokens.
+    pub(crate) pushed: BTreeMap<ReleaseId, Release>,
     /// The same for offers. Any host can make one, so it does not entitle that host to an export.
-    pub(crate) offered: BTreeMap<ReleaseId, bool>,
+    pub(crate) offered: BTreeMap<ReleaseId, Release>,
     pub(crate) last_completed: Option<ReleaseId>,
 }
 
@@ -82,7 +82,7 @@ pub(super) struct Tracker {
 
 struct Offer {
     seed: Peer,
-    migrates: bool,
+    release: Release,
     parcel: Option<Digest>,
     renewed: Instant,
     /// The hosts in the trees. Fixed at the first request, so that all hosts get the same trees.
@@ -118,6 +118,10 @@ impl ServiceView<'_> {
     }
 }
 
+fn as_upload(release: &Release) -> Release {
+    Release { source: release.id.upload_source(), ..release.clone() }
+}
+
 impl Tracker {
     /// Returns the answer as JSON.
     pub(super) fn answer(
@@ -136,13 +140,16 @@ impl Tracker {
         let answer = match &query.question {
             Question::Describe => serde_json::to_vec(&self.describe(&service)),
             Question::Locate { release } => serde_json::to_vec(&self.locate(&service, caller, release)?),
-            Question::Offer { release, migrates, parcel } => {
+            Question::Offer { release, parcel } => {
                 let seed =
                     service.peer(caller).ok_or_else(|| Status::not_found("the host is not enrolled"))?;
-                let (migrates, parcel, renewed) = (*migrates, *parcel, Instant::now());
-                let key = (query.service.clone(), release.clone());
-                self.offer(key, Offer { seed, migrates, parcel, renewed, receivers: None });
-                serde_json::to_vec(&service.hosts().all(|peer| service.has_staged(&peer, release)))
+                let (parcel, renewed) = (*parcel, Instant::now());
+                let key = (query.service.clone(), release.id.clone());
+                self.offer(
+                    key,
+                    Offer { seed, release: as_upload(release), parcel, renewed, receivers: None },
+                );
+                serde_json::to_vec(&service.hosts().all(|peer| service.has_staged(&peer, &release.id)))
             }
         };
         answer.map_err(|error| Status::internal(error.to_string()))
@@ -162,12 +169,12 @@ impl Tracker {
 
     fn describe(&self, service: &ServiceView<'_>) -> ServiceInfo {
         let offers = self.offers.iter().filter(|((name, _), _)| name == service.name);
-        let offered = offers.map(|((_, release), offer)| (release.clone(), offer.migrates));
+        let offered = offers.map(|((_, release), offer)| (release.clone(), offer.release.clone()));
         let last_completed = service.fleet.services.get(service.name).and_then(|it| it.last_completed());
         ServiceInfo {
             hosts: service.hosts().collect(),
             offered: offered.collect(),
-            pushed: service.releases().map(|it| (it.id.clone(), it.migrates)).collect(),
+            pushed: service.releases().map(|it| (it.id.clone(), as_upload(it))).collect(),
             last_completed: last_completed.map(|release| release.id.clone()),
         }
     }

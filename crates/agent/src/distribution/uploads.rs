@@ -207,13 +207,14 @@ impl Distribution {
             NotARelease::Invalid { .. } => refusals::not_a_release(&error),
             NotARelease::Fault(fault) => self.host_failure(&Chain(&fault).to_string()),
         })?;
+        let uploaded = imported.release.map_err(|error| refusals::not_a_release(&error))?;
         // The upload of a release that was pushed before may rely on this host's old copy of it.
         let content = if imported.suits_other_hosts && !bases.contains(release) {
             Content::Uploaded(spool)
         } else {
             Content::Export(info.last_completed.filter(|base| base != release))
         };
-        self.seed(key, imported.migrates, content).await;
+        self.seed(key.0, uploaded, content).await;
         Ok(())
     }
 

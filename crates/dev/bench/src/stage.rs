@@ -173,6 +173,8 @@ impl Stage {
             by,
             provenance: None,
             basis: None,
+            also: Vec::new(),
+            downtime: Default::default(),
         };
         Ok(client.push(request).await.with_context(|| format!("push {source}"))?.into_inner())
     }

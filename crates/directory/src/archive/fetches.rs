@@ -16,7 +16,7 @@ use model::{ReleaseId, StageProgress};
 use tokio::sync::watch;
 
 use super::{Archive, Digest};
-use crate::{listing::Listing, trouble::Trouble, write};
+use crate::{listing::Listing, summary::Summary, trouble::Trouble, write};
 
 /// What was unpacked and is not staged by then has been pushed to other hosts only, or not at all.
 pub(super) const KEPT: Duration = Duration::from_secs(600);
@@ -44,7 +44,7 @@ impl Drop for Folder {
 pub(super) struct Fetched {
     pub(super) folder: Folder,
     pub(super) listing: Listing,
-    pub(super) migrates: bool,
+    pub(super) summary: Summary,
     /// Size of the archive.
     pub(super) bytes: u64,
 }
@@ -81,7 +81,7 @@ impl State {
 #[derive(Debug, Clone)]
 pub(super) struct Known {
     pub(super) release: ReleaseId,
-    pub(super) migrates: bool,
+    pub(super) summary: Summary,
     /// Its size.
     pub(super) bytes: u64,
 }

@@ -26,7 +26,7 @@ use super::{
     fetches::{Ended, Fetched, Fetches, Folder, Known, State},
     unpack::unpack,
 };
-use crate::{Store, shelf::Shelf, trouble::Trouble};
+use crate::{Store, shelf::Shelf, summary::Summary, trouble::Trouble};
 
 /// Parts of an archive that may have arrived and not be unpacked yet.
 const QUEUE: usize = 32;
@@ -91,8 +91,8 @@ impl Archives {
         let folder = Folder(shelf.unnamed(fetches.number()));
         tokio::spawn(async move {
             let ended = fetched(&*origin, shelf, &archive, folder, &state).await;
-            if let Ok(Fetched { listing, migrates, bytes, .. }) = &ended {
-                let known = Known { release: listing.id(), migrates: *migrates, bytes: *bytes };
+            if let Ok(Fetched { listing, summary, bytes, .. }) = &ended {
+                let known = Known { release: listing.id(), summary: summary.clone(), bytes: *bytes };
                 fetches.learn(&archive, known);
                 fetches.discard_copies(&archive.sha256);
             }
@@ -146,7 +146,7 @@ async fn fetched(
     let (into, arriving) = mpsc::channel(QUEUE);
     let unpacking = spawn_blocking(move || {
         let (listing, migrates) = unpack(Some(&shelf), arriving, length, &folder.0)?;
-        Ok::<_, Trouble>(Fetched { folder, listing, migrates, bytes: 0 })
+        Ok::<_, Trouble>(Fetched { summary: Summary::read(&folder.0, migrates), folder, listing, bytes: 0 })
     });
     let hears = |read| drop(state.send_replace(State::Begun(so_far(read, length))));
     let fed = download.feed(into, hears).await;
@@ -188,15 +188,14 @@ impl ReleaseStore for Archives {
         if !Archive::is_named(source) {
             return self.directories.resolve(source).await;
         }
-        let release = |id, migrates| Release { id, source: source.to_owned(), migrates };
         if let Some((archive, known)) = self.known(source).await {
             let there = self.check_there(&archive, &known).await;
             there.map_err(|trouble| refusal(source, Arc::new(trouble)))?;
-            return Ok(release(known.release, known.migrates));
+            return known.summary.release(known.release, source);
         }
         let fetched = self.fetch(source, None).await;
         let fetched = fetched.map_err(|trouble| refusal(source, trouble))?;
-        Ok(release(fetched.listing.id(), fetched.migrates))
+        fetched.summary.release(fetched.listing.id(), source)
     }
 
     async fn prepare(&self, source: &str, patience: Duration) -> Result<Option<StageProgress>, NotARelease> {

@@ -123,10 +123,8 @@ pub(crate) fn check_release(
     if !root.is_dir() {
         return Findings::default();
     }
-    let variables = match release_variables.add_to(variables, root) {
-        Ok(variables) => variables,
-        Err(error) => return Findings::obstacle(error.to_string()),
-    };
+    // An unusable manifest is refused at the push, unless an older agent took it. Then it is ignored.
+    let variables = release_variables.add_to(variables, root).unwrap_or_else(|_| variables.clone());
     let read = environment::read(&programs.environment_files).unwrap_or_default();
     let path = read.get("PATH").or_else(|| variables.get("PATH"));
     let context = executable::ExecContext {

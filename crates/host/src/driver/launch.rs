@@ -7,7 +7,10 @@ use std::{
 };
 
 use config::Programs;
-use model::{Fence, Release};
+use model::{
+    Fence, Release,
+    fleet::{Task, TaskStep},
+};
 use ports::{
     Fault, FaultKind,
     fault::Chain,
@@ -26,7 +29,8 @@ use super::world::World;
 pub(crate) enum Purpose<'a> {
     /// `bin/serve`, or the configured command.
     Serve,
-    Migrate,
+    /// A program under the migration lock.
+    Task(TaskStep),
     /// An operator's program, with its arguments.
     Command(&'a str, &'a [String]),
 }
@@ -41,6 +45,7 @@ impl World {
         root: PathBuf,
         purpose: Purpose<'_>,
     ) -> Result<Launch, Fault> {
+        let (program, arguments) = self.command(purpose, &root)?;
         let login = self.login().await?;
         if let Some(secrets) = &self.secrets {
             secrets.before_start().await?;
@@ -50,18 +55,19 @@ impl World {
         }
         // Record the values to mask now: the files may change before the program's output is read.
         self.mask();
-        let mut environment = self.environment(release, &root, login.as_ref())?;
-        if purpose == Purpose::Migrate {
-            environment.insert("DEPLOYINATOR_FENCE".into(), fence.to_string());
+        // A release must not be able to redirect or disable its own backup, by variables or by files in the working directory.
+        let root = Some(root).filter(|_| !matches!(purpose, Purpose::Task(step) if step.task.is_backup()));
+        let mut environment = self.environment(release, root.as_deref(), login.as_ref())?;
+        if let Purpose::Task(step) = purpose {
+            add_task_variables(fence, step, &mut environment);
         }
-        let (program, arguments) = self.command(purpose, &root);
         let serves = purpose == Purpose::Serve;
         Ok(Launch {
             fence,
             release: release.id.clone(),
             program,
             environment,
-            working_directory: self.programs.working_directory.clone().unwrap_or(root),
+            working_directory: self.programs.working_directory.clone().or(root).unwrap_or_else(|| "/".into()),
             manner: ExecOptions {
                 arguments,
                 readiness: if serves { self.readiness } else { Readiness::Up },
@@ -76,16 +82,33 @@ impl World {
         })
     }
 
-    fn command(&self, purpose: Purpose<'_>, root: &Path) -> (PathBuf, Vec<String>) {
-        match (purpose, self.programs.command.as_deref()) {
+    fn command(&self, purpose: Purpose<'_>, root: &Path) -> Result<(PathBuf, Vec<String>), Fault> {
+        Ok(match (purpose, self.programs.command.as_deref()) {
             (Purpose::Serve, Some([program, arguments @ ..])) => (root.join(program), arguments.to_vec()),
             (Purpose::Serve, _) => (root.join("bin/serve"), Vec::new()),
-            (Purpose::Migrate, _) => (root.join("bin/migrate"), Vec::new()),
+            (Purpose::Task(step), _) => self.task_command(step, root)?,
             (Purpose::Command(path, arguments), _) if path.contains('/') => {
                 (root.join(path), arguments.to_vec())
             }
             // The child searches `PATH`, after it has changed its user.
             (Purpose::Command(name, arguments), _) => (name.into(), arguments.to_vec()),
+        })
+    }
+
+    fn task_command(&self, step: TaskStep, root: &Path) -> Result<(PathBuf, Vec<String>), Fault> {
+        let refuse = |why| Err(Fault::new(FaultKind::Permanent, format!("run {}", step.task), why));
+        match (self.programs.before_migrate.as_deref(), step.task) {
+            (Some([program, arguments @ ..]), task) if task.is_backup() => {
+                Ok((program.into(), arguments.to_vec()))
+            }
+            (_, Task::BackupForMigrate | Task::BackupForContract) => {
+                refuse("it is no longer configured on this host")
+            }
+            (Some(_), _) if !step.backed_up => refuse(
+                "this host's before_migrate has not run: it was only just configured, or the fleet has agents older than 0.3.0",
+            ),
+            (_, Task::Migrate) => Ok((root.join("bin/migrate"), Vec::new())),
+            (_, Task::Contract) => Ok((root.join("bin/contract"), Vec::new())),
         }
     }
 
@@ -100,22 +123,36 @@ impl World {
         }
     }
 
-    /// The service's common environment, plus the login defaults and the variables of this release.
+    /// The service's common environment, plus the login defaults and the variables of the release in `root`.
     fn environment(
         &self,
         release: &Release,
-        root: &Path,
+        root: Option<&Path>,
         login: Option<&Login>,
     ) -> Result<BTreeMap<String, String>, Fault> {
         let unusable = |error| Fault::new(FaultKind::Permanent, "read the release's variables", error);
-        let mut environment =
-            self.site.release_variables.add_to(&self.environment, root).map_err(unusable)?;
+        // Without a schema it has no variables, or was pushed before its file had a meaning.
+        let mut environment = match root.filter(|_| release.schema.is_some()) {
+            Some(root) => self.site.release_variables.add_to(&self.environment, root).map_err(unusable)?,
+            None => self.environment.clone(),
+        };
         if let Some(login) = login {
             add_login_defaults(login, &mut environment);
         }
         environment.insert("DEPLOYINATOR_RELEASE".into(), release.id.to_string());
         Ok(environment)
     }
+}
+
+fn add_task_variables(fence: Fence, step: TaskStep, environment: &mut BTreeMap<String, String>) {
+    environment.insert("DEPLOYINATOR_FENCE".into(), fence.to_string());
+    let next = match step.task {
+        Task::BackupForMigrate => "migrate",
+        Task::BackupForContract => "contract",
+        Task::Migrate | Task::Contract => return,
+    };
+    environment.insert("DEPLOYINATOR_BEFORE".into(), next.into());
+    environment.insert("DEPLOYINATOR_RAISES_FLOOR".into(), u8::from(step.raises_floor).to_string());
 }
 
 /// Sets `USER`, `LOGNAME`, `HOME` and `SHELL` from the user database, unless they are configured.

@@ -112,7 +112,7 @@ pub async fn run(
     if let Some(rule) = &world.metadata {
         running.spawn(rule.clone().keep_installed());
     }
-    current_link::update(&world.site.directories, &service, machine.ledger());
+    current_link::update(&world.site, &service, machine.ledger());
     let mut staging = world.staging.subscribe();
     assignments.mark_changed();
     let mut next = Event::Booted;
@@ -130,7 +130,7 @@ pub async fn run(
             match effect {
                 Effect::Persist(new_ledger) => {
                     ledger::save(&dir, (*new_ledger).clone())?;
-                    current_link::update(&world.site.directories, &service, &new_ledger);
+                    current_link::update(&world.site, &service, &new_ledger);
                 }
                 Effect::Log(text) => info!(%service, "{text}"),
                 Effect::Propose { id, report } => {
@@ -185,6 +185,7 @@ pub async fn run(
             Some(event) = events.recv() => event,
             Ok(()) = assignments.changed() => {
                 let assigned = assignments.borrow_and_update().clone();
+                current_link::update(&world.site, &service, machine.ledger());
                 match assigned.services.get(&service) {
                     Some(own) => {
                         if let Some(change) = &own.change {

@@ -8,10 +8,11 @@ use std::{
 };
 
 use config::Programs;
-use model::host::Side;
+use model::{fleet::Assignment, host::Side};
 use ports::{Balancer, ProbeSpec, Prober, ReleaseStore, Supervisor, Target, supervisor::Readiness};
 use supervisor::cgroup::{Delegation, NoCgroups};
 use supervisor::responder::ResponderClient;
+use tokio::sync::watch;
 
 use super::{preverify::PreVerification, staging_progress::StagingProgress};
 use crate::{
@@ -80,6 +81,7 @@ impl World {
 pub struct Site {
     pub(crate) side: Side,
     pub(crate) release_variables: ReleaseVariables,
+    pub(crate) assignments: watch::Receiver<Arc<Assignment>>,
     pub(crate) directories: Directories,
     /// The listen addresses of the instances.
     pub(crate) addresses: Vec<SocketAddr>,
@@ -111,6 +113,7 @@ impl Site {
         Self {
             side: Side::A,
             release_variables: ReleaseVariables::default(),
+            assignments: watch::channel(Arc::default()).1,
             directories: Directories { releases, state },
             addresses,
             keepers: None,

@@ -47,6 +47,9 @@ pub struct Assignment {
     /// The services for which the fleet has not recorded a `before_migrate` of this host. Empty below fleet level 3, where it cannot.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub without_backup: BTreeSet<ServiceName>,
+    /// The schema floors of its services, where above 0.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub floors: BTreeMap<ServiceName, u32>,
     /// One for each service that it declares.
     pub services: BTreeMap<ServiceName, ServiceAssignment>,
 }
@@ -140,6 +143,12 @@ pub struct ChangeGrant {
 }
 
 impl Assignment {
+    /// Whether the release is below the service's schema floor. A drained host can still have such a release.
+    #[must_use]
+    pub fn is_below_floor(&self, service: &ServiceName, release: &Release) -> bool {
+        self.floors.get(service).is_some_and(|floor| release.generation() < *floor)
+    }
+
     /// Whether the host has to say again who it is, whose agent's run `by` did so in the entry of `since`: the fleet does not know it, or goes by
     /// what an earlier run said, whose word has come late. What is older than `since` says nothing about it.
     #[must_use]
@@ -174,7 +183,10 @@ impl Fleet {
         let good = record.services.keys().filter_map(|name| self.services.get(name)).flat_map(good);
         let without_backup =
             record.services.iter().filter(|(_, here)| LEVEL_3 <= self.level && !here.declaration.backs_up);
+        let floor =
+            |name: &ServiceName| Some((name.clone(), self.services.get(name)?.database.floor.generation));
         Assignment {
+            floors: record.services.keys().filter_map(floor).filter(|(_, floor)| 0 < *floor).collect(),
             without_backup: without_backup.map(|(name, _)| name.clone()).collect(),
             revision: self.revision,
             completed: good.map(|release| release.id.clone()).collect(),

@@ -11,7 +11,7 @@ use super::{
     rollout::PartState,
     service::Service,
 };
-use crate::{HostId, ServiceName};
+use crate::{HostId, Release, ServiceName};
 
 impl HostService {
     /// Whether an operator wants it out of service: by a drain of the host, or a stop of the service.
@@ -100,7 +100,9 @@ impl ServiceContext<'_> {
         }
         let to = self.host(host)?.change.as_ref().and_then(|change| change.to.as_ref());
         let condemned = to.is_some_and(|to| self.service.quarantine.contains_key(&to.id));
-        let is_barred = to.is_some_and(|to| self.service.keeps_down(to) || !self.service.allows(to));
+        let is_barred = to.is_some_and(|to| {
+            self.service.keeps_down(to) || !self.service.allows(to) || self.service.is_forgotten(to)
+        });
         let back = self.service.active().filter(|active| active.is_rollback());
         let taken_back = back.is_some_and(|back| back.target.as_ref() != to);
         let here = self.host_mut(host)?;
@@ -139,6 +141,20 @@ impl ServiceContext<'_> {
             self.recall_unaffordable();
         }
         Reply::Done
+    }
+
+    /// Refuses a rollback or the push of `release` to a stopped service, unless it goes back after `schema set`. That ends the stop,
+    /// because a separate `start` would migrate the restored database again.
+    pub(super) fn start_if_restored(
+        &mut self,
+        release: Option<&Release>,
+        by: &Operator,
+    ) -> Result<(), Refusal> {
+        let undone = self.service.last_completed().filter(|it| self.service.is_forgotten(it));
+        if undone.is_some() && !release.is_some_and(|it| self.service.will_migrate(it)) {
+            self.start(by);
+        }
+        self.check_not_stopped()
     }
 
     pub(super) fn check_not_stopped(&self) -> Result<(), Refusal> {

@@ -16,8 +16,7 @@ impl ServiceContext<'_> {
         if request.overrides_a_promise() && by.reason.trim().is_empty() {
             return Err(Refusal::ReasonMissing);
         }
-        if matches!(request, Request::Push { .. } | Request::Follow(_) | Request::Rollback | Request::Restart)
-        {
+        if matches!(request, Request::Follow(_) | Request::Restart) {
             self.check_not_stopped()?;
         }
         match request {
@@ -25,7 +24,10 @@ impl ServiceContext<'_> {
                 self.push(&Push { release, policy: policy.as_ref(), provenance, options, by })
             }
             Request::Follow(word) => self.follow(word, by),
-            Request::Rollback => self.go_back(by),
+            Request::Rollback => self.atomically(|context| {
+                context.start_if_restored(None, by)?;
+                context.go_back(by)
+            }),
             Request::Restart => self.restart(by),
             Request::Pause => self.pause(by),
             Request::Resume => self.resume_all(by),

@@ -52,7 +52,7 @@ impl ServiceContext<'_> {
     }
 
     fn prepare_push(&mut self, Push { release, policy, options, by, .. }: &Push<'_>) -> Result<(), Refusal> {
-        self.check_not_stopped()?;
+        self.start_if_restored(Some(release), by)?;
         if self.members().next().is_none() {
             return Err(Refusal::UnknownService { service: self.name.clone(), declared: Vec::new() });
         }

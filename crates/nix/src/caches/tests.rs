@@ -23,8 +23,7 @@ fn store(folder: &Path, arms: &str) -> (Store, String) {
 
 #[tokio::test]
 async fn the_format_of_path_infos_is_asked_for_where_nix_knows_formats() {
-    const LISTING: &str =
-        r#"*"store ls"*) echo '{"type":"directory","entries":{"serve":{"type":"symlink"}}}' ;;"#;
+    const LISTING: &str = r#"*"store ls"*) echo '{"entries":{"bin":{"type":"directory","entries":{"serve":{"type":"symlink"}}}}}' ;;"#;
     for (version, answer) in [
         (
             "until 2.32",

@@ -8,15 +8,17 @@ fn directory(entries: &str) -> String {
 }
 
 fn place(text: &str) -> Place {
-    let bin =
-        Place::bin(&StorePath::parse(Path::new("/nix/store"), &format!("/nix/store/{HASH}-web")).unwrap());
+    let bin = Place::new(
+        &StorePath::parse(Path::new("/nix/store"), &format!("/nix/store/{HASH}-web")).unwrap(),
+        "bin",
+    );
     bin.follow(Path::new("/nix/store"), text).unwrap_or_else(|| panic!("{text} is outside"))
 }
 
 #[test]
 fn programs_are_read_from_what_is_said_of_bin() {
     let read = |json: &str| programs(&serde_json::from_str(json).unwrap());
-    let here = |serve, migrate| Ok(Programs::Here { serve, migrate });
+    let here = |serve, migrate| Ok(Programs::Here { serve, migrate, contract: false });
     assert_eq!(read(&directory(&format!("\"serve\":{RUN},\"migrate\":{RUN}"))), here(true, true));
     assert_eq!(read(&directory(&format!("\"serve\":{RUN}"))), here(true, false));
     let link = r#""serve":{"type":"symlink","target":"../libexec/x"}"#;
@@ -35,15 +37,15 @@ fn one_place_is_read_from_the_listing_of_a_whole_path() {
     let bin = directory(&format!("\"serve\":{RUN}"));
     let lib = directory(&format!("\"bin\":{bin},\"other\":{RUN}"));
     let whole = format!(r#"{{"root":{},"version":1}}"#, directory(&format!("\"bin\":{bin},\"lib\":{lib}")));
-    let here = Ok(Programs::Here { serve: true, migrate: false });
-    assert_eq!(programs_at(&place("bin"), whole.as_bytes()), here);
-    assert_eq!(programs_at(&place("lib/../lib/./bin"), whole.as_bytes()), here);
-    assert_eq!(programs_at(&place("lib/other"), whole.as_bytes()), Ok(Programs::Nowhere));
+    let here = Ok(Programs::Here { serve: true, migrate: false, contract: false });
+    assert_eq!(programs_at(&place("bin"), &whole), here);
+    assert_eq!(programs_at(&place("lib/../lib/./bin"), &whole), here);
+    assert_eq!(programs_at(&place("lib/other"), &whole), Ok(Programs::Nowhere));
     for missing in ["sbin", "lib/sbin", "lib/other/bin"] {
-        assert_eq!(programs_at(&place(missing), whole.as_bytes()), Ok(Programs::Missing), "{missing}");
+        assert_eq!(programs_at(&place(missing), &whole), Ok(Programs::Missing), "{missing}");
     }
     for unreadable in [&whole[..whole.len() / 2], "", "<html>", "[]", r#"{"error":"no such file"}"#] {
-        assert!(programs_at(&place("bin"), unreadable.as_bytes()).is_err(), "{unreadable}");
+        assert!(programs_at(&place("bin"), unreadable).is_err(), "{unreadable}");
     }
 }
 

@@ -90,12 +90,11 @@ impl Inner {
             .collect())
     }
 
-    /// Returns whether the release has a migration.
     async fn import(
         self: &Arc<Self>,
         release: &ReleaseId,
         parcel: Box<dyn Read + Send>,
-    ) -> Result<bool, Trouble> {
+    ) -> Result<StorePath, Trouble> {
         let (root, folder) = (self.path_of(release)?, self.options.cache_dir.join(INCOMING));
         let _turn = self.turn.lock().await;
         let unpack = {
@@ -105,7 +104,7 @@ impl Inner {
         let imported = async { self.substitute(&root, &blocking(unpack).await?, &folder).await }.await;
         // The next import removes anything that is left.
         let _ = tokio::fs::remove_dir_all(&folder).await;
-        imported.and_then(|()| content::migrates(&root))
+        imported.and_then(|()| content::migrates(&root)).map(|_| root)
     }
 
     fn unpack(
@@ -248,10 +247,11 @@ impl Parcels for Store {
         _bases: &[ReleaseId],
         parcel: Box<dyn Read + Send>,
     ) -> Result<Imported, NotARelease> {
-        let migrates =
-            self.inner.import(release, parcel).await.map_err(|trouble| refusal(release, trouble))?;
+        let path = self.inner.import(release, parcel).await.map_err(|trouble| refusal(release, trouble))?;
+        let uploaded = content::release(&path).map_err(|trouble| refusal(release, trouble));
+        let release = uploaded.map(|it| Release { source: release.upload_source(), ..it });
         // This store may have paths that other hosts lack.
-        Ok(Imported { migrates, suits_other_hosts: false })
+        Ok(Imported { release, suits_other_hosts: false })
     }
 
     async fn export(

@@ -11,9 +11,9 @@ use tempfile::TempDir;
 
 /// Builds a release without anything of nixpkgs. A dependency is named by its path, and is not copied.
 const RELEASE: &str = r#"
-{ name, serve, migrate, pad, dep ? null }:
+{ name, serve, migrate, pad, script, dep ? null }:
 derivation {
-  inherit name serve migrate pad;
+  inherit name serve migrate pad script;
   system = builtins.currentSystem;
   builder = "/bin/sh";
   dep = if dep == null then "" else builtins.storePath dep;
@@ -22,6 +22,7 @@ derivation {
     mkdir -p $out/bin
     printf '#!/bin/sh\n# %s needs %s\n%s\n' "$name" "$dep" "$serve" > $out/bin/serve
     if [ -n "$migrate" ]; then printf '#!/bin/sh\n%s\n' "$migrate" > $out/bin/migrate; fi
+    eval "$script"
     chmod +x $out/bin/*
     if [ "$pad" -gt 0 ]; then dd if=/dev/urandom of=$out/pad bs=1M count=$pad 2>/dev/null; fi
   '' ];
@@ -35,6 +36,8 @@ pub(crate) struct Recipe {
     pub(crate) serve: String,
     /// What `bin/migrate` does; without it there is none.
     pub(crate) migrate: String,
+    /// Shell commands that add files to `$out`.
+    pub(crate) script: String,
     /// Megabytes of noise in it.
     pub(crate) pad: usize,
     /// What it needs, by its store path.
@@ -126,7 +129,17 @@ impl Nixery {
         let (name, pad) = (format!("web-{number}"), recipe.pad.to_string());
         let mut args = vec!["--no-out-link", text(&expression), "--option", "sandbox", "false"];
         args.extend(["--option", "build-users-group", "", "--option", "substituters", ""]);
-        args.extend(["--argstr", "name", &name, "--argstr", "pad", &pad]);
+        args.extend([
+            "--argstr",
+            "name",
+            &name,
+            "--argstr",
+            "pad",
+            &pad,
+            "--argstr",
+            "script",
+            &recipe.script,
+        ]);
         args.extend(["--argstr", "serve", &recipe.serve, "--argstr", "migrate", &recipe.migrate]);
         if let Some(needs) = &recipe.needs {
             args.extend(["--argstr", "dep", needs]);

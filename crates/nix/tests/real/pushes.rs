@@ -38,3 +38,33 @@ async fn a_small_listing_is_read_in_place_of_the_release() {
     assert_eq!(nixery.run("nix", &["path-info", "--all"]), "", "the store has a listing now");
     assert!(!nixery.path("state/nix/cache/listing").exists(), "the listing is left behind");
 }
+
+#[tokio::test]
+async fn the_schema_is_the_same_in_a_cache_and_in_the_store() {
+    let nixery = Nixery::new();
+    let store = world::store(&nixery);
+    let write = |tolerates| {
+        format!("printf '[schema]\\ngeneration = 2\\ntolerates = {tolerates}' > $out/deployinator.toml")
+    };
+    let schema = |contracts| Ok(Some(model::Schema { generation: 2, tolerates: 1, contracts }));
+    for (script, expected) in [
+        (String::new(), Ok(None)),
+        (format!("{}; touch $out/bin/contract", write(1)), schema(true)),
+        ("ln -s $dep/deployinator.toml $out/".to_owned(), schema(false)),
+        (write(3), Err(true)),
+    ] {
+        let needs = Some(nixery.build(&Recipe { script: write(1), ..Recipe::default() }));
+        let path = nixery.build(&Recipe { script, needs, ..Recipe::default() });
+        let resolve = async || {
+            let resolved = store.resolve(&path).await;
+            resolved.map(|it| it.schema).map_err(|it| it.to_string().contains("is above schema.generation"))
+        };
+        assert_eq!(resolve().await, expected, "in the store");
+        nixery.sign(&path, "cache-1");
+        nixery.publish(&path);
+        nixery.forget();
+        assert_eq!(resolve().await, expected, "with a listing");
+        fs::remove_file(nixery.path(&format!("cache/{}.ls", nixery::hash(&path)))).unwrap();
+        assert_eq!(resolve().await, expected, "without a listing");
+    }
+}

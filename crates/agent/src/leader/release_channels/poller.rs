@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use channel::Pointer;
 use model::{
     Backoff, ServiceName,
-    fleet::{Act, ChannelWord, Found, Heard, Operator, Refusal, Reply, Request},
+    fleet::{Act, ChannelWord, Found, Heard, LEVEL_3, Operator, Refusal, Reply, Request},
     output::redact,
 };
 use ports::{
@@ -194,7 +194,13 @@ impl ChannelPoller {
             }
             Err(error) => Err(error),
         };
+        let level = self.link.node().state().borrow().level;
         let reason = match resolved {
+            Ok(release) if release.schema.is_some() && level < LEVEL_3 => {
+                format!(
+                    "{source} has a deployinator.toml, which needs fleet level {LEVEL_3}: upgrade all agents"
+                )
+            }
             Ok(release) => {
                 self.distribution.share_archive(&self.service, &release).await;
                 return Found::Release { release, provenance };

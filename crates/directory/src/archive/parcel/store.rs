@@ -14,6 +14,7 @@ use crate::{
     Archives,
     archive::fetches::{Fetched, Folder},
     blocking,
+    summary::Summary,
     trouble::Trouble,
 };
 
@@ -57,12 +58,14 @@ impl Parcels for Archives {
             if listing.id() != id {
                 return Err(Trouble::Unfit("the received files do not match the release id".into()));
             }
-            Ok(Fetched { folder, listing, migrates, bytes: 0 })
+            Ok(Fetched { summary: Summary::read(&folder.0, migrates), folder, listing, bytes: 0 })
         };
         let fetched = blocking("unpack the release", move || Ok(unpack())).await?;
         let fetched = fetched.map_err(|trouble| refusal("unpack", release.as_str(), trouble))?;
-        let imported = Imported { migrates: fetched.migrates, suits_other_hosts: true };
-        self.fetches.keep(&release.upload_source(), fetched);
+        let source = release.upload_source();
+        let imported =
+            Imported { release: fetched.summary.release(release.clone(), &source), suits_other_hosts: true };
+        self.fetches.keep(&source, fetched);
         Ok(imported)
     }
 

@@ -23,8 +23,7 @@ fn parcel(release: &LocalRelease, base: Option<&Base>) -> (Vec<u8>, usize) {
 impl Around {
     async fn receive(&self, id: &ReleaseId, bases: &[ReleaseId], parcel: Vec<u8>) -> Result<PathBuf, String> {
         let imported = self.store.import(id, bases, Box::new(Cursor::new(parcel))).await;
-        let migrates = imported.map_err(|error| Chain(&error).to_string())?.migrates;
-        let release = Release { id: id.clone(), source: id.upload_source(), migrates };
+        let release = imported.and_then(|it| it.release).map_err(|error| Chain(&error).to_string())?;
         self.store.stage(&release, &Progress::ignored()).await.unwrap();
         Ok(self.store.verify(id).await.unwrap())
     }

@@ -78,16 +78,17 @@ impl World {
                 Event::Stopped { ticket, result: observed(result) }
             }
             Effect::VerifyAndStart { ticket, fence, release } => {
-                Event::Started { ticket, result: self.launch(fence, &release, false).await }
+                Event::Started { ticket, result: self.launch(fence, &release, Purpose::Serve).await }
             }
             Effect::KeepRunning { ticket, fence, keep } => {
                 let result = self.keeper(Duration::ZERO, self.supervisor.keep_running(fence, keep)).await;
                 Event::Kept { ticket, result: result.map(drop).map_err(|error| convert::denied(&error)) }
             }
             Effect::Probe { ticket } => Event::Probed { ticket, result: self.probe().await },
-            Effect::Migrate { ticket, fence, release } => {
-                Event::MigrateCalled { ticket, result: self.launch(fence, &release, true).await }
-            }
+            Effect::Migrate { ticket, fence, release, step } => Event::MigrateCalled {
+                ticket,
+                result: self.launch(fence, &release, Purpose::Task(step)).await,
+            },
             Effect::StopMigration { ticket, fence, grace } => {
                 let result = self.keeper(grace, self.supervisor.stop_migration(fence, grace)).await;
                 Event::MigrationStopped { ticket, result: observed(result) }
@@ -183,18 +184,27 @@ impl World {
         }
     }
 
-    async fn launch(&self, fence: Fence, release: &Release, migrate: bool) -> Result<Observation, Denied> {
+    async fn launch(
+        &self,
+        fence: Fence,
+        release: &Release,
+        purpose: Purpose<'_>,
+    ) -> Result<Observation, Denied> {
+        let migrate = matches!(purpose, Purpose::Task(_));
         let verified = async {
             let root = if migrate { None } else { self.preverification.end(&release.id, clock::now()).await };
             let root = match root {
                 Some(root) => Ok(root),
                 None => self.store.verify(&release.id).await,
             }?;
+            if migrate {
+                let checked = self.site.release_variables.check_schema(release, &root);
+                checked.map_err(|why| Fault::new(ports::FaultKind::Permanent, "check the release", why))?;
+            }
             self.store.begin(&release.id).await.map(|()| root)
         };
         let root = with_timeout(STAGE_TIMEOUT, "verify the release", verified).await;
         let root = root.map_err(|error| Denied::Fault(convert::fault(&error)))?;
-        let purpose = if migrate { Purpose::Migrate } else { Purpose::Serve };
         let launch = self
             .describe(fence, release, root, purpose)
             .await

@@ -51,6 +51,7 @@ impl World {
         let (directories, listens) = (self.site.directories.clone(), self.listens());
         let (keepers, masks) = (self.site.keepers.clone(), self.masks.clone());
         let release_variables = self.site.release_variables.clone();
+        let assigned = self.site.assignments.borrow().clone();
         let check = move || {
             let _guard = guard;
             // The keeper may restart the service with newer values.
@@ -64,7 +65,11 @@ impl World {
                 let root = directories.releases.join(release.id.as_str());
                 let found =
                     checks::check_release(&programs, &variables, &release_variables, &root, release.migrates);
-                Some((release.id, found.obstacles.into_iter().next()?))
+                // A release that completed under older agents stays usable.
+                let is_new = root.is_dir() && !assigned.completed.contains(&release.id);
+                let mismatch =
+                    is_new.then(|| release_variables.check_schema(&release, &root).err()).flatten();
+                Some((release.id, mismatch.or(found.obstacles.into_iter().next())?))
             };
             Outlook {
                 host: host.obstacles.into_iter().next().or(taken),

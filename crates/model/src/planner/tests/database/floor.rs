@@ -21,6 +21,20 @@ fn a_release_below_the_floor_is_refused_until_schema_set() {
 }
 
 #[test]
+fn a_rollback_ends_the_stop_for_a_restore() {
+    for back in [Request::Rollback, push(plain("a"))] {
+        let mut rig = Rig::new();
+        rig.ask(WEB, push_with(schema(1, 1), &[], true));
+        rig.ask(WEB, Request::Stop);
+        assert!(matches!(rig.refusal(WEB, back.clone()), Refusal::Stopped { .. }));
+        rig.ask(WEB, Request::SetSchema { generation: 0 });
+        assert!(matches!(rig.refusal(WEB, push(schema(1, 1))), Refusal::Stopped { .. }));
+        let done = rig.ask(WEB, back);
+        assert!(done.ends_with("h2 a") && !done.contains("m1") && !done.contains("migrate"), "{done}");
+    }
+}
+
+#[test]
 fn a_skipped_generation_is_refused() {
     let mut rig = Rig::new();
     assert_eq!(rig.refusal(WEB, push(schema(2, 1))).word(), "not tolerated");

@@ -1,0 +1,32 @@
+//! The properties of a release's files that a push records.
+
+use std::path::Path;
+
+use model::{Release, ReleaseId, Schema};
+use ports::store::NotARelease;
+
+#[derive(Debug, Clone)]
+pub(crate) struct Summary {
+    migrates: bool,
+    /// An error refuses a push, but not the staging of a release that an older agent accepted.
+    schema: Result<Option<Schema>, manifest::Error>,
+}
+
+impl Summary {
+    pub(crate) fn read(root: &Path, migrates: bool) -> Self {
+        Self { migrates, schema: manifest::schema_of(root, None) }
+    }
+
+    pub(crate) fn release(&self, id: ReleaseId, source: &str) -> Result<Release, NotARelease> {
+        match &self.schema {
+            Ok(schema) => {
+                Ok(Release { id, source: source.to_owned(), migrates: self.migrates, schema: *schema })
+            }
+            Err(error) => Err(NotARelease::Invalid {
+                source_name: source.to_owned(),
+                problem: format!("{}: {}", manifest::FILE, error.problem),
+                next: error.next.to_owned(),
+            }),
+        }
+    }
+}
