@@ -94,7 +94,9 @@ impl ServiceContext<'_> {
         self.rollout_mut(id)?.downtime.stopped = true;
         // No mix is left to keep.
         self.service.mixed = false;
-        self.record_slot(host, Purpose::Converge, None)
+        self.record_slot(host, Purpose::Converge, None)?;
+        self.recall_unaffordable();
+        Ok(())
     }
 
     /// Cancels a downtime that only the policy asked for, if the migration has succeeded since the push.
