@@ -22,7 +22,9 @@ inputs:
   release-sha256:
     description: The SHA-256 of an archive that does not have it in its name
   service:
-    description: The service, if the fleet has several
+    description: The service, if the fleet has several. For a joint push, several in their order, separated by commas
+  downtime:
+    description: "`true` to stop all hosts before the migration"
   policy:
     description: A TOML file with the service's new policy
   timeout:
@@ -49,5 +51,6 @@ runs:
         INPUT_RELEASE: ${{ inputs.release }}
         INPUT_RELEASE_SHA256: ${{ inputs.release-sha256 }}
         INPUT_SERVICE: ${{ inputs.service }}
+        INPUT_DOWNTIME: ${{ inputs.downtime }}
         INPUT_POLICY: ${{ inputs.policy }}
         INPUT_TIMEOUT: ${{ inputs.timeout }}

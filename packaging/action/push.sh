@@ -16,6 +16,7 @@ check_inputs() {
     [[ $INPUT_CLI_URL ]] || fail 64 "the input cli-url is required"
     [[ $INPUT_AGENTS ]] || fail 64 "the input agents is required"
     [[ $INPUT_RELEASE ]] || fail 64 "the input release is required"
+    [[ ${INPUT_DOWNTIME:-false} =~ ^(true|false)$ ]] || fail 64 "downtime must be true or false"
     [[ $INPUT_CLI_SHA256 =~ ^[0-9a-fA-F]{64}$ ]] || fail 64 "cli-sha256 must have 64 hexadecimal digits, as sha256sum prints them"
 }
 
@@ -41,9 +42,11 @@ push() {
     export XDG_CONFIG_HOME=$RUNNER_TEMP/deployinator-config DEPLOYINATOR_AGENTS=$INPUT_AGENTS
     [[ -z $INPUT_TLS ]] || export DEPLOYINATOR_TLS=$INPUT_TLS
     [[ -z $INPUT_OIDC ]] || export DEPLOYINATOR_OIDC=$INPUT_OIDC
-    local options=(--wait)
+    local options=(--wait) services service
     [[ -z $INPUT_RELEASE_SHA256 ]] || options+=("--sha256=$INPUT_RELEASE_SHA256")
-    [[ -z $INPUT_SERVICE ]] || options+=("--service=$INPUT_SERVICE")
+    IFS=', ' read -ra services <<< "${INPUT_SERVICE//$'\n'/ }"
+    for service in "${services[@]}"; do options+=("--service=$service"); done
+    [[ $INPUT_DOWNTIME != true ]] || options+=(--downtime)
     [[ -z $INPUT_POLICY ]] || options+=("--policy=$INPUT_POLICY")
     [[ -z $INPUT_TIMEOUT ]] || options+=("--timeout=$INPUT_TIMEOUT")
     "$work/deployinator" whoami && "$work/deployinator" push "${options[@]}" -- "$INPUT_RELEASE"

@@ -5,6 +5,7 @@ mod broken_host;
 mod certificates;
 mod defaults;
 mod forwarding;
+mod joint_pushes;
 mod limits;
 mod output;
 mod people;

@@ -86,8 +86,46 @@ impl v1::ServiceStatus {
     /// Its policy. A key that the agent does not know has its default.
     #[must_use]
     pub fn whole_policy(&self) -> v1::Policy {
-        let sent = self.policy.unwrap_or_default();
-        Policy::try_from(sent).map_or(sent, Into::into)
+        let sent = self.policy.clone().unwrap_or_default();
+        Policy::try_from(sent.clone()).map_or(sent, Into::into)
+    }
+
+    /// The next `bin/contract` on its database.
+    #[must_use]
+    pub fn contract(&self) -> Option<&v1::PendingContract> {
+        self.database.as_ref()?.contract.as_ref()
+    }
+}
+
+impl v1::Release {
+    /// Its schema generation; 0 without `[schema]`.
+    #[must_use]
+    pub fn generation(&self) -> u32 {
+        self.schema.unwrap_or_default().generation
+    }
+}
+
+impl v1::MigrationState {
+    /// Whether the program has failed, or its result is unknown.
+    #[must_use]
+    pub fn needs_verdict(&self) -> bool {
+        matches!(self.word(), v1::MigrationWord::Failed | v1::MigrationWord::Unknown)
+    }
+}
+
+impl v1::PendingContract {
+    /// Whether it has failed, or its result is unknown.
+    #[must_use]
+    pub fn needs_verdict(&self) -> bool {
+        self.state.as_ref().is_some_and(v1::MigrationState::needs_verdict)
+    }
+}
+
+impl v1::MigrationLock {
+    /// The program that runs under it. Older agents do not name it.
+    #[must_use]
+    pub fn program_name(&self) -> &str {
+        if self.program.is_empty() { "bin/migrate" } else { &self.program }
     }
 }
 

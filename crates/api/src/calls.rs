@@ -106,6 +106,8 @@ table! {
     Sign               Deployer  Leader         Freely    false   30
     SetPolicy          Operator  Leader         Freely    false   5
     ResolveMigration   Operator  Leader         Never     true    5
+    Contract           Operator  Leader         Never     false   5
+    SetSchema          Operator  Leader         Never     true    5
     ReleaseQuarantine  Operator  Leader         Never     true    5
     BreakLock          Operator  Leader         Never     true    5
     ExcludeHost        Operator  Leader         Freely    true    5
@@ -171,6 +173,8 @@ macro_rules! operations {
             sign SignRequest Sign,
             set_policy SetPolicyRequest SetPolicy,
             resolve_migration ResolveMigrationRequest ResolveMigration,
+            contract ServiceRequest Contract,
+            set_schema SetSchemaRequest SetSchema,
             release_quarantine ReleaseQuarantineRequest ReleaseQuarantine,
             break_lock BreakLockRequest BreakLock,
             exclude_host HostRequest ExcludeHost,

@@ -81,6 +81,7 @@ pub struct Script {
 /// What an operator asked.
 #[derive(Debug, Clone, PartialEq)]
 #[expect(missing_docs, reason = "each is named as its call is")]
+#[expect(clippy::large_enum_variant, reason = "a test records only a few")]
 pub enum Operated {
     Restart(v1::RestartRequest),
     Bootstrap(v1::ClusterBootstrapRequest),

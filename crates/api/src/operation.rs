@@ -86,6 +86,8 @@ impl Operation {
             Self::IncludeHost(it) => (&it.service, format!("include {} in {}", it.host, it.service)),
             Self::DrainHost(it) => (&it.service, format!("drain {} of {}", it.host, it.service)),
             Self::AdmitHost(it) => (&it.service, format!("admit {} to {}", it.host, it.service)),
+            Self::Contract(it) => (&it.service, format!("run bin/contract of {}", it.service)),
+            Self::SetSchema(it) => (&it.service, format!("set the schema generation of {}", it.service)),
             Self::Stop(it) => (&it.service, format!("stop {}", it.service)),
             Self::Start(it) => (&it.service, format!("start {}", it.service)),
             Self::DrainServices(it) => return (None, format!("drain {}", it.host)),
@@ -112,6 +114,19 @@ impl TryFrom<Operation> for Act {
                 let by = Operator { basis: it.basis.map(Into::into), ..asker(it.by)? };
                 let request = Request::Abort { leave: it.leave };
                 return Ok(Self::Ask { service: named("service", &it.service)?, by, request });
+            }
+            Operation::Contract(it) => (it.service, it.by, Request::Contract),
+            Operation::SetSchema(it) => {
+                let undo = it.undo.iter().map(|id| named("undo", id)).collect::<Result<_, _>>()?;
+                (
+                    it.service,
+                    it.by,
+                    Request::SetSchema {
+                        generation: needed("generation", it.generation)?,
+                        keep_migrations: it.keep_migrations,
+                        undo,
+                    },
+                )
             }
             Operation::Stop(it) => (it.service, it.by, Request::Stop),
             Operation::Start(it) => (it.service, it.by, Request::Start),

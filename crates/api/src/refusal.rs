@@ -5,7 +5,11 @@ use std::net::SocketAddr;
 use model::{ServiceName, fleet::Refusal, output::redact};
 use tonic::{Code, Status, metadata::MetadataValue};
 
-use crate::{answers::Stale, convert::Invalid, exit::Exit};
+use crate::{
+    answers::Stale,
+    convert::{Invalid, set_schema},
+    exit::Exit,
+};
 
 /// Metadata key of the exit code that the command line ends with.
 pub const EXIT_KEY: &str = "deployinator-exit";
@@ -154,6 +158,23 @@ fn next(refusal: &Refusal, service: Option<&ServiceName>) -> Option<String> {
             "push another release, or allow this one again: \
              `deployinator quarantine release {release} --service {of} --reason WHY`"
         ),
+        Refusal::BelowFloor { generation, floor, backup, .. } => {
+            let from = backup.as_ref().map(|name| format!(" from the backup {name}")).unwrap_or_default();
+            let command = format!("deployinator {} --reason WHY", set_schema(*generation, of));
+            format!(
+                "push a fix of generation {floor} or later; or restore the database{from}, and then run: `{command}`"
+            )
+        }
+        Refusal::NotTolerated { service: old, .. } => {
+            let together = if old.as_str() == of {
+                String::new()
+            } else {
+                format!("push the services together (--service {of} --service {old}) and ")
+            };
+            format!(
+                "first push the generation between to {old}; or {together}add --downtime, which stops all hosts for the migration"
+            )
+        }
         Refusal::NothingBefore => "push the release that you want".into(),
         Refusal::Busy { rollout, .. } => {
             format!(

@@ -7,8 +7,8 @@ use std::{
 
 use http_body_util::{BodyExt as _, Full};
 use model::{
-    Release, ServiceName,
-    fleet::{Act, Request, Ticket},
+    Release,
+    fleet::{Act, Ticket},
     key::KeyId,
     time::WallTime,
 };
@@ -142,14 +142,12 @@ impl Signed {
     }
 
     /// What the fleet is to do. A push names only a source: `release` says what that stands for.
-    pub fn act(&self, release: impl FnOnce(&ServiceName, &str) -> Option<Release>) -> Option<Act> {
+    pub fn act(&self, release: impl FnOnce(&Push) -> Option<Release>) -> Option<Act> {
         let request = &self.request[..];
         match self.call {
             Call::Push => {
-                let Push { service, source, policy, by, provenance } =
-                    v1::PushRequest::decode(request).ok()?.try_into().ok()?;
-                let request = Request::Push { release: release(&service, &source)?, policy, provenance };
-                Some(Act::Ask { service, by, request })
+                let push: Push = v1::PushRequest::decode(request).ok()?.try_into().ok()?;
+                release(&push).map(|release| push.into_act(release))
             }
             Call::Rollback => v1::RollbackRequest::decode(request).ok()?.try_into().ok(),
             Call::Restart => v1::RestartRequest::decode(request).ok()?.try_into().ok(),

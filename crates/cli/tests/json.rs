@@ -153,6 +153,11 @@ fn examples() -> Vec<Example> {
             "migration resolve dir-2222 succeeded --service web --reason looked_into_it --yes",
             script(),
         ),
+        example(
+            "schema show",
+            "schema show",
+            Script { status: Some(Ok(crate::databases::status())), ..script() },
+        ),
         example("quarantine list", "quarantine list", script()),
         example(
             "quarantine release",

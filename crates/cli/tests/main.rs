@@ -2,6 +2,7 @@
 
 mod archives;
 mod back;
+mod databases;
 mod fleets;
 mod hosts;
 mod json;

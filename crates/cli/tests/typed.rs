@@ -89,7 +89,7 @@ async fn a_policy_is_read_from_standard_input_and_what_it_changes_is_told() {
         contains(&said, &["soak: ", "→ \"300ms\""]);
     }
     let asked = asked(&agent);
-    let soaks = |asked: &Operation| matches!(asked, Operation::SetPolicy(set) if set.policy.unwrap().soak_ms == Some(300));
+    let soaks = |asked: &Operation| matches!(asked, Operation::SetPolicy(set) if set.policy.as_ref().unwrap().soak_ms == Some(300));
     assert!(asked.len() == 2 && asked.iter().all(soaks), "{asked:?}");
 }
 

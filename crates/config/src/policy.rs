@@ -4,7 +4,9 @@ use std::{num::NonZeroU32, ops::RangeInclusive, time::Duration};
 
 use model::{
     Policy,
-    policy::{DEFAULTS, Deadlines, GRACE_LIMIT, HOSTS_LIMIT, MigratePer, OnFailure, WAIT_LIMIT},
+    policy::{
+        ContractAfter, DEFAULTS, Deadlines, GRACE_LIMIT, HOSTS_LIMIT, MigratePer, OnFailure, WAIT_LIMIT,
+    },
 };
 use toml::Value;
 
@@ -12,11 +14,11 @@ use crate::{
     problem::{Problem, Sink},
     section::Section,
     tree,
-    values::{duration, number, one_of, switch},
+    values::{duration, name, number, one_of, switch},
 };
 
 /// The keys of a policy file, so that one in a host's file gets a better word than "unknown".
-pub(crate) const POLICY_KEYS: [&str; 13] = [
+pub(crate) const POLICY_KEYS: [&str; 16] = [
     "max_unavailable",
     "canary",
     "wave",
@@ -28,12 +30,17 @@ pub(crate) const POLICY_KEYS: [&str; 13] = [
     "settle",
     "stop_grace",
     "beside",
+    "downtime",
+    "contract_after",
+    "schema_of",
     "migrate",
     "deadlines",
 ];
 
 /// Shortest and longest deadline of a step.
 pub(crate) const DEADLINES: RangeInclusive<Duration> = Duration::from_secs(1)..=WAIT_LIMIT;
+/// The same limit as in the API.
+const CONTRACT_LIMIT: Duration = Duration::from_secs(90 * 24 * 3600);
 
 /// Makes a policy of the text of a policy file, which is called `file`. What it does not say is as in
 /// [`model::policy::DEFAULTS`].
@@ -66,6 +73,9 @@ fn read(mut root: Section<'_>) -> Option<Policy> {
     let stop_grace =
         root.read("stop_grace", whole(duration(Duration::ZERO..=GRACE_LIMIT))).or(DEFAULTS.stop_grace);
     let beside = root.read("beside", switch).or(DEFAULTS.beside);
+    let downtime = root.read("downtime", switch).or(DEFAULTS.downtime);
+    let contract_after = root.read("contract_after", contract_after).or(DEFAULTS.contract_after);
+    let schema_of = root.read("schema_of", name).optional();
     let migrate = migrate(root.section("migrate"));
     let deadlines = deadlines(root.section("deadlines"));
     root.finish(|_| None);
@@ -83,6 +93,9 @@ fn read(mut root: Section<'_>) -> Option<Policy> {
         settle: settle?,
         stop_grace: stop_grace?,
         beside: beside?,
+        downtime: downtime?,
+        contract_after: contract_after?,
+        schema_of: schema_of?,
     })
 }
 
@@ -96,6 +109,12 @@ fn whole(
         }
         duration => Ok(duration),
     }
+}
+
+fn contract_after(value: &Value) -> Result<ContractAfter, String> {
+    one_of([("manual", ContractAfter::Manual)])(value)
+        .or_else(|_| whole(duration(Duration::ZERO..=CONTRACT_LIMIT))(value).map(ContractAfter::Wait))
+        .map_err(|_| "must be \"manual\", or a duration from \"0s\" to \"90days\"".into())
 }
 
 fn hosts(value: &Value) -> Result<NonZeroU32, String> {
@@ -144,6 +163,15 @@ mod tests {
     }
 
     #[test]
+    fn a_contract_waits_up_to_90_days() {
+        for (value, is_valid) in
+            [("'0s'", true), ("'90days'", true), ("'91days'", false), ("'never'", false), ("1", false)]
+        {
+            assert_eq!(policy(&format!("contract_after = {value}"), "p.toml").is_ok(), is_valid, "{value}");
+        }
+    }
+
+    #[test]
     fn letter_case_and_spaces_do_not_matter_in_a_word() {
         let said = policy("on_failure = \"Pause \"\n[migrate]\nper = \"HOST\"", "p.toml").unwrap();
         assert_eq!((said.on_failure, said.migrate), (OnFailure::Pause, MigratePer::Host));
@@ -162,6 +190,9 @@ mod tests {
             rollback_parallel = 6
             settle = "500ms"
             stop_grace = "20s"
+            downtime = true
+            contract_after = "manual"
+            schema_of = "web"
             [migrate]
             per = "host"
             [deadlines]
@@ -174,6 +205,9 @@ mod tests {
         let count = |count| NonZeroU32::new(count).expect("not zero");
         let expected = Policy {
             beside: true,
+            downtime: true,
+            contract_after: ContractAfter::Manual,
+            schema_of: "web".parse().ok(),
             max_unavailable: count(2),
             canary: count(3),
             wave: Some(count(4)),
@@ -239,7 +273,8 @@ mod tests {
              p.toml: deadlines.stage: must be 1s to 1day\n\
              p.toml: deadlines.jion: unknown key; did you mean \"join\"?\n\
              p.toml: speed: unknown key; valid keys: max_unavailable, canary, wave, soak, wave_soak, \
-             failure_tolerance, on_failure, rollback_parallel, settle, stop_grace, beside, migrate, deadlines"
+             failure_tolerance, on_failure, rollback_parallel, settle, stop_grace, beside, downtime, \
+             contract_after, schema_of, migrate, deadlines"
         );
     }
 

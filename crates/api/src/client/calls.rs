@@ -48,13 +48,18 @@ pub(super) fn history_of(service: &str) -> String {
     format!("`deployinator history --service {service}`")
 }
 
+fn services_of(push: &v1::PushRequest) -> String {
+    [std::slice::from_ref(&push.service), &push.also].concat().join(", ")
+}
+
 impl Client {
     /// Moves a service to a release. Pushing again what is the target already joins that rollout, so this is repeated freely.
     ///
     /// # Errors
     /// Refused, no quorum, or no agent answers.
     pub async fn push(&self, push: v1::PushRequest) -> Result<v1::PushResponse, ClientError> {
-        let (what, look) = (format!("push {} to {}", push.source, push.service), history_of(&push.service));
+        let what = format!("push {} to {}", push.source, services_of(&push));
+        let look = history_of(&push.service);
         let call = async |mut wire: Wire<Signing>| wire.push(push.clone()).await;
         self.call(Attempted::change(Call::Push, what, look), call).await
     }
@@ -113,9 +118,9 @@ impl Client {
     /// # Errors
     /// The push would be refused; no quorum, or no agent answers.
     pub async fn preview_push(&self, push: v1::PushRequest) -> Result<v1::PreviewPushResponse, ClientError> {
-        let v1::PushRequest { service, source, policy, .. } = push;
-        let what = format!("preview a push of {source} to {service}");
-        let request = v1::PreviewPushRequest { service, source, policy, release: None };
+        let what = format!("preview a push of {} to {}", push.source, services_of(&push));
+        let v1::PushRequest { service, source, policy, also, downtime, .. } = push;
+        let request = v1::PreviewPushRequest { service, source, policy, release: None, also, downtime };
         let call = async |mut wire: Wire<Signing>| wire.preview_push(request.clone()).await;
         self.call(Attempted::question(Call::PreviewPush, what), call).await
     }

@@ -1,8 +1,8 @@
 //! What begins a rollout, read and checked; and who asks.
 
 use model::{
-    Policy, ServiceName,
-    fleet::{Act, Operator, Provenance, Request},
+    Policy, Release, ServiceName,
+    fleet::{Act, Operator, Provenance, PushOptions, Request},
 };
 
 use super::{Invalid, maybe, named, text};
@@ -16,6 +16,8 @@ const ASKER_LIMIT_BYTES: usize = 256;
 const PROVENANCE_LIMIT_BYTES: usize = 512;
 /// Longest reason.
 const REASON_LIMIT_BYTES: usize = 2048;
+/// A preview simulates the push once for each service.
+const MAX_FURTHER_SERVICES: usize = 31;
 
 /// A push. Its source is judged by the agent that receives it, which makes a release of it.
 #[derive(Debug, Clone, PartialEq)]
@@ -30,6 +32,22 @@ pub struct Push {
     pub by: Operator,
     /// Where the release comes from.
     pub provenance: Provenance,
+    /// Further services, and downtime.
+    pub options: PushOptions,
+}
+
+impl Push {
+    /// All services that get the release, in their order.
+    pub fn services(&self) -> impl Iterator<Item = &ServiceName> {
+        std::iter::once(&self.service).chain(&self.options.also)
+    }
+
+    /// The request to the fleet, given the release that the source resolves to.
+    #[must_use]
+    pub fn into_act(self, release: Release) -> Act {
+        let Self { service, policy, by, provenance, options, .. } = self;
+        Act::Ask { service, by, request: Request::Push { release, policy, provenance, options } }
+    }
 }
 
 /// Who asks, and why; nobody in particular when it is not said. Who made the call is not for the request to say.
@@ -51,12 +69,17 @@ impl TryFrom<v1::PushRequest> for Push {
                 "must be a store path, an absolute directory, or the address of an archive",
             ));
         }
+        if MAX_FURTHER_SERVICES < wire.also.len() {
+            return Err(Invalid::new("also", format!("must name at most {MAX_FURTHER_SERVICES} services")));
+        }
+        let also = wire.also.iter().map(|name| named("also", name)).collect::<Result<_, _>>()?;
         Ok(Self {
             service: named("service", &wire.service)?,
             source: text("source", wire.source, SOURCE_LIMIT_BYTES)?,
             policy: maybe("policy", wire.policy)?,
             by: Operator { basis: wire.basis.map(Into::into), ..asker(wire.by)? },
             provenance: maybe("provenance", wire.provenance)?.unwrap_or_default(),
+            options: PushOptions { also, downtime: wire.downtime },
         })
     }
 }
@@ -64,8 +87,8 @@ impl TryFrom<v1::PushRequest> for Push {
 impl TryFrom<v1::PreviewPushRequest> for Push {
     type Error = Invalid;
     fn try_from(wire: v1::PreviewPushRequest) -> Result<Self, Invalid> {
-        let v1::PreviewPushRequest { service, source, policy, .. } = wire;
-        v1::PushRequest { service, source, policy, ..Default::default() }.try_into()
+        let v1::PreviewPushRequest { service, source, policy, also, downtime, .. } = wire;
+        v1::PushRequest { service, source, policy, also, downtime, ..Default::default() }.try_into()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Events. A client that does not know one in fields still has its name, sentence and tail.
 
-use model::fleet::{Event, EventKind, Evidence, Settled};
+use model::fleet::{Event, EventKind, Evidence, MigrationState, Settled, Task};
 
 use super::{
     rollouts::{write_kind, write_outcome},
@@ -52,9 +52,10 @@ fn write_detail(event: &Event) -> Option<Detail> {
         EventKind::Retiring { release } => Detail::Retiring(release.into()),
         EventKind::Retired { release } => Detail::Retired(release.into()),
         EventKind::Dropped { reason } => Detail::Dropped(reason),
-        EventKind::Migration { release, state } => {
-            Detail::Migration(v1::MigrationMoved { release: release.into(), state: Some(state.into()) })
-        }
+        EventKind::Migration { release, state } => Detail::Migration(moved(release, state)),
+        EventKind::Task { task: Task::Contract, release, state } => Detail::Contract(moved(release, state)),
+        EventKind::Task { release, state, .. } => Detail::Backup(moved(release, state)),
+        EventKind::Floor { generation } => Detail::Floor(generation),
         EventKind::Granted { fence, to } => {
             Detail::Granted(v1::Granted { fence: Some(fence.into()), to: id(to) })
         }
@@ -97,6 +98,10 @@ fn write_detail(event: &Event) -> Option<Detail> {
         }
         EventKind::LevelRaised { level } => Detail::LevelRaised(level),
     })
+}
+
+fn moved(release: model::ReleaseId, state: MigrationState) -> v1::MigrationMoved {
+    v1::MigrationMoved { release: release.into(), state: Some(state.into()) }
 }
 
 fn write_settled(release: Option<String>, end: Settled) -> v1::HostSettled {

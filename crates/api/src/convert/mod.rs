@@ -21,6 +21,7 @@ use model::ids::InvalidId;
 pub use asked::{Push, asker, service, write_provenance};
 pub use previews::reasons;
 pub use remedies::advised;
+pub(crate) use remedies::set_schema;
 pub use rollouts::write_outcome;
 pub use types::failed;
 pub(crate) use words::Given;

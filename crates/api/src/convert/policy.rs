@@ -4,14 +4,17 @@ use std::{num::NonZeroU32, time::Duration};
 
 use model::{
     Policy,
-    policy::{DEFAULTS, Deadlines, GRACE_LIMIT, HOSTS_LIMIT, WAIT_LIMIT},
+    policy::{ContractAfter, DEFAULTS, Deadlines, GRACE_LIMIT, HOSTS_LIMIT, WAIT_LIMIT},
 };
 
 use super::{
-    Invalid, millis,
+    Invalid, millis, named,
     words::{Word, maybe_word},
 };
 use crate::v1;
+
+/// The same limit as in a policy file.
+const CONTRACT_LIMIT: Duration = Duration::from_secs(90 * 24 * 3600);
 
 impl From<Policy> for v1::Policy {
     fn from(policy: Policy) -> Self {
@@ -34,6 +37,13 @@ impl From<Policy> for v1::Policy {
             settle_ms: Some(millis(policy.settle)),
             stop_grace_ms: Some(millis(policy.stop_grace)),
             beside: Some(policy.beside),
+            downtime: policy.downtime,
+            contract_after_ms: match policy.contract_after {
+                ContractAfter::Wait(wait) => Some(millis(wait)),
+                ContractAfter::Manual => None,
+            },
+            contract_manual: policy.contract_after == ContractAfter::Manual,
+            schema_of: policy.schema_of.map(Into::into),
         }
     }
 }
@@ -73,7 +83,20 @@ impl TryFrom<v1::Policy> for Policy {
             settle: time("settle_ms", wire.settle_ms, DEFAULTS.settle, WAIT_LIMIT)?,
             stop_grace: time("stop_grace_ms", wire.stop_grace_ms, DEFAULTS.stop_grace, GRACE_LIMIT)?,
             beside: wire.beside.unwrap_or(DEFAULTS.beside),
+            downtime: wire.downtime,
+            contract_after: contract_after(&wire)?,
+            schema_of: wire.schema_of.map(|name| named("schema_of", &name)).transpose()?,
         })
+    }
+}
+
+fn contract_after(wire: &v1::Policy) -> Result<ContractAfter, Invalid> {
+    let field = "contract_after_ms";
+    match (wire.contract_manual, wire.contract_after_ms) {
+        (true, None) => Ok(ContractAfter::Manual),
+        (true, Some(_)) => Err(Invalid::new(field, "must be absent with contract_manual")),
+        (false, None) => Ok(DEFAULTS.contract_after),
+        (false, wait) => time(field, wait, Duration::ZERO, CONTRACT_LIMIT).map(ContractAfter::Wait),
     }
 }
 

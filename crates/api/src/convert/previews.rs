@@ -23,6 +23,7 @@ impl From<Forecast> for v1::PreviewPushResponse {
             service: ahead.service.into(),
             release: Some(ahead.release.into()),
             start: start.into(),
+            downtime: ahead.downtime,
             other,
             replaces: ahead.replaces.map(|rollout| rollout.0),
             max_unavailable: ahead.max_unavailable,

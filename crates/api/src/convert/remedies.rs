@@ -12,6 +12,8 @@ use crate::{Call, v1};
 fn command(remedy: &Remedy) -> String {
     let named = |host: &Option<HostId>| host.as_ref().map_or("HOST".to_owned(), HostId::to_string);
     let (does, owes_reason) = match remedy {
+        Remedy::Contract(service) => (format!("contract --service {service}"), false),
+        Remedy::SetSchema(generation, service) => (set_schema(*generation, service.as_str()), true),
         Remedy::Abort(service) => (format!("abort --service {service}"), false),
         Remedy::Resume(service) => (format!("resume --service {service}"), false),
         Remedy::ListLocks(service) => (format!("locks list --service {service}"), false),
@@ -42,6 +44,10 @@ fn command(remedy: &Remedy) -> String {
     format!("deployinator {does}{reason}")
 }
 
+pub(crate) fn set_schema(generation: u32, service: &str) -> String {
+    format!("schema set {generation} --service {service}")
+}
+
 /// In one text, with each remedy as it can be typed.
 #[must_use]
 pub fn advised(advice: &Advice) -> String {
@@ -57,6 +63,8 @@ fn call(remedy: &Remedy, service: &ServiceName) -> Option<v1::Remedy> {
     type About<'a> = (Call, Option<&'a HostId>, Option<&'a ReleaseId>, Option<Verdict>);
     let (call, host, release, verdict): About<'_> = match remedy {
         Remedy::ListLocks(_) => return None,
+        Remedy::Contract(_) => (Call::Contract, None, None, None),
+        Remedy::SetSchema(..) => (Call::SetSchema, None, None, None),
         Remedy::Abort(_) => (Call::Abort, None, None, None),
         Remedy::Resume(_) => (Call::Resume, None, None, None),
         Remedy::BreakSlot(host, _) => (Call::BreakLock, Some(host), None, None),
@@ -71,6 +79,8 @@ fn call(remedy: &Remedy, service: &ServiceName) -> Option<v1::Remedy> {
         Remedy::Remove(host) => (Call::RemoveHost, host.as_ref(), None, None),
         Remedy::FormWithout(host) => (Call::ClusterBootstrap, Some(host), None, None),
     };
+    // The contract may be that of a partner.
+    let service = if let Remedy::Contract(owner) = remedy { owner } else { service };
     Some(v1::Remedy {
         call: call.rules().name.to_owned(),
         command: command(remedy),
@@ -78,5 +88,6 @@ fn call(remedy: &Remedy, service: &ServiceName) -> Option<v1::Remedy> {
         host: host.map(ToString::to_string),
         release: release.map(ToString::to_string),
         verdict: verdict.map(|verdict| v1::Verdict::from(verdict).into()),
+        generation: if let Remedy::SetSchema(generation, _) = remedy { Some(*generation) } else { None },
     })
 }

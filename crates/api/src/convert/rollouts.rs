@@ -1,6 +1,6 @@
 //! A rollout and its phases. The waits that were committed so far are the leader's own and are not sent.
 
-use model::fleet::{Halt, Halting, Outcome, Rollout, RolloutKind, RolloutPhase};
+use model::fleet::{Downtime, Halt, Halting, Outcome, Rollout, RolloutKind, RolloutPhase};
 
 use super::{asked::write_provenance, types::failed, words::Word};
 use crate::v1;
@@ -8,6 +8,8 @@ use crate::v1;
 impl From<Rollout> for v1::Rollout {
     fn from(rollout: Rollout) -> Self {
         let (kind, rollback_of, aborted) = write_kind(rollout.kind);
+        let phase = write_phase(&rollout);
+        let Downtime { requested, stopped, irreversible, .. } = rollout.downtime;
         let parts = rollout.parts.into_iter().map(|(host, part)| v1::Part {
             host: host.into(),
             wave: part.wave,
@@ -27,15 +29,29 @@ impl From<Rollout> for v1::Rollout {
             rollback_of,
             aborted,
             by: Some(rollout.by.into()),
-            phase: Some(rollout.phase.into()),
+            phase: Some(phase),
             paused: rollout.paused.map(Into::into),
             waves: rollout.waves,
             wave_soaked: rollout.wave_soaked,
             began_ms: rollout.began.0,
             ended_ms: rollout.ended.map(|ended| ended.0),
             provenance: write_provenance(rollout.provenance),
+            joint: super::each(rollout.joint),
+            downtime: (requested || stopped).then_some(v1::Downtime { stopped, irreversible }),
         }
     }
+}
+
+/// The command line of 0.1.0 rejects a whole status if a halt has no `why` that it knows.
+fn write_phase(rollout: &Rollout) -> v1::RolloutPhase {
+    use v1::halt::Why;
+    let mut phase = v1::RolloutPhase::from(rollout.phase.clone());
+    if let Some(halt) = &mut phase.halt {
+        let host = halt.backup_failed.as_ref().map(|failure| failure.host.clone());
+        let host = host.or_else(|| rollout.failures.last().map(|(host, _)| host.to_string()));
+        halt.why.get_or_insert(host.map_or(Why::NotStaged(v1::HostReasons::default()), Why::Failed));
+    }
+    phase
 }
 
 /// Why a rollout is made: the word, the rollout that is rolled back, and whether that was aborted.
@@ -98,8 +114,12 @@ pub fn write_outcome(outcome: &Outcome) -> (i32, Option<u64>) {
 impl From<Halt> for v1::Halt {
     fn from(halt: Halt) -> Self {
         use v1::halt::Why;
-        let text = halt.to_string();
+        let plain = Self { text: halt.to_string(), ..Self::default() };
         let why = match halt {
+            Halt::BackupFailed { host, reason } => {
+                return Self { backup_failed: Some(v1::HostReason { host: host.into(), reason }), ..plain };
+            }
+            Halt::NoWayBack { cause } => return Self { no_way_back: Some(cause), ..plain },
             Halt::NotStaged { hosts } => {
                 let hosts =
                     hosts.into_iter().map(|(host, reason)| v1::HostReason { host: host.into(), reason });
@@ -111,6 +131,6 @@ impl From<Halt> for v1::Halt {
                 Why::SetBack(v1::SetBack { host: host.into(), times, reason })
             }
         };
-        Self { text, why: Some(why) }
+        Self { why: Some(why), ..plain }
     }
 }

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use model::{
-    Policy,
-    fleet::{PhaseKind, Verdict},
-    policy::{MigratePer, OnFailure},
+    Policy, Release, Schema,
+    fleet::{Act, PhaseKind, Verdict},
+    policy::{ContractAfter, MigratePer, OnFailure},
 };
 
 use super::{Given as _, Push, words::Word};
@@ -50,6 +50,12 @@ fn what_is_too_long_or_too_large_is_refused_with_its_field() {
             policy(v1::Policy { soak_ms: Some(u64::MAX), ..Default::default() }),
             "policy.soak_ms: must be at most 86400000",
         ),
+        (v1::PushRequest { also: vec!["a b".into()], ..push() }, "also: "),
+        (v1::PushRequest { also: vec!["a".into(); 32], ..push() }, "also: must name at most"),
+        (
+            policy(v1::Policy { contract_after_ms: year_ms, ..Default::default() }),
+            "policy.contract_after_ms: ",
+        ),
         (policy(v1::Policy { stop_grace_ms: year_ms, ..Default::default() }), "policy.stop_grace_ms: "),
         (policy(v1::Policy { join_deadline_ms: year_ms, ..Default::default() }), "policy.join_deadline_ms: "),
     ] {
@@ -78,6 +84,9 @@ fn a_push_names_what_is_pushed_and_a_word_that_is_not_known_is_refused() {
 fn fields_that_a_policy_does_not_have_are_the_defaults() {
     let policy = Policy {
         beside: false,
+        downtime: true,
+        contract_after: ContractAfter::Manual,
+        schema_of: "web".parse().ok(),
         max_unavailable: 3.try_into().unwrap(),
         wave: Some(2.try_into().unwrap()),
         soak: Duration::from_millis(1500),
@@ -99,4 +108,22 @@ fn words_are_the_same_on_the_wire_and_in_the_model() {
     }
     assert_eq!(Verdict::read("verdict", Verdict::Retry.write()), Ok(Verdict::Retry));
     assert!(Verdict::read("verdict", 0).unwrap_err().to_string().contains("is required"));
+}
+
+#[test]
+fn a_release_keeps_its_schema_on_the_wire() {
+    for schema in
+        [None, Some(Schema::default()), Some(Schema { generation: 7, tolerates: 6, contracts: true })]
+    {
+        let release = Release { id: "r1".parse().unwrap(), source: "/r".into(), migrates: true, schema };
+        let bytes = prost::Message::encode_to_vec(&v1::Release::from(release.clone()));
+        let wire: v1::Release = prost::Message::decode(&*bytes).unwrap();
+        assert_eq!(Release::try_from(wire), Ok(release));
+    }
+}
+
+#[test]
+fn a_missing_generation_does_not_set_the_floor_to_zero() {
+    let request = v1::SetSchemaRequest { service: "web".into(), ..Default::default() };
+    assert_eq!(Act::try_from(crate::Operation::SetSchema(request)).unwrap_err().field, "generation");
 }

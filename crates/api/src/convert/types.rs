@@ -1,7 +1,7 @@
 //! What requests, answers and events share.
 
 use model::{
-    Fence, HostId, Incarnation, Release, ReleaseId, Revision,
+    Fence, HostId, Incarnation, Release, ReleaseId, Revision, Schema,
     fleet::{Failure, MigrationState, Operator},
     planner::hold::TimedHold,
 };
@@ -23,14 +23,28 @@ impl From<Operator> for v1::Operator {
 
 impl From<Release> for v1::Release {
     fn from(release: Release) -> Self {
-        Self { id: release.id.into(), source: release.source, migrates: release.migrates }
+        let Release { id, source, migrates, schema } = release;
+        Self { id: id.into(), source, migrates, schema: schema.map(Into::into) }
     }
 }
 
 impl TryFrom<v1::Release> for Release {
     type Error = Invalid;
     fn try_from(release: v1::Release) -> Result<Self, Invalid> {
-        Ok(Self { id: named("id", &release.id)?, source: release.source, migrates: release.migrates })
+        let v1::Release { id, source, migrates, schema } = release;
+        Ok(Self { id: named("id", &id)?, source, migrates, schema: schema.map(Into::into) })
+    }
+}
+
+impl From<Schema> for v1::Schema {
+    fn from(Schema { generation, tolerates, contracts }: Schema) -> Self {
+        Self { generation, tolerates, contracts }
+    }
+}
+
+impl From<v1::Schema> for Schema {
+    fn from(v1::Schema { generation, tolerates, contracts }: v1::Schema) -> Self {
+        Self { generation, tolerates, contracts }
     }
 }
 

@@ -16,6 +16,7 @@ mod rollouts;
 #[cfg(test)]
 mod runbooks;
 mod runs;
+mod schema;
 mod setup;
 mod sign;
 mod which;
@@ -23,8 +24,8 @@ mod which;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 pub(crate) use self::{
-    ban::*, ca::*, fleets::*, logs::*, meant::explain, operators::*, rollouts::*, runs::*, setup::*, sign::*,
-    which::*,
+    ban::*, ca::*, fleets::*, logs::*, meant::explain, operators::*, rollouts::*, runs::*, schema::*,
+    setup::*, sign::*, which::*,
 };
 
 /// Roll out releases to a fleet of Linux hosts.
@@ -121,7 +122,7 @@ pub(crate) enum Color {
 pub(crate) enum Command {
     /// Install a fleet over SSH, or add hosts to it.
     Setup(Setup),
-    /// Deploy a release to a service.
+    /// Deploy a release to one or more services.
     #[command(alias = "deploy")]
     Push(Push),
     /// Pack a release directory into an archive, and print its name.
@@ -167,6 +168,11 @@ pub(crate) enum Command {
     /// Show migrations, and resolve interrupted ones.
     #[command(subcommand)]
     Migration(Migration),
+    /// Run the waiting bin/contract now; older releases then cannot run.
+    Contract(Contract),
+    /// Show the schema floor, or set it after a database restore.
+    #[command(subcommand)]
+    Schema(Schema),
     /// List quarantined releases, or lift a quarantine.
     #[command(subcommand)]
     Quarantine(Quarantine),

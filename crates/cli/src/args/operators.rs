@@ -162,10 +162,10 @@ pub(crate) struct Remove {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Migration {
-    /// List migrations and their results, with the last output of failed ones.
+    /// List migrations, contracts and the last backup, with the last output of failed ones.
     #[command(aliases = ["list", "ls"])]
     Show(MigrationShow),
-    /// Record the result of an interrupted migration, or retry one.
+    /// Record the result of an interrupted migration or contract, or retry one.
     Resolve(Resolve),
 }
 

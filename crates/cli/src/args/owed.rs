@@ -6,12 +6,14 @@ use clap::CommandFactory as _;
 use super::Arguments;
 
 /// The commands that change something, and the call that each makes.
-const COMMANDS: [(&str, Call); 22] = [
+const COMMANDS: [(&str, Call); 24] = [
     ("ban add", Call::AddBan),
     ("ban lift", Call::LiftBan),
     ("push", Call::Push),
     ("rollback", Call::Rollback),
     ("restart", Call::Restart),
+    ("contract", Call::Contract),
+    ("schema set", Call::SetSchema),
     ("stop", Call::Stop),
     ("start", Call::Start),
     ("pause", Call::Pause),

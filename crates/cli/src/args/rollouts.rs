@@ -6,7 +6,7 @@ use api::v1::Cursor;
 use clap::{ArgGroup, Args, ValueEnum};
 use model::{RolloutId, ServiceName};
 
-use super::{OneOrAll, Which};
+use super::{OneOrAll, Services, Which};
 
 #[derive(Debug, Args)]
 pub(crate) struct Push {
@@ -24,8 +24,11 @@ pub(crate) struct Push {
     #[arg(long, value_name = "FILE", conflicts_with = "no_upload")]
     pub(crate) nix_key: Option<PathBuf>,
     #[command(flatten)]
-    pub(crate) which: Which,
-    /// Replace the service's policy with this TOML file, or - for standard input.
+    pub(crate) services: Services,
+    /// Stop all hosts, migrate, and then start the new release. Use it if the old release cannot survive the migration.
+    #[arg(long)]
+    pub(crate) downtime: bool,
+    /// Replace each service's policy with this TOML file, or - for standard input.
     #[arg(long, value_name = "FILE")]
     pub(crate) policy: Option<PathBuf>,
     /// Show the plan and anything that would block it, without changing anything.
@@ -87,7 +90,11 @@ pub(crate) struct Rollback {
     #[arg(long, conflicts_with = "waits")]
     pub(crate) dry_run: bool,
     #[command(flatten)]
-    pub(crate) begin: Begin,
+    pub(crate) services: Services,
+    #[command(flatten)]
+    pub(crate) wait: Wait,
+    #[command(flatten)]
+    pub(crate) by: By,
 }
 
 /// Selects the current rollout of a service.

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fs};
 
 use model::{
     HostId, RolloutId,
-    fleet::PhaseKind,
+    fleet::{Obstacle, PhaseKind, Task},
     planner::{Hold, Why},
 };
 
@@ -61,7 +61,26 @@ pub(super) fn holds() -> Vec<Hold> {
         };
         [hold(Some(RolloutId(7))), hold(None)]
     };
-    whys.into_iter().flat_map(of).collect()
+    whys.into_iter().chain(database_holds()).flat_map(of).collect()
+}
+
+fn database_holds() -> Vec<Why> {
+    let host = || "h2".parse().expect("a name");
+    let service = || "web".parse().expect("a name");
+    let release = || "RELEASE".parse().expect("a name");
+    let blocked = |obstacle| Why::Blocked { obstacle };
+    vec![
+        blocked(Obstacle::OldRelease { host: host(), service: service(), release: release() }),
+        blocked(Obstacle::BelowFloor { release: release(), generation: 6, floor: 7 }),
+        blocked(Obstacle::ContractPending { service: service(), generation: 7 }),
+        blocked(Obstacle::NoBackupHost { service: service() }),
+        blocked(Obstacle::OtherService { service: service() }),
+        Why::RunningTask { host: host(), task: Task::BackupForMigrate },
+        Why::RunningTask { host: host(), task: Task::Contract },
+        Why::ContractFailed { release: release(), reason: "failed: REASON".into() },
+        Why::NoWayBack { reason: "REASON".into(), generation: Some(6), backup: None },
+        Why::NoWayBack { reason: "REASON".into(), generation: None, backup: None },
+    ]
 }
 
 /// A new reason to wait does not compile before it is here. Give it an example above, and a page.
@@ -87,6 +106,10 @@ fn has_an_example(why: &Why) -> bool {
         | Why::Halted { .. }
         | Why::Queued { .. }
         | Why::ConfigurationDiffers { .. }
+        | Why::Blocked { .. }
+        | Why::RunningTask { .. }
+        | Why::ContractFailed { .. }
+        | Why::NoWayBack { .. }
         | Why::NoHosts => true,
     }
 }

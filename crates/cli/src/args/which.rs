@@ -29,6 +29,24 @@ impl Which {
     }
 }
 
+/// One service as the last argument, or several as `--service`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Services {
+    /// Service name. Optional if the fleet has only one service.
+    #[arg(value_name = "SERVICE", conflicts_with = "service")]
+    named: Option<ServiceName>,
+    /// Same as the SERVICE argument. Repeat it for services that share a release and a database: they change in this order.
+    #[arg(long, value_name = "SERVICE")]
+    service: Vec<ServiceName>,
+}
+
+impl Services {
+    /// The services that were named, in their order.
+    pub(crate) fn names(&self) -> Vec<ServiceName> {
+        self.named.iter().chain(&self.service).cloned().collect()
+    }
+}
+
 /// Parses a list of agents, skipping empty entries.
 pub(crate) fn read_agents<'a>(
     from: &str,

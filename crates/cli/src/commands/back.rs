@@ -2,6 +2,8 @@
 //!
 //! The decision is made here from a status, and the leader carries it out only if no rollout has begun or ended since.
 
+mod database;
+mod joint;
 mod migrations;
 mod plan;
 mod way;
@@ -16,13 +18,20 @@ use self::{
     plan::{Plan, Seen},
     way::{GOES_BACK, Way, goes_back},
 };
-use super::{Context, basis, operator, rollouts::begun, source};
+use super::{Context, basis, check_quorum, operator, rollouts::begun, source};
 use crate::{args::Rollback, failure::Failure, render::RollbackPlan};
 
 pub(super) async fn rollback(context: &mut Context, args: Rollback) -> Result<u8, Failure> {
-    let Rollback { to, from, dry_run, begin } = args;
-    let service = context.service(begin.which.name()).await?;
-    let by = operator(begin.by);
+    let services = context.services(args.services.names()).await?;
+    match &services[..] {
+        [only] => roll_back_one(context, only.clone(), args).await,
+        several => joint::rollback(context, several, args).await,
+    }
+}
+
+async fn roll_back_one(context: &mut Context, service: ServiceName, args: Rollback) -> Result<u8, Failure> {
+    let Rollback { to, from, dry_run, wait, by, .. } = args;
+    let by = operator(by);
     let (to, mut from) = (to.map(as_pushed), from.map(as_pushed));
     let is_plain = to.is_none() && from.is_none();
     let (mut status, mut history) = read(context, &service).await?;
@@ -33,13 +42,11 @@ pub(super) async fn rollback(context: &mut Context, args: Rollback) -> Result<u8
         }
         let plan = seen.plan(to.as_deref(), from.as_deref())?;
         let asks_leader = !dry_run && matches!(plan, Plan::GiveUp(_) | Plan::Go(_));
-        if status.stale && !asks_leader {
-            let text = format!("roll back {service}: no quorum: {}", status.stale_reason);
-            return Err(Failure::new(
-                Exit::Unavailable,
-                text,
-                Some(&api::refusal::without_majority(&status.missing)),
-            ));
+        if !asks_leader {
+            check_quorum(&status, &format!("roll back {service}"))?;
+        }
+        if !status.stale {
+            database::check(seen, &plan)?;
         }
         let shown = show(seen, &plan);
         if dry_run || matches!(plan, Plan::Left(_)) {
@@ -53,7 +60,7 @@ pub(super) async fn rollback(context: &mut Context, args: Rollback) -> Result<u8
         shown.warnings.iter().for_each(|line| context.printer.notice(line));
         let decided_from = basis(&status, &service);
         let failure = match carry_out(context, &service, plan, by.clone(), decided_from).await {
-            Ok(pushed) => return begun(context, service, pushed, &begin.wait).await,
+            Ok(pushed) => return begun(context, &[service], pushed, &wait).await,
             Err(failure) => failure,
         };
         let Some(decided_from) = decided_from.filter(|_| failure.exit == Exit::Rejected) else {
@@ -137,6 +144,17 @@ fn nothing_before(service: &ServiceName) -> Failure {
     Failure::new(Exit::Rejected, text, Some("push the release that you want"))
 }
 
+fn push_by_id(service: &ServiceName, id: &str, by: Operator, basis: Option<Basis>) -> PushRequest {
+    let why = if by.reason.is_empty() { String::new() } else { format!(": {}", by.reason) };
+    PushRequest {
+        service: service.to_string(),
+        source: id.to_owned(),
+        by: Some(Operator { reason: format!("{GOES_BACK}{id}{why}"), ..by }.into()),
+        basis,
+        ..PushRequest::default()
+    }
+}
+
 /// Pushes a release by its id. Agents of the first release take none: they are told where it came from, if it is still there.
 async fn push(
     context: &Context,
@@ -146,14 +164,7 @@ async fn push(
     basis: Option<Basis>,
 ) -> Result<PushResponse, Failure> {
     let Release { id, source, .. } = to;
-    let why = if by.reason.is_empty() { String::new() } else { format!(": {}", by.reason) };
-    let push = PushRequest {
-        service: service.to_string(),
-        source: id.clone(),
-        by: Some(Operator { reason: format!("{GOES_BACK}{id}{why}"), ..by }.into()),
-        basis,
-        ..PushRequest::default()
-    };
+    let push = push_by_id(service, id, by, basis);
     match context.client.push(push.clone()).await {
         // Whoever takes it for a place says so of it; any other refusal is about the release.
         Err(ClientError::Refused { reason, .. }) if reason.starts_with(&format!("{id}: ")) => (),

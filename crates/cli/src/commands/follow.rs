@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use api::{
     Exit, Step, Watch as Watching,
-    v1::{Cursor, Rollout, RolloutWord, StatusResponse, watch_response::Item},
+    v1::{Cursor, PartState, Rollout, RolloutWord, ServiceStatus, StatusResponse, watch_response::Item},
 };
 use model::{RolloutId, ServiceName};
 
@@ -132,11 +132,11 @@ async fn to_the_end(
             Step::Item(Item::Event(event)) => context.printer.event(&event),
             Step::Item(Item::Gap(gap)) => context.printer.gap(&gap),
             Step::Item(Item::Picture(picture)) => {
-                context.printer.picture(service, &picture);
+                context.printer.picture(&picture);
                 rollout = rollout.or_else(|| under_way(&picture, service));
                 if !picture.stale {
                     missing.quorum = None;
-                    soaked = is_past_canary(&picture, service, rollout);
+                    soaked = is_past_canary(&picture, rollout);
                 }
             }
             Step::Item(Item::Ended(ended)) => {
@@ -171,11 +171,23 @@ fn under_way(status: &StatusResponse, service: &ServiceName) -> Option<RolloutId
 
 /// Whether the first wave has soaked and the rollout goes on. The event alone does not say so: a rollout that is over, was halted or is taken
 /// back has it among its events too, and ends with its own code.
-fn is_past_canary(status: &StatusResponse, service: &ServiceName, rollout: Option<RolloutId>) -> bool {
-    let active = status.service(service.as_str()).and_then(|here| here.active.as_ref());
-    // A phase that only newer agents know is one of a rollout that goes on.
-    let rolls =
-        |active: &&Rollout| matches!(active.phase_word(), RolloutWord::Rolling | RolloutWord::Unspecified);
-    let active = active.filter(|active| Some(RolloutId(active.id)) == rollout).filter(rolls);
-    active.is_some_and(|active| 1 < active.waves || (active.waves == 1 && active.wave_soaked))
+///
+/// The picture of a joint push has all its services, and each must have passed.
+fn is_past_canary(status: &StatusResponse, rollout: Option<RolloutId>) -> bool {
+    let has_soaked = |active: &Rollout| 1 < active.waves || (active.waves == 1 && active.wave_soaked);
+    let has_passed = |service: &ServiceStatus| {
+        let Some(active) = service.active.as_ref().filter(|it| Some(RolloutId(it.id)) == rollout) else {
+            return false;
+        };
+        // A phase that only newer agents know is one of a rollout that goes on.
+        let rolls = matches!(active.phase_word(), RolloutWord::Rolling | RolloutWord::Unspecified);
+        // A service with a single wave has no wave soak, and waits for the later services.
+        let is_through = active.joint.last().is_some_and(|last| *last != service.service)
+            && active
+                .parts
+                .iter()
+                .all(|part| matches!(part.state(), PartState::Changed | PartState::Dropped));
+        rolls && (has_soaked(active) || is_through)
+    };
+    !status.services.is_empty() && status.services.iter().all(has_passed)
 }

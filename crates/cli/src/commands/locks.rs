@@ -47,6 +47,10 @@ async fn break_it(context: &mut Context, args: Break) -> Result<u8, Failure> {
             format!("released the slot of {host} for {service}"),
             format!("see which host is next: `deployinator status --service {service}`"),
         ),
+        None if held.program.as_deref() == Some("before_migrate") => (
+            format!("released the migration lock of {service}; the backup counts as failed"),
+            format!("see how to retry it: `deployinator status --service {service}`"),
+        ),
         None => (
             format!("released the migration lock of {service}; the migration's result is unknown"),
             match &held.release {
@@ -65,8 +69,8 @@ async fn break_it(context: &mut Context, args: Break) -> Result<u8, Failure> {
 
 fn is_it(held: &render::Lock, lock: &Lock) -> bool {
     match lock {
-        Lock::SlotOf(host) => !held.migration && held.holder == *host,
-        Lock::Migration(_) => held.migration,
+        Lock::SlotOf(host) => held.program.is_none() && held.holder == *host,
+        Lock::Migration(_) => held.program.is_some(),
     }
 }
 
@@ -84,13 +88,13 @@ fn not_held(lock: &Lock, service: &ServiceName) -> Failure {
 fn asks(held: &render::Lock, service: &ServiceName) -> Override {
     let holder = &held.holder;
     let now = vec![held.sentence()];
-    if held.migration {
+    if let Some(program) = &held.program {
         return Override {
             what: format!("break the migration lock of {service}"),
             now,
-            assumes: format!("bin/migrate is not running on {holder}"),
+            assumes: format!("{program} is not running on {holder}"),
             risk: format!(
-                "if bin/migrate is still running on {holder}, the next migration may run at the same time"
+                "if {program} is still running on {holder}, the next migration may run at the same time"
             ),
         };
     }

@@ -2,13 +2,13 @@
 
 use api::{
     Operation,
-    v1::{ResolveMigrationRequest, StatusResponse, Verdict},
+    v1::{MigrationState, PendingContract, ResolveMigrationRequest, StatusResponse, Verdict},
 };
 use model::ServiceName;
 
 use super::{Context, confirm::Override, exit_of, naming};
 use crate::{
-    args::{self, Migration, MigrationShow, Resolve},
+    args::{self, Migration, MigrationShow, OnYourWord, Resolve},
     failure::Failure,
     render::Done,
 };
@@ -29,6 +29,8 @@ async fn show(context: &mut Context, args: MigrationShow) -> Result<u8, Failure>
         } else {
             for service in &mut status.services {
                 service.migrations.retain(|migration| naming::fits(&migration.release, typed));
+                let has_contract = service.contract().is_some_and(|it| naming::fits(&it.release, typed));
+                service.database.take_if(|_| !has_contract && service.migrations.is_empty());
             }
             none = no_such(typed, args.service.as_ref(), &status);
         }
@@ -54,8 +56,15 @@ async fn resolve(context: &mut Context, args: Resolve) -> Result<u8, Failure> {
     let known = || now.iter().flat_map(|now| &now.migrations);
     let look = format!("list the migrations: `deployinator migration show --service {service}`");
     let what = format!("resolve a migration of {service}");
-    let release = naming::release(known().map(|known| &known.release), &release, &what, &look)?;
+    let contract = now.iter().find_map(|now| now.contract());
+    let releases = known().map(|known| &known.release).chain(contract.map(|it| &it.release));
+    let release = naming::release(releases, &release, &what, &look)?;
     let known = known().filter(|known| known.release == release);
+    // The leader also gives the verdict to the migration first.
+    let is_open = known.clone().filter_map(|known| known.state.as_ref()).any(MigrationState::needs_verdict);
+    if let Some(contract) = contract.filter(|it| it.release == release && it.needs_verdict() && !is_open) {
+        return resolve_contract(context, contract, verdict, &word).await;
+    }
     let (verdict, risk) = match verdict {
         args::Verdict::Succeeded => (
             Verdict::Succeeded,
@@ -90,6 +99,51 @@ async fn resolve(context: &mut Context, args: Resolve) -> Result<u8, Failure> {
     let text = format!("marked the migration of {release} of {service} as {word_of}");
     let next = format!("follow the rollout: `deployinator watch --service {service}`");
     let done = Done::of("migration resolve", service, revision).says(text).next(next);
+    context.printer.done(&Done { release: Some(release), ..done });
+    Ok(0)
+}
+
+async fn resolve_contract(
+    context: &mut Context,
+    contract: &PendingContract,
+    verdict: args::Verdict,
+    word: &OnYourWord,
+) -> Result<u8, Failure> {
+    // It may be the contract of a partner of the service that was named.
+    let service: ServiceName = contract.service.parse().map_err(|error| naming::unknown(&error))?;
+    let (verdict, result, risk) = match verdict {
+        args::Verdict::Succeeded => (
+            Verdict::Succeeded,
+            "succeeded",
+            "the next generation may migrate; if the contract was incomplete, that may damage data",
+        ),
+        args::Verdict::Failed => {
+            (Verdict::Failed, "failed", "the release keeps running, and the next generation keeps waiting")
+        }
+        args::Verdict::Retry => (
+            Verdict::Retry,
+            "to be retried",
+            "bin/contract runs again; if it is still running, or is not safe to repeat, it may damage data",
+        ),
+    };
+    let release = contract.release.clone();
+    let subject = format!("the contract of {release} of {service} as {result}");
+    Override {
+        what: format!("mark {subject}"),
+        now: vec![crate::render::contract_line(contract)],
+        assumes: "you have checked what bin/contract did".into(),
+        risk: risk.into(),
+    }
+    .confirm(word.yes)?;
+    let resolved = ResolveMigrationRequest {
+        service: service.to_string(),
+        by: Some(word.operator().into()),
+        release: release.clone(),
+        verdict: verdict.into(),
+    };
+    let revision = context.client.operate(Operation::ResolveMigration(resolved)).await?;
+    let next = format!("check its state: `deployinator schema show {service}`");
+    let done = Done::of("migration resolve", service, revision).says(format!("marked {subject}")).next(next);
     context.printer.done(&Done { release: Some(release), ..done });
     Ok(0)
 }

@@ -6,12 +6,14 @@ mod ban;
 mod ca;
 mod cluster;
 mod confirm;
+mod contract;
 mod events;
 mod explain;
 mod fleets;
 mod follow;
 mod hosts;
 mod input;
+mod level;
 mod locks;
 mod logs;
 mod migration;
@@ -23,6 +25,7 @@ mod quarantine;
 mod recovery;
 mod rollouts;
 mod runs;
+mod schema;
 mod scripts;
 mod service;
 mod setup;
@@ -94,6 +97,8 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
         Command::Locks(args) => locks::run(context, args).await,
         Command::Hosts(args) => hosts::run(context, args).await,
         Command::Migration(args) => migration::run(context, args).await,
+        Command::Contract(args) => contract::contract(context, args).await,
+        Command::Schema(args) => schema::run(context, args).await,
         Command::Quarantine(args) => quarantine::run(context, args).await,
         Command::Policy(args) => policy::run(context, args).await,
         Command::Cluster(args) => cluster::run(context, args).await,
@@ -122,6 +127,15 @@ fn exit_of(status: &StatusResponse) -> u8 {
 
 fn stale(stale: bool) -> u8 {
     if stale { Exit::Unavailable.code() } else { Exit::Done.code() }
+}
+
+/// Refuses to decide from a status that may be old.
+fn check_quorum(status: &StatusResponse, what: &str) -> Result<(), Failure> {
+    if !status.stale {
+        return Ok(());
+    }
+    let text = format!("{what}: no quorum: {}", status.stale_reason);
+    Err(Failure::new(Exit::Unavailable, text, Some(&api::refusal::without_majority(&status.missing))))
 }
 
 /// What an answer says of this service.

@@ -13,6 +13,18 @@ use crate::{failure::Failure, render::short};
 const GIT_ABBREVIATION: usize = 4;
 
 impl Context {
+    /// Like [`Self::service`], for a command that takes several. Returns at least one.
+    pub(super) async fn services(&self, named: Vec<ServiceName>) -> Result<Vec<ServiceName>, Failure> {
+        if let Some((_, twice)) = named.iter().enumerate().find(|(at, name)| named[..*at].contains(name)) {
+            return Err(Failure::new(
+                Exit::Usage,
+                format!("{twice} is named twice"),
+                Some("name each service once"),
+            ));
+        }
+        Ok(if named.is_empty() { vec![self.service(None).await?] } else { named })
+    }
+
     /// The service that is meant: the one that was named, or else the only one that there is.
     pub(super) async fn service(&self, named: Option<ServiceName>) -> Result<ServiceName, Failure> {
         if let Some(named) = named {

@@ -5,7 +5,7 @@ use std::path::Path;
 use api::{Exit, Operation, v1::SetPolicyRequest};
 use model::{Policy, RolloutId};
 
-use super::{Context, exit_of, input, operator};
+use super::{Context, exit_of, input, level, operator};
 use crate::{
     args::{self, OneOrAll, PolicySet},
     failure::Failure,
@@ -26,7 +26,9 @@ async fn show(context: &mut Context, args: OneOrAll) -> Result<u8, Failure> {
 }
 
 async fn set(context: &mut Context, args: PolicySet) -> Result<u8, Failure> {
-    let policy = read(&args.file)?.into();
+    let policy = read(&args.file)?;
+    level::require(context, level::of_policy(&policy)).await?;
+    let policy = policy.into();
     let service = context.service(args.which.name()).await?;
     let before = context.look(&service).await;
     let changes = before.map(|before| render::changes(&before.whole_policy(), &policy));

@@ -9,17 +9,17 @@ use std::{
 
 use api::{
     Exit,
-    v1::{Cursor, PushRequest, PushResponse},
+    v1::{Cursor, Policy, PushRequest, PushResponse},
     write_provenance,
 };
 use directory::Archive;
 use model::{RolloutId, ServiceName, StageProgress};
 
-use self::upload::Delivery;
+use self::upload::Upload;
 use super::{
     Context,
     follow::{What, follow},
-    input, operator, policy, provenance, scripts, source,
+    input, level, operator, policy, provenance, scripts, source,
 };
 use crate::{
     args::{Begin, Push, Wait},
@@ -31,6 +31,56 @@ use crate::{
 const FETCH_STALLS: Duration = Duration::from_secs(120);
 
 pub(super) async fn push(context: &mut Context, args: Push) -> Result<u8, Failure> {
+    let source = checked_source(&args)?;
+    let policy = args.policy.as_deref().map(policy::read).transpose()?;
+    let services = context.services(args.services.names()).await?;
+    level::require(context, level::of_push(&args, &source, policy.as_ref())).await?;
+    if Archive::is_named(&source) {
+        fetched(context, &services[0], &source).await?;
+    }
+    let mut delivery = upload::deliver(&context.client, &services, &source, &args).await?;
+    delivery.uploads().iter().for_each(|upload| context.printer.going(&upload.summary));
+    let push = PushRequest {
+        service: services[0].to_string(),
+        also: services[1..].iter().map(ToString::to_string).collect(),
+        source: delivery.uploads().first().map_or(source, Upload::pushed_source),
+        policy: policy.map(Into::into),
+        downtime: args.downtime,
+        by: Some(operator(args.by).into()),
+        provenance: write_provenance(provenance::of(args.from, |name| std::env::var(name).ok())),
+        basis: None,
+    };
+    if args.dry_run {
+        let preview = context.client.preview_push(push).await.map_err(|error| delivery.explain(error))?;
+        context.printer.preview(&preview);
+        return Ok(preview.exit());
+    }
+    let changes = policy_changes(context, &services, push.policy.as_ref()).await;
+    let pushed = context.client.push(push).await.map_err(|error| delivery.explain(error))?;
+    delivery.warn_if_different(pushed.release.as_ref());
+    changes.iter().for_each(|change| context.printer.going(change));
+    let rollout = RolloutId(pushed.rollout);
+    if args.wait.until().is_none() {
+        for upload in delivery.uploads() {
+            upload.wait_for_copies(rollout, Some(Meter::begin())).await?;
+        }
+        return begun(context, &services, pushed, &args.wait).await;
+    }
+    let replace_lost_uploads = async {
+        for upload in delivery.uploads() {
+            // The rollout reports hosts that cannot stage the release.
+            let _ = upload.wait_for_copies(rollout, None).await;
+        }
+        std::future::pending().await
+    };
+    tokio::select! {
+        ended = begun(context, &services, pushed, &args.wait) => ended,
+        never = replace_lost_uploads => never,
+    }
+}
+
+/// Resolves the source argument, and warns about likely mistakes.
+fn checked_source(args: &Push) -> Result<String, Failure> {
     if input::is_standard(&args.source) && args.policy.as_deref().is_some_and(input::is_standard) {
         let text = "push: release and policy cannot both be on standard input";
         return Err(Failure::new(Exit::Usage, text, Some("pass one of them as a file")));
@@ -45,59 +95,21 @@ pub(super) async fn push(context: &mut Context, args: Push) -> Result<u8, Failur
              it: use store.headers on the hosts instead",
         );
     }
-    let policy = args.policy.as_deref().map(policy::read).transpose()?;
-    let service = context.service(args.which.clone().name()).await?;
-    if Archive::is_named(&source) {
-        fetched(context, &service, &source).await?;
-    }
-    let delivery = upload::deliver(&context.client, &service, &source, &args).await?;
-    let source = match &delivery {
-        Delivery::InPlace | Delivery::NotUploaded { .. } => source,
-        Delivery::Uploaded(upload) => {
-            context.printer.going(&upload.summary);
-            upload.pushed_source()
-        }
-    };
-    let policy = policy.map(api::v1::Policy::from);
-    let push = PushRequest {
-        service: service.to_string(),
-        source,
-        policy,
-        by: Some(operator(args.by).into()),
-        provenance: write_provenance(provenance::of(args.from, |name| std::env::var(name).ok())),
-        basis: None,
-    };
-    if args.dry_run {
-        let preview = context.client.preview_push(push).await.map_err(|error| delivery.explain(error))?;
-        context.printer.preview(&preview);
-        return Ok(preview.exit());
-    }
-    let before =
-        if policy.is_some() { context.look(&service).await.map(|now| now.whole_policy()) } else { None };
-    let pushed = context.client.push(push).await.map_err(|error| delivery.explain(error))?;
-    delivery.warn_if_different(pushed.release.as_ref());
-    if let (Some(before), Some(policy)) = (before, policy) {
-        for change in render::changes(&before, &policy) {
-            context.printer.going(&format!("policy of {service}: {change}"));
+    Ok(source)
+}
+
+/// One line for each key that the push will change.
+async fn policy_changes(context: &Context, services: &[ServiceName], policy: Option<&Policy>) -> Vec<String> {
+    let mut lines = Vec::new();
+    for service in services {
+        if let Some(policy) = policy
+            && let Some(now) = context.look(service).await
+        {
+            let changes = render::changes(&now.whole_policy(), policy);
+            lines.extend(changes.iter().map(|change| format!("policy of {service}: {change}")));
         }
     }
-    let Delivery::Uploaded(mut upload) = delivery else {
-        return begun(context, service, pushed, &args.wait).await;
-    };
-    let rollout = RolloutId(pushed.rollout);
-    if args.wait.until().is_none() {
-        upload.wait_for_copies(rollout, Some(Meter::begin())).await?;
-        return begun(context, service, pushed, &args.wait).await;
-    }
-    let replace_lost_upload = async {
-        // The rollout reports hosts that cannot stage the release.
-        let _ = upload.wait_for_copies(rollout, None).await;
-        std::future::pending().await
-    };
-    tokio::select! {
-        ended = begun(context, service, pushed, &args.wait) => ended,
-        never = replace_lost_upload => never,
-    }
+    lines
 }
 
 /// Waits until an agent has fetched an archive: only then it knows which release that is.
@@ -126,22 +138,22 @@ async fn fetched(context: &Context, service: &ServiceName, source: &str) -> Resu
 pub(super) async fn restart(context: &mut Context, args: Begin) -> Result<u8, Failure> {
     let service = context.service(args.which.name()).await?;
     let pushed = context.client.restart(&service, operator(args.by)).await?;
-    begun(context, service, pushed, &args.wait).await
+    begun(context, &[service], pushed, &args.wait).await
 }
 
 /// Says what has begun, and follows it as far as that was asked for.
 pub(super) async fn begun(
     context: &mut Context,
-    service: ServiceName,
+    services: &[ServiceName],
     pushed: PushResponse,
     wait: &Wait,
 ) -> Result<u8, Failure> {
-    let until = wait.until();
+    let (service, until) = (services[0].clone(), wait.until());
     // For programs a rollout that was joined is one like any other, with all its events.
     let over = if pushed.joined && !context.json { over(context, &service, &pushed).await } else { None };
     match over {
-        Some(_) => context.printer.runs_already(&service, &pushed),
-        None => context.printer.begun(&service, &pushed, until.is_some()),
+        Some(_) => services.iter().for_each(|service| context.printer.runs_already(service, &pushed)),
+        None => context.printer.begun(services, &pushed, until.is_some()),
     }
     let Some(until) = until else { return Ok(0) };
     // Joined late: everything of the rollout that is kept is shown, but of one that is over only how it ended.

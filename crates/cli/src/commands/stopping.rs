@@ -123,7 +123,11 @@ pub(super) async fn abort(context: &mut Context, args: Abort) -> Result<u8, Fail
             format!("review it: `deployinator history --service {service}`"),
         )
     };
-    context.printer.done(&done.says(text).next(next));
+    done = done.says(text);
+    if let Some(before) = before.filter(|before| !before.joint.is_empty()) {
+        done = done.says(format!("this applies to all services of the push: {}", before.joint.join(", ")));
+    }
+    context.printer.done(&done.next(next));
     Ok(0)
 }
 

@@ -28,9 +28,9 @@ pub(super) enum Goal {
 /// A service on a host that has not reached its goal.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Pending {
-    host: String,
-    service: String,
-    why: String,
+    pub(super) host: String,
+    pub(super) service: String,
+    pub(super) why: String,
 }
 
 impl Goal {
@@ -56,7 +56,9 @@ impl Goal {
         });
         let why = match (&host.change, hold) {
             _ if reached => return None,
-            _ if migrates && self == Self::Out => "bin/migrate is still running there".to_owned(),
+            _ if migrates && self == Self::Out => {
+                format!("{} is still running there", service.migration_lock.as_ref()?.program_name())
+            }
             (Some(change), _) => format!("{}{}", host_phase(change.phase), awaited(&host.waits_for)),
             (None, Some(hold)) => hold.text.clone(),
             (None, None) => format!("waiting for its turn{}", after(&host.trouble)),

@@ -13,11 +13,12 @@ use super::{
 use crate::holds;
 
 /// Holds that end by themselves when all goes well.
-const NORMAL: [&str; 9] = [
+const NORMAL: [&str; 10] = [
     "changing",
     "leader_learning",
     "migrating",
     "no_free_slot",
+    "other_service",
     "queued",
     "retiring",
     "retry_later",

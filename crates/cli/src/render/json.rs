@@ -13,7 +13,7 @@ use api::{
         PreviewPushResponse, ServiceStatus, StatusResponse,
     },
 };
-use model::RolloutId;
+use model::{RolloutId, ServiceName};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
@@ -67,11 +67,22 @@ pub(crate) fn gap(gap: &v1::Gap) -> Value {
     with(plain(gap), [("item", Some("gap".into()))])
 }
 
-pub(crate) fn begun(service: &str, pushed: &v1::PushResponse) -> Value {
-    with(plain(pushed), [("item", Some("begun".into())), ("service", Some(service.into())), ("after", None)])
+pub(crate) fn begun(services: &[ServiceName], pushed: &v1::PushResponse) -> Value {
+    with(
+        plain(pushed),
+        [
+            ("item", Some("begun".into())),
+            ("service", Some(json!(services.first()))),
+            ("services", Some(json!(services))),
+            ("after", None),
+        ],
+    )
 }
 
 pub(crate) fn ended(ended: &v1::Ended) -> Value {
+    let service = |it: &v1::ServiceOutcome| {
+        with(plain(it), [("outcome", Some(json!(it.outcome.map(code::<v1::Outcome>))))])
+    };
     let rollback = |rollback: &u64| {
         let outcome = ended.rollback_outcome.map(code::<v1::Outcome>);
         json!({ "rollout": RolloutId(*rollback).to_string(), "outcome": outcome })
@@ -85,6 +96,7 @@ pub(crate) fn ended(ended: &v1::Ended) -> Value {
             ("superseded_by", named(ended.superseded_by)),
             ("rollback", maybe(ended.rollback.as_ref(), rollback)),
             ("rollback_outcome", None),
+            ("services", each(&ended.services, service)),
         ],
     )
 }
@@ -131,6 +143,7 @@ fn service(service: &ServiceStatus) -> Value {
             ("migrations", each(&service.migrations, migration)),
             ("holds", each(&service.holds, hold)),
             ("hosts", each(&service.hosts, host)),
+            ("database", maybe(service.database.as_ref(), database)),
         ],
     )
 }
@@ -162,7 +175,24 @@ fn by_service<T>(
 }
 
 pub(super) fn migrations(status: &StatusResponse) -> Value {
-    by_service(status, "migrations", |service| &service.migrations, migration)
+    let mut answer = by_service(status, "migrations", |service| &service.migrations, migration);
+    answer["databases"] = databases(status);
+    answer
+}
+
+pub(super) fn schemas(status: &StatusResponse) -> Value {
+    json!({ "databases": databases(status), "stale": status.why_stale() })
+}
+
+fn databases(status: &StatusResponse) -> Value {
+    let of = |it: &ServiceStatus| (it.service.clone(), database(&it.database.clone().unwrap_or_default()));
+    status.services.iter().map(of).collect()
+}
+
+fn database(database: &v1::Database) -> Value {
+    let contract =
+        |it: &v1::PendingContract| with(plain(it), [("state", maybe(it.state.as_ref(), migration_state))]);
+    with(plain(database), [("contract", maybe(database.contract.as_ref(), contract))])
 }
 
 pub(super) fn quarantine(status: &StatusResponse) -> Value {
@@ -239,6 +269,7 @@ pub(super) fn preview(preview: &PreviewPushResponse) -> Value {
         [
             ("item", Some("preview".into())),
             ("other", None),
+            ("also", each(&preview.also, self::preview)),
             ("rollout", named(preview.other)),
             ("replaces", named(preview.replaces)),
             ("superseded_by", named(preview.superseded_by)),

@@ -5,7 +5,8 @@ use std::fmt::Write as _;
 use api::{
     Dated,
     v1::{
-        ClusterShowResponse, HostPhase, HostStatus, Migration, MigrationWord, ServiceStatus, StatusResponse,
+        ClusterShowResponse, HostPhase, HostStatus, Migration, MigrationState, MigrationWord, ServiceStatus,
+        StatusResponse,
     },
     word,
 };
@@ -128,16 +129,20 @@ pub(crate) fn host_sentence(service: &ServiceStatus, host: &HostStatus) -> Strin
 /// What is known of a migration, in one line.
 pub(crate) fn migration_line(known: &Migration) -> String {
     let of = known.host.as_ref().map(|host| format!(" on {host}")).unwrap_or_default();
-    let state = known.state.clone().unwrap_or_default();
+    format!("migration of {}{of}: {}", known.release, program_state(known.state.as_ref()))
+}
+
+/// The state of a migration or contract.
+pub(super) fn program_state(state: Option<&MigrationState>) -> String {
+    let state = state.cloned().unwrap_or_default();
     let (host, reason) = (state.host.as_deref().unwrap_or_default(), &state.reason);
-    let how = match state.word() {
+    match state.word() {
         MigrationWord::Running if state.started => format!("running on {host}"),
         MigrationWord::Running => format!("assigned to {host}, not started yet"),
         MigrationWord::Failed => format!("failed: {reason}"),
         MigrationWord::Unknown => format!("result unknown on {host}: {reason}"),
         _ => word::<MigrationWord>(state.word),
-    };
-    format!("migration of {}{of}: {how}", known.release)
+    }
 }
 
 pub(super) fn migrations(status: &StatusResponse, none: &str, paint: Paint) -> String {
@@ -166,6 +171,10 @@ pub(super) fn migrations(status: &StatusResponse, none: &str, paint: Paint) -> S
                     known.release, service.service
                 );
             }
+        }
+        for entry in service.database.iter().flat_map(super::database::programs) {
+            any = true;
+            let _ = writeln!(text, "{}  {entry}", paint.strong(&service.service));
         }
     }
     if !any {

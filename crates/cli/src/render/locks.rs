@@ -18,8 +18,8 @@ use super::{
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Lock {
     pub(crate) service: String,
-    /// The migration lock, or else a slot.
-    pub(crate) migration: bool,
+    /// The program under the migration lock; `None` for a slot.
+    pub(crate) program: Option<String>,
     pub(crate) holder: String,
     pub(crate) fence: Fence,
     /// What the holder goes to, or whose migration it runs.
@@ -36,7 +36,7 @@ pub(crate) struct Lock {
 impl Lock {
     /// What it is, in two words at most.
     pub(super) fn kind(&self) -> &'static str {
-        if self.migration { "migration" } else { "slot" }
+        if self.program.is_some() { "migration" } else { "slot" }
     }
 
     /// How it stands, as a sentence.
@@ -59,21 +59,24 @@ pub(crate) fn locks_of(service: &ServiceStatus) -> Vec<Lock> {
     };
     let migration = service.migration_lock.iter().map(|lock| Lock {
         service: service.service.clone(),
-        migration: true,
+        program: Some(lock.program_name().to_owned()),
         holder: lock.host.clone(),
         fence: lock.fence.unwrap_or_default(),
         release: lock.release.as_ref().map(|release| release.id.clone()),
         since_ms: lock.granted_at_ms,
-        does: migrates(service, &lock.host),
+        does: match lock.program_name() {
+            "bin/migrate" => migrates(service, &lock.host),
+            other => format!("running {other}"),
+        },
         silent_ms: silent_ms(&lock.host),
-        ends_when: ends(&lock.host, "bin/migrate exits or times out"),
+        ends_when: ends(&lock.host, &format!("{} exits or times out", lock.program_name())),
     });
     let slots = service.hosts.iter().filter_map(|host| {
         let change = host.change.as_ref()?;
         let since = (change.since_ms != 0).then(|| format!(" for {}", seconds(change.since_ms)));
         Some(Lock {
             service: service.service.clone(),
-            migration: false,
+            program: None,
             holder: host.host.clone(),
             fence: change.fence.unwrap_or_default(),
             release: change.to.as_ref().map(|to| to.id.clone()),
@@ -141,6 +144,7 @@ pub(super) fn json(status: &StatusResponse) -> Value {
         json!({
             "service": lock.service,
             "lock": lock.kind(),
+            "program": lock.program,
             "holder": lock.holder,
             "fence": lock.fence,
             "release": lock.release,

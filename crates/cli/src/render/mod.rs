@@ -2,6 +2,7 @@
 
 mod access;
 mod again;
+mod database;
 mod done;
 mod fleets;
 mod health;
@@ -37,6 +38,7 @@ use serde_json::{Value, json};
 
 pub(crate) use self::{
     again::suggest_with,
+    database::{contract_line, contract_remedy, contract_report, database_lines},
     done::Done,
     ids::{prefix, short},
     lists::{host_sentence, migration_line},
@@ -101,6 +103,8 @@ pub(crate) struct Printer {
     live: Option<Live>,
     columns: logs::Columns,
     unread: bool,
+    /// Whether events name their service, as in the watch of a joint push.
+    names_services: bool,
 }
 
 impl Printer {
@@ -113,7 +117,14 @@ impl Printer {
         };
         let json = output == Output::Json;
         let live = (terminal && !json).then(Live::default);
-        Self { json, paint: Paint { colored }, live, columns: logs::Columns::default(), unread: false }
+        Self {
+            json,
+            paint: Paint { colored },
+            live,
+            columns: logs::Columns::default(),
+            unread: false,
+            names_services: false,
+        }
     }
 
     /// A line of what goes on; on a terminal what is too long goes on `indent` columns further in.
@@ -183,6 +194,10 @@ impl Printer {
         self.answer(|| json::migrations(status), |paint| lists::migrations(status, none, paint));
     }
 
+    pub(crate) fn schemas(&mut self, status: &StatusResponse) {
+        self.answer(|| json::schemas(status), |paint| database::schemas(status, paint));
+    }
+
     pub(crate) fn quarantine(&mut self, status: &StatusResponse) {
         self.answer(|| json::quarantine(status), |paint| lists::quarantine(status, paint));
     }
@@ -230,8 +245,10 @@ impl Printer {
 
     /// What a host that is waited for waits for itself.
     pub(crate) fn waits(&mut self, host: &str, service: &str, why: &str) {
+        let host = Some(host).filter(|host| !host.is_empty());
         let json = || json!({ "item": "waits", "host": host, "service": service, "text": why });
-        self.answer(json, |paint| format!("{host} {service}: {}", paint.busy(why)));
+        let subject = host.map_or(service.to_owned(), |host| format!("{host} {service}"));
+        self.answer(json, |paint| format!("{subject}: {}", paint.busy(why)));
     }
 
     /// A host, or else a whole service, has reached the state that was waited for.
@@ -267,11 +284,11 @@ impl Printer {
         self.answer(|| json::preview(shown), |paint| preview::text(shown, paint));
     }
 
-    pub(crate) fn begun(&mut self, service: &ServiceName, pushed: &PushResponse, waits: bool) {
+    pub(crate) fn begun(&mut self, services: &[ServiceName], pushed: &PushResponse, waits: bool) {
         if self.json {
-            self.write(&json::begun(service.as_str(), pushed).to_string());
+            self.write(&json::begun(services, pushed).to_string());
         } else {
-            self.line_in(&text::begun(service, pushed, waits), 2);
+            self.line_in(&text::begun(services, pushed, waits), 2);
         }
     }
 
@@ -301,7 +318,9 @@ impl Printer {
         if self.json {
             self.write(&json::event(event).to_string());
         } else {
-            let sentence = ids::shortened(&event.text);
+            let service = event.service.as_ref().filter(|_| self.names_services);
+            let sentence =
+                service.map(|name| format!("{name}: ")).unwrap_or_default() + &ids::shortened(&event.text);
             let text = text::event(&Event { text: sentence, ..event.clone() }, self.paint);
             self.line_in(&text, text::EVENT_INDENT);
         }
@@ -316,9 +335,10 @@ impl Printer {
         }
     }
 
-    pub(crate) fn picture(&mut self, service: &ServiceName, status: &StatusResponse) {
+    pub(crate) fn picture(&mut self, status: &StatusResponse) {
+        self.names_services = 1 < status.services.len();
         if let Some(live) = &mut self.live {
-            let picture = status::watched(status, service.as_str(), self.paint, live::width());
+            let picture = status::watched(status, self.paint, live::width());
             live.draw(&paint::copyable(&suggested(&picture), live::width()));
         }
     }

@@ -63,8 +63,20 @@ pub(super) fn file(policy: &Policy) -> String {
     let _ = writeln!(text, "rollback_parallel = {}", count(policy.rollback_parallel));
     let _ = writeln!(text, "settle = {}", time(policy.settle_ms));
     let _ = writeln!(text, "stop_grace = {}", time(policy.stop_grace_ms));
-    // Older command lines refuse the key, so it is written only where it matters.
+    // Older command lines refuse these keys, so they are written only where they matter.
     text.push_str(if policy.beside == Some(false) { "beside = false\n" } else { "# beside = true\n" });
+    text.push_str(if policy.downtime { "downtime = true\n" } else { "# downtime = false\n" });
+    let is_default = policy.contract_after_ms == Policy::from(model::Policy::default()).contract_after_ms;
+    let after = if policy.contract_manual {
+        "\"manual\"".to_owned()
+    } else {
+        days(policy.contract_after_ms).unwrap_or_else(|| time(policy.contract_after_ms))
+    };
+    let _ = writeln!(text, "{}contract_after = {after}", if is_default { "# " } else { "" });
+    let _ = match &policy.schema_of {
+        Some(other) => writeln!(text, "schema_of = \"{other}\""),
+        None => writeln!(text, "# schema_of = none"),
+    };
     let _ = writeln!(text, "\n[migrate]\nper = \"{per}\"");
     let _ = writeln!(text, "\n[deadlines]\nstage = {}", time(policy.stage_deadline_ms));
     let _ = writeln!(text, "migrate = {}", time(policy.migrate_deadline_ms));
@@ -72,6 +84,12 @@ pub(super) fn file(policy: &Policy) -> String {
     let _ = writeln!(text, "healthy = {}", time(policy.healthy_deadline_ms));
     let _ = writeln!(text, "join = {}", time(policy.join_deadline_ms));
     text
+}
+
+/// `humantime` would write 90 days in months of 30.44 days, with a remainder in seconds.
+fn days(ms: Option<u64>) -> Option<String> {
+    const DAY_MS: u64 = 24 * 3_600_000;
+    ms.filter(|ms| DAY_MS < *ms && ms.is_multiple_of(DAY_MS)).map(|ms| format!("\"{}days\"", ms / DAY_MS))
 }
 
 #[cfg(test)]
@@ -99,6 +117,10 @@ mod tests {
             ..model::Policy::default()
         };
         same(&changed);
+        for after in ["manual", "0s", "90days"] {
+            let text = format!("downtime = true\nschema_of = 'web'\ncontract_after = '{after}'");
+            same(&config::policy(&text, "typed").unwrap());
+        }
     }
 
     #[test]

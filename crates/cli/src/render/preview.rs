@@ -23,6 +23,14 @@ const TURNS_SHOWN: usize = 12;
 const HOSTS_SHOWN: usize = 12;
 
 pub(crate) fn text(ahead: &PreviewPushResponse, paint: Paint) -> String {
+    let all = || [ahead].into_iter().chain(&ahead.also);
+    let plans: String = all().map(|it| plan(it, paint)).collect();
+    // A service that already runs the release says nothing about the end of the push.
+    let changing = all().find(|it| !it.waves.is_empty()).unwrap_or(ahead);
+    format!("{plans}{}\n{}", end(changing, paint), paint.faint("nothing was changed (dry run)"))
+}
+
+fn plan(ahead: &PreviewPushResponse, paint: Paint) -> String {
     let release = ahead.release.as_ref().map(|release| &*release.id).unwrap_or_default();
     let mut text =
         format!("{} to {}: {}\n", paint.strong(&short(release)), paint.strong(&ahead.service), begins(ahead));
@@ -35,6 +43,9 @@ pub(crate) fn text(ahead: &PreviewPushResponse, paint: Paint) -> String {
     line("updating", &busy(&ahead.busy));
     line("up to date", &some_of(&ahead.there, HOSTS_SHOWN));
     line("will fetch", &some_of(&ahead.fetch, HOSTS_SHOWN));
+    if ahead.downtime {
+        line("downtime", &paint.busy("all hosts would stop first"));
+    }
     line("migration", &ahead.migration.as_ref().map(migration).unwrap_or_default());
     for wave in &ahead.waves {
         let canary = if wave.canary { " (canary)" } else { "" };
@@ -60,7 +71,6 @@ pub(crate) fn text(ahead: &PreviewPushResponse, paint: Paint) -> String {
     for HostReason { host, reason } in &ahead.troubles {
         let _ = writeln!(text, "  {} {host} reports: {reason}", paint.busy("note:"));
     }
-    let _ = write!(text, "{}\n{}", end(ahead, paint), paint.faint("nothing was changed (dry run)"));
     text
 }
 

@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 use api::{
     Condition,
     v1::{
-        Availability, Channel, HostStatus, MigrationWord, PartState, Rollout, RolloutKind, ServiceStatus,
-        StatusResponse,
+        Availability, Channel, Downtime, HostStatus, MigrationWord, PartState, Rollout, RolloutKind,
+        ServiceStatus, StatusResponse,
     },
     word,
 };
@@ -74,11 +74,10 @@ pub(crate) fn status(status: &StatusResponse, how: How) -> String {
 }
 
 /// The picture of a watch.
-pub(crate) fn watched(status: &StatusResponse, service: &str, paint: Paint, width: Option<usize>) -> String {
-    let found = status.service(service);
+pub(crate) fn watched(status: &StatusResponse, paint: Paint, width: Option<usize>) -> String {
     let stale = lists::marked(status, paint);
     let how = How { paint, width, all: false, whole: false };
-    found.map(|service| format!("{stale}{}", one(service, how))).unwrap_or(stale)
+    status.services.iter().fold(stale, |text, service| text + &one(service, how))
 }
 
 fn one(service: &ServiceStatus, how: How) -> String {
@@ -187,6 +186,14 @@ fn channel_line(channel: &Channel, how: How) -> String {
     }
 }
 
+fn downtime_line(downtime: Downtime) -> &'static str {
+    match (downtime.stopped, downtime.irreversible) {
+        (false, _) => "downtime: all hosts stop before the migration",
+        (true, false) => "downtime: hosts were stopped for the migration",
+        (true, true) => "downtime: hosts were stopped for the migration; there is no automatic rollback",
+    }
+}
+
 fn details(service: &ServiceStatus, how: How, text: &mut String) {
     let paint = how.paint;
     let mut line = |line: &str| {
@@ -198,6 +205,10 @@ fn details(service: &ServiceStatus, how: How, text: &mut String) {
         if let Some(from) = &active.provenance {
             line(&paint.faint(&format!("from {from}")));
         }
+        if !active.joint.is_empty() {
+            line(&format!("joint push, in this order: {}", active.joint.join(", ")));
+        }
+        active.downtime.iter().for_each(|downtime| line(&paint.busy(downtime_line(*downtime))));
     }
     if let Some(by) = &service.stopped {
         line(&format!("stopped by {}; to start it: `deployinator start {}`", text::by(by), service.service));
@@ -208,6 +219,7 @@ fn details(service: &ServiceStatus, how: How, text: &mut String) {
         false => format!("held by {}", slots.holders.join(", ")),
     };
     line(&format!("rollout slots: {} ({held})", slots.limit));
+    service.database.iter().flat_map(super::database_lines).for_each(|fact| line(&fact));
     // A failure from before the last good push is history.
     let (mut quarantine, old): (Vec<_>, Vec<_>) = service
         .quarantine

@@ -93,7 +93,9 @@ pub(super) fn tail(text: &str, paint: Paint) -> String {
     })
 }
 
-pub(crate) fn begun(service: &ServiceName, pushed: &PushResponse, waits: bool) -> String {
+pub(crate) fn begun(services: &[ServiceName], pushed: &PushResponse, waits: bool) -> String {
+    let (service, all) =
+        (&services[0], services.iter().map(ServiceName::as_str).collect::<Vec<_>>().join(", "));
     let release = pushed.release.as_ref().map(|release| format!(": {}", release.id)).unwrap_or_default();
     let word = if pushed.joined { "joined" } else { "accepted as" };
     let rollout = RolloutId(pushed.rollout);
@@ -102,7 +104,7 @@ pub(crate) fn begun(service: &ServiceName, pushed: &PushResponse, waits: bool) -
     } else {
         format!("\nfollow it: `deployinator watch {rollout} --service {service}`")
     };
-    format!("{word} rollout {rollout} of {service}{release}{hint}")
+    format!("{word} rollout {rollout} of {all}{release}{hint}")
 }
 
 pub(crate) fn ended(ended: &Ended, paint: Paint) -> String {
@@ -114,6 +116,11 @@ pub(crate) fn ended(ended: &Ended, paint: Paint) -> String {
     }
     if !ended.reason.is_empty() {
         let _ = write!(text, ": {}", ended.reason);
+    }
+    text.push_str(&tail(&ended.tail, paint));
+    for each in &ended.services {
+        let how = each.outcome.map_or_else(|| "not finished".to_owned(), word::<Outcome>);
+        let _ = write!(text, "\n  {}: {how}", each.service);
     }
     if let Some(rollback) = ended.rollback {
         let how = ended.rollback_outcome.map_or_else(|| "in progress".to_owned(), word::<Outcome>);

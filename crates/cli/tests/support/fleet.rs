@@ -22,7 +22,7 @@ use model::{
 pub(crate) const AT_MS: u64 = 1_795_230_245_000;
 
 pub(crate) fn release(name: &str) -> Release {
-    Release { id: name.into(), source: format!("/srv/releases/{name}"), migrates: true }
+    Release { id: name.into(), source: format!("/srv/releases/{name}"), migrates: true, schema: None }
 }
 
 fn fence(revision: u64) -> Option<Fence> {
@@ -217,8 +217,10 @@ pub(crate) fn service() -> ServiceStatus {
             fence: fence(41),
             release: Some(release("dir-2222")),
             granted_at_ms: Some(AT_MS),
+            program: "bin/migrate".into(),
         }),
         mixed: false,
+        database: None,
         channel: Some(Channel {
             url: "s3://releases/web".into(),
             release: Some("dir-2222".into()),

@@ -1,6 +1,6 @@
 //! Reference of the policy keys.
 
-use model::policy::{DEFAULTS as POLICY, MigratePer, OnFailure};
+use model::policy::{ContractAfter, DEFAULTS as POLICY, MigratePer, OnFailure};
 
 use super::{Key, code, key, quoted, time};
 
@@ -55,6 +55,7 @@ pub(super) fn policy() -> Vec<Key> {
         ),
     ];
     keys.extend(policy_waits());
+    keys.extend(database());
     keys
 }
 
@@ -91,7 +92,12 @@ fn policy_waits() -> Vec<Key> {
             time(deadlines.stage),
             "Time limit for staging the release on all hosts.",
         ),
-        key("deadlines.migrate", deadline, time(deadlines.migrate), "Time limit for `bin/migrate`."),
+        key(
+            "deadlines.migrate",
+            deadline,
+            time(deadlines.migrate),
+            "Time limit for each of `before_migrate`, `bin/migrate` and `bin/contract`.",
+        ),
         key(
             "deadlines.drain",
             deadline,
@@ -110,6 +116,33 @@ fn policy_waits() -> Vec<Key> {
             deadline,
             time(deadlines.join),
             "Time limit from registration until the balancer reports the host in service.",
+        ),
+    ]
+}
+
+fn database() -> [Key; 3] {
+    let contract_after = match POLICY.contract_after {
+        ContractAfter::Wait(wait) => time(wait),
+        ContractAfter::Manual => quoted("manual"),
+    };
+    [
+        key(
+            "downtime",
+            "boolean",
+            code(POLICY.downtime),
+            "Stop all hosts before a push's migration. Never applies to a restart or a rollback.",
+        ),
+        key(
+            "contract_after",
+            "0s to 90days, or `\"manual\"`",
+            contract_after,
+            "Time from the end of a rollout to its [`bin/contract`](guide/databases.md).",
+        ),
+        key(
+            "schema_of",
+            "service name",
+            "none".to_owned(),
+            "A service whose database this one uses. To separate them again, set the service's own name.",
         ),
     ]
 }

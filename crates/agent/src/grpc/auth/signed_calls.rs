@@ -2,7 +2,7 @@
 //! caller's signature and its own configuration.
 
 use api::{
-    Call, Exit,
+    Call, Exit, Push,
     calls::Repeat,
     refusal,
     v1::Warrant,
@@ -17,7 +17,7 @@ use model::{
 use tls::{Identity, Notary as _};
 use tonic::{Code, Status};
 
-use super::{audit::Subject, principal::Principal};
+use super::{audit::Subject, principal::Principal, scope};
 use crate::{context::Context, trust::roles::Person};
 use host::clock;
 
@@ -79,11 +79,14 @@ fn check(
     };
     let (signed, person) = signer(context, fleet, warrant)
         .map_err(|why| format!("{why}; you can call the leader directly with `--agent {address}`"))?;
-    let signed_act = signed.act(|service, source| release(fleet, act, service, source));
+    let signed_act = signed.act(|push| release(fleet, act, push));
     let signed_act =
         signed_act.ok_or_else(|| format!("{proposer} proposed a request that its caller has not signed"))?;
     let service = if let Act::Ask { service, .. } = &signed_act { Some(service.as_str()) } else { None };
     person.check(signed.call.rules().role, service)?;
+    for other in scope::of_act(&signed_act) {
+        person.check(signed.call.rules().role, Some(other))?;
+    }
     let caller = Caller { ticket: Some(signed.ticket), ..Caller::new(person.known_by, person.name) };
     Ok(Checked { act: signed_act.asked_by(|| caller), identity: person.identity, key: Some(signed.key) })
 }
@@ -177,13 +180,19 @@ fn is_timely(ends: WallTime, now: WallTime) -> bool {
 
 /// The release that a signed source resolves to. Only the agent that was called has read the source; hosts verify it
 /// against the release id when they fetch it.
-fn release(fleet: &Fleet, act: &Act, service: &ServiceName, source: &str) -> Option<Release> {
+fn release(fleet: &Fleet, act: &Act, push: &Push) -> Option<Release> {
     let Act::Ask { request: Request::Push { release, .. }, .. } = act else { return None };
-    let mut rollouts = fleet.services.get(service).into_iter().flat_map(|known| known.rollouts.values());
+    let source = push.source.as_str();
+    let targets = |service: &ServiceName| {
+        let rollouts = fleet.services.get(service).into_iter().flat_map(|known| known.rollouts.values());
+        rollouts.filter_map(|rollout| rollout.target.as_ref())
+    };
     let is_match = if source.contains('/') {
         release.source == source && (!release.is_uploaded() || release.id.upload_source() == source)
     } else {
-        release.id.as_str() == source && rollouts.any(|rollout| rollout.target.as_ref() == Some(release))
+        release.id.as_str() == source
+            && targets(&push.service).any(|target| target == release)
+            && push.options.also.iter().all(|other| targets(other).any(|target| target.id == release.id))
     };
     is_match.then(|| release.clone())
 }

@@ -103,6 +103,11 @@ impl<M> Incoming<M> {
         }
     }
 
+    /// Checks the caller's role for the further services of a request.
+    pub(crate) fn check_scope(&self, services: &[&str]) -> Result<(), Status> {
+        services.iter().try_for_each(|service| check_role(self, Some(service)))
+    }
+
     /// Whether the caller's role is limited to certain services.
     pub(crate) fn is_limited(&self) -> bool {
         matches!(&self.principal, Principal::Person(person) if !person.services.is_empty())

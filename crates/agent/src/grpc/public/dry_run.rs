@@ -6,9 +6,10 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use api::{Push, Stale, reasons, refusal, v1};
 use model::{
     HostId, Release, ServiceName,
+    fleet::Fleet,
     planner::{
         Hold, TimedHold, Why,
-        preview::{End, preview},
+        preview::{self, End, Preview, preview_each},
     },
 };
 use tonic::Status;
@@ -18,7 +19,7 @@ use super::{
     forwarded::Forwarded,
     routing::{Client, Source},
 };
-use crate::{context::Membership, leader::View};
+use crate::{context::Membership, grpc::auth::scope, leader::View};
 
 pub(crate) async fn push(
     dispatcher: &Dispatcher,
@@ -29,12 +30,16 @@ pub(crate) async fn push(
     })?;
 
     let push = Push::try_from(incoming.message.clone())?;
+    incoming.check_scope(&scope::of_push(&push.options.also, push.policy.as_ref()))?;
     let is_direct = incoming.forwarded == Forwarded::Not;
     let release = match incoming.message.release.clone().filter(|_| !is_direct) {
         Some(resolved) => Release::try_from(resolved)?,
         None => dispatcher.resolve_release(&incoming, &push).await?,
     };
-    let obstacle = if is_direct { local_obstacle(dispatcher, &push, &release).await } else { None };
+    let mut obstacles = Vec::new();
+    for service in push.services() {
+        obstacles.push(if is_direct { local_obstacle(dispatcher, service, &release).await } else { None });
+    }
     let message = v1::PreviewPushRequest { release: Some(release.clone().into()), ..incoming.message };
     let incoming = Incoming { message, ..incoming };
     let forward = async |mut agent: Client, request| Ok(agent.preview_push(request).await?.into_inner());
@@ -42,7 +47,20 @@ pub(crate) async fn push(
         let Some(view) = source.into_parts().0 else { return Err(lost_leadership()) };
         simulate(dispatcher, &membership, push, release, &view).await
     };
-    Ok(with_obstacles(dispatcher.route(&incoming, forward, local).await?, obstacle))
+    let mut first = dispatcher.route(&incoming, forward, local).await?;
+    let also = std::mem::take(&mut first.also);
+    let each = [first].into_iter().chain(also).zip(obstacles);
+    Ok(combine(each.map(|(preview, obstacle)| with_obstacles(preview, obstacle)).collect()))
+}
+
+/// The services of a push complete together, so one that is blocked blocks all.
+fn combine(mut previews: Vec<v1::PreviewPushResponse>) -> v1::PreviewPushResponse {
+    if previews.iter().any(|preview| preview.end() == v1::PreviewEnd::Held) {
+        previews.iter_mut().for_each(|preview| preview.ends(&End::Held));
+    }
+    let mut previews = previews.into_iter();
+    let first = previews.next().unwrap_or_default();
+    v1::PreviewPushResponse { also: previews.collect(), ..first }
 }
 
 fn lost_leadership() -> Status {
@@ -59,20 +77,35 @@ async fn simulate(
 ) -> Result<v1::PreviewPushResponse, Status> {
     let (sightings, now) = dispatcher.context().leadership.sightings().ok_or_else(lost_leadership)?;
     let fleet = membership.link.node().state().borrow().clone();
-    let (revision, service) = (fleet.revision, push.service.clone());
+    let service = push.service.clone();
     let beside = push.policy.as_ref().is_none_or(|policy| policy.beside);
     let snapshot = fleet.clone();
     let simulated = tokio::task::spawn_blocking(move || {
-        preview(&snapshot, &sightings, now, &push.service, &release, push.policy.as_ref())
+        let Push { service, policy, options, .. } = &push;
+        let push = preview::Push { service, release: &release, policy: policy.as_ref(), options };
+        preview_each(&snapshot, &sightings, now, push)
     });
     let simulated = match simulated.await {
         Ok(Ok(simulated)) => simulated,
-        Ok(Err(refused)) => return Err(refusal::refused(&refused)),
+        Ok(Err(refused)) => return Err(refusal::refused_of(&service, &refused)),
         Err(error) => return Err(Status::internal(format!("cannot simulate the push: {error}"))),
     };
+    let each = simulated.into_iter().map(|it| describe(it, membership.link.host(), &fleet, view, beside));
+    Ok(combine(each.collect()))
+}
+
+/// Adds the hosts' status reports to the preview of one service.
+fn describe(
+    simulated: Preview,
+    leader: &HostId,
+    fleet: &Fleet,
+    view: &View,
+    beside: bool,
+) -> v1::PreviewPushResponse {
+    let service = simulated.ahead.service.clone();
     let preview = v1::PreviewPushResponse {
-        answered_by: membership.link.host().to_string(),
-        revision: revision.0,
+        answered_by: leader.to_string(),
+        revision: fleet.revision.0,
         holds: simulated.holds.into_iter().map(hold).collect(),
         troubles: reasons(troubles(view, &service)),
         ..simulated.ahead.into()
@@ -86,14 +119,18 @@ async fn simulate(
         let seen = seen.get(&service)?;
         Some((host.clone(), seen.obstacle.clone().or(seen.obstacle_beside.clone().filter(|_| beside))?))
     });
-    Ok(with_obstacles(preview, obstacles))
+    with_obstacles(preview, obstacles)
 }
 
 /// Checks whether anything on this host blocks the release now. Its last status report may be seconds old, and did not
 /// consider this release.
-async fn local_obstacle(dispatcher: &Dispatcher, push: &Push, release: &Release) -> Option<(HostId, String)> {
+async fn local_obstacle(
+    dispatcher: &Dispatcher,
+    service: &ServiceName,
+    release: &Release,
+) -> Option<(HostId, String)> {
     let settings = dispatcher.context().settings.clone();
-    let (service, root, migrates) = (push.service.clone(), PathBuf::from(&release.source), release.migrates);
+    let (service, root, migrates) = (service.clone(), PathBuf::from(&release.source), release.migrates);
     let host = settings.agent.host.clone();
     let check = move || host::checks::service::obstacle(&settings, &service, &root, migrates);
     Some((host, tokio::task::spawn_blocking(check).await.ok()??))

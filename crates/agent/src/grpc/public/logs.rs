@@ -98,7 +98,7 @@ async fn hosts_of(
             hosts.extend(fleet.hosts.get(host).map(|record| (host.clone(), record.address)));
         }
     } else {
-        let status = dispatcher.own_status(service.to_string()).await?;
+        let status = dispatcher.own_status(Some(service.to_string())).await?;
         let Some(service) = status.services.into_iter().next() else {
             return Err(refusals::no_quorum("no member answers", &stale(membership).await));
         };

@@ -24,14 +24,15 @@ impl Dispatcher {
     ) -> Result<v1::StatusResponse, Status> {
         let only = api::service(incoming.message.service.as_deref())?;
         let forward = async |mut agent: Client, request| Ok(agent.status(request).await?.into_inner());
-        self.route(&incoming, forward, async |membership, source| status(&membership, only.as_ref(), source))
-            .await
+        self.route(&incoming, forward, async |membership, source| {
+            status(self.context(), &membership, only.as_ref(), source)
+        })
+        .await
     }
 
-    /// Queries a service's status on this agent's own behalf.
-    pub(crate) async fn own_status(&self, service: String) -> Result<v1::StatusResponse, Status> {
-        self.query_status(self.internal_call(Call::Status, v1::StatusRequest { service: Some(service) }))
-            .await
+    /// Queries the status of one service, or of all, on this agent's own behalf.
+    pub(crate) async fn own_status(&self, service: Option<String>) -> Result<v1::StatusResponse, Status> {
+        self.query_status(self.internal_call(Call::Status, v1::StatusRequest { service })).await
     }
 
     /// The rollouts of a service.

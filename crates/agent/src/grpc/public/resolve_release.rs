@@ -47,10 +47,22 @@ impl Dispatcher {
         incoming.audit.set_source(&push.source);
         check_declared(&*self.membership()?, push)?;
         if let Some(release) = self.find_in_history(&push.service, &push.source).await? {
+            for other in &push.options.also {
+                if self.find_in_history(other, &push.source).await?.is_none() {
+                    let text = format!("{} is not in the history of {other}", release.id);
+                    return Err(refusal::rejected(
+                        text,
+                        Some("push the release's directory, file or store path"),
+                    ));
+                }
+            }
             return Ok(release);
         }
         self.check_source(incoming, push)?;
         if let Some(id) = ReleaseId::from_upload_source(&push.source) {
+            for other in &push.options.also {
+                self.resolve_upload(other, id.clone()).await?;
+            }
             return self.resolve_upload(&push.service, id).await;
         }
         self.context().store.resolve(&push.source).await.map_err(|error| refusals::not_a_release(&error))
@@ -81,13 +93,10 @@ impl Dispatcher {
     }
 
     pub(super) fn check_source<M>(&self, incoming: &Incoming<M>, push: &Push) -> Result<(), Status> {
-        sources::check(
-            &self.context().configuration.settings(),
-            &push.service,
-            &push.source,
-            incoming.is_limited(),
-        )
-        .map_err(|error| refusals::not_a_release(&error))
+        let settings = self.context().configuration.settings();
+        push.services()
+            .try_for_each(|service| sources::check(&settings, service, &push.source, incoming.is_limited()))
+            .map_err(|error| refusals::not_a_release(&error))
     }
 
     /// Looks up a release id among the service's past rollouts. This lets a release be pushed again after its source
@@ -130,12 +139,11 @@ pub(crate) fn check_joined(
 /// Fails early, before a large directory is hashed for a service that no host declares.
 pub(super) fn check_declared(membership: &Membership, push: &Push) -> Result<(), Status> {
     let fleet = membership.link.node().state().borrow().clone();
-    if !membership.link.is_member()
-        || fleet.services.is_empty()
-        || fleet.declaring(&push.service).next().is_some()
-    {
+    let is_known = membership.link.is_member() && !fleet.services.is_empty();
+    let Some(service) = push.services().find(|service| is_known && fleet.declaring(service).next().is_none())
+    else {
         return Ok(());
-    }
+    };
     let declared = fleet.services.keys().cloned().collect();
-    Err(refusal::refused(&Refusal::UnknownService { service: push.service.clone(), declared }))
+    Err(refusal::refused(&Refusal::UnknownService { service: service.clone(), declared }))
 }

@@ -4,7 +4,7 @@
 use api::{Call, Operation, Push, Texts, refusal, serve_operations, v1};
 use model::{
     HostId, Release, Revision, RolloutId,
-    fleet::{Act, Reply, Request as FleetRequest},
+    fleet::{Act, Reply},
 };
 use tokio::sync::oneshot;
 use tokio_stream::StreamExt as _;
@@ -19,7 +19,7 @@ use super::{
     runs, streams,
 };
 use crate::cluster::forming::request::FormingRequest;
-use crate::grpc::auth::principal::Principal;
+use crate::grpc::auth::{principal::Principal, scope};
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
@@ -28,6 +28,7 @@ impl Dispatcher {
     async fn serve(&self, request: Request<Operation>) -> RpcResult<v1::OperateResponse> {
         self.handle_for(request.get_ref().call(), request, Operation::service, |incoming| async {
             let incoming = incoming.try_map(Act::try_from)?;
+            incoming.check_scope(&scope::of_act(&incoming.message))?;
             match &incoming.message {
                 Act::RequireTls { required, .. } => self.check_all_have_tls(*required).await?,
                 Act::Ban { ban, .. } => self.check_enforceable(ban).await?,
@@ -111,16 +112,22 @@ impl Dispatcher {
 
     async fn start_push(&self, incoming: Incoming<v1::PushRequest>) -> Result<v1::PushResponse, Status> {
         let incoming = incoming.try_map(Push::try_from)?;
-        let release = self.resolve_release(&incoming, &incoming.message).await?;
-        let Push { service, source, policy, by, provenance } = incoming.message.clone();
-        // A push by id has fetched nothing.
-        let is_shared = source == release.source
-            && self.membership()?.distribution.share_archive(&service, &release).await;
-        let request = FleetRequest::Push { release: release.clone(), policy, provenance };
-        let act = Act::Ask { service: service.clone(), by, request };
+        let push = incoming.message.clone();
+        incoming.check_scope(&scope::of_push(&push.options.also, push.policy.as_ref()))?;
+        let release = self.resolve_release(&incoming, &push).await?;
+        let (membership, mut unshared) = (self.membership()?, Vec::new());
+        for service in push.services() {
+            // A push by id has fetched nothing.
+            if push.source != release.source
+                || !membership.distribution.share_archive(service, &release).await
+            {
+                unshared.push(service.clone());
+            }
+        }
+        let act = push.into_act(release.clone());
         let response = self.start_rollout(incoming.with(act), Some(release.clone())).await?;
-        if response.joined && !is_shared {
-            check_joined(&*self.membership()?, &service, RolloutId(response.rollout), &release)?;
+        for service in unshared.iter().filter(|_| response.joined) {
+            check_joined(&membership, service, RolloutId(response.rollout), &release)?;
         }
         Ok(response)
     }

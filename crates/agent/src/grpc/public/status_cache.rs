@@ -33,7 +33,7 @@ type Cached = Option<Arc<v1::StatusResponse>>;
 /// The status of each watched service. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct StatusCache {
-    entries: Arc<Mutex<BTreeMap<ServiceName, Entry>>>,
+    entries: Arc<Mutex<BTreeMap<Option<ServiceName>, Entry>>>,
 }
 
 #[derive(Clone)]
@@ -50,12 +50,12 @@ pub(crate) struct Subscription {
 }
 
 impl StatusCache {
-    /// Keeps the status of `service` fresh until the subscription is dropped. `fetch` queries the current status.
+    /// Keeps the status of `service`, or of all services, fresh until the subscription is dropped. `fetch` queries the current status.
     pub(crate) fn subscribe<F, A>(
         &self,
         membership: &Membership,
         tasks: &Tasks,
-        service: &ServiceName,
+        service: Option<ServiceName>,
         fetch: F,
     ) -> Subscription
     where
@@ -63,7 +63,7 @@ impl StatusCache {
         A: Future<Output = Result<v1::StatusResponse, Status>> + Send + 'static,
     {
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-        let existing = entries.get(service).filter(|existing| 0 < existing.status.receiver_count());
+        let existing = entries.get(&service).filter(|existing| 0 < existing.status.receiver_count());
         if let Some(Entry { status, refresh_now }) = existing {
             let mut status = status.subscribe();
             // A new subscriber gets the cached status at once.
@@ -72,7 +72,7 @@ impl StatusCache {
         }
         let (status, receiver) = watch::channel(None);
         let fresh = Entry { status, refresh_now: Arc::default() };
-        entries.insert(service.clone(), fresh.clone());
+        entries.insert(service, fresh.clone());
         tasks.spawn("status cache", refresh(membership.link.node().state(), fetch, fresh.clone()));
         Subscription { status: receiver, refresh_now: fresh.refresh_now }
     }

@@ -35,7 +35,7 @@ impl Dispatcher {
         &self,
         incoming: Incoming<v1::PlanUploadRequest>,
     ) -> Result<v1::PlanUploadResponse, Status> {
-        let v1::PlanUploadRequest { service, release, source, .. } = incoming.message.clone();
+        let v1::PlanUploadRequest { service, release, source, force, .. } = incoming.message.clone();
         let check = v1::CheckRequest { service: service.clone(), release, source: source.clone() };
         let push = Push::try_from(v1::PushRequest { service, source, ..Default::default() })?;
         incoming.audit.set_source(&push.source);
@@ -48,7 +48,7 @@ impl Dispatcher {
             // The agent may be able to read a directory that the client cannot.
             return in_place(may_read && Path::new(&push.source).is_dir());
         }
-        let is_here = may_read && distribution.check(&check).await?.present;
+        let is_here = !force && may_read && distribution.check(&check).await?.present;
         let limit = if is_here { QUICK_LEADER_TIMEOUT } else { LEADER_TIMEOUT };
         let mut hosts = match distribution.describe(&push.service, limit).await {
             Ok(info) => info.hosts,
@@ -120,8 +120,8 @@ impl Dispatcher {
         let began = Instant::now();
         loop {
             let info = self.service_info(service).await?;
-            if let Some(&migrates) = info.pushed.get(&id).or(info.offered.get(&id)) {
-                return Ok(Release { source: id.upload_source(), id, migrates });
+            if let Some(release) = info.pushed.get(&id).or(info.offered.get(&id)) {
+                return Ok(release.clone());
             }
             // A new leader has no offers until the seeds repeat them.
             if LEADER_TIMEOUT < began.elapsed() {

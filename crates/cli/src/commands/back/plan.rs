@@ -127,8 +127,13 @@ impl<'a> Seen<'a> {
             Plan::Join(active) => vec![self.joins(active)],
             Plan::GiveUp(active) => {
                 let to = name(active.before.as_ref());
+                let of = if active.joint.is_empty() {
+                    String::new()
+                } else {
+                    format!(" for {}", active.joint.join(", "))
+                };
                 vec![format!(
-                    "aborting {}, which is in progress: {service} rolls back to {to}",
+                    "aborting {}, which is in progress{of}: {service} rolls back to {to}",
                     RolloutId(active.id)
                 )]
             }

@@ -23,7 +23,7 @@ pub(super) fn detail(event: &Event) -> Value {
         Some(Detail::WaveSoaked(wave)) => json!({ "wave": wave }),
         Some(Detail::Staged(release)) => json!({ "release": release }),
         Some(Detail::Dropped(reason)) => json!({ "reason": reason }),
-        Some(Detail::Migration(it)) => {
+        Some(Detail::Migration(it) | Detail::Backup(it) | Detail::Contract(it)) => {
             json!({ "release": it.release, "state": it.state.as_ref().map(migration_state) })
         }
         Some(Detail::Granted(v1::Granted { fence, to })) => {
@@ -44,6 +44,7 @@ pub(super) fn detail(event: &Event) -> Value {
             let removed = it.removed_by.as_ref().map(|by| json!({ "removed": by }));
             json!({ "evidence": removed.unwrap_or("terminated".into()) })
         }
+        Some(Detail::Floor(generation)) => json!({ "generation": generation }),
         Some(Detail::LevelRaised(level)) => json!({ "level": level }),
         // Messages have their own fields, below their name.
         Some(other) => {
@@ -81,6 +82,8 @@ fn phase(phase: &v1::RolloutPhase) -> Value {
 
 fn halt(halt: &v1::Halt) -> Value {
     match &halt.why {
+        _ if let Some(failure) = &halt.backup_failed => json!({ "backup_failed": failure }),
+        _ if let Some(cause) = &halt.no_way_back => json!({ "no_way_back": { "cause": cause } }),
         Some(Why::NotStaged(it)) => {
             let hosts: Vec<_> = it.hosts.iter().map(|it| (&it.host, &it.reason)).collect();
             json!({ "not_staged": { "hosts": hosts } })

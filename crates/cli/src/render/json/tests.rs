@@ -61,6 +61,7 @@ fn kinds() -> Vec<EventKind> {
         EventKind::Rebuilt { from: "c1-x".parse().unwrap(), last: Revision(40), by: by() },
         EventKind::ChannelRefused { channel: "s3://releases/web".into(), reason: reason() },
         EventKind::LevelRaised { level: 2 },
+        EventKind::Floor { generation: 7 },
     ]
 }
 
@@ -74,6 +75,8 @@ fn states() -> Vec<EventKind> {
         halted(Halt::NotStaged { hosts: vec![(host(), "no space".into())] }),
         halted(Halt::MigrationUnknown { host: host() }),
         halted(Halt::Failed { host: host() }),
+        halted(Halt::BackupFailed { host: host(), reason: "no space".into() }),
+        halted(Halt::NoWayBack { cause: "failed on h1".into() }),
         halted(Halt::SetBack { host: host(), times: 5, reason: "too many open files".into() }),
         RolloutPhase::Ended { outcome: Outcome::RolledBack },
     ];

@@ -3,6 +3,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod cluster;
+mod database;
 pub(crate) mod history;
 pub(crate) mod status;
 

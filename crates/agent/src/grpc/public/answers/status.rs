@@ -13,15 +13,16 @@ use model::{
 };
 use tonic::Status;
 
-use super::find_service;
+use super::{database::database, find_service};
 use crate::{
-    context::Membership,
+    context::{Context, Membership},
     grpc::public::routing::Source,
     host_of,
     leader::{self, View},
 };
 
 pub(in crate::grpc) fn status(
+    context: &Context,
     membership: &Membership,
     only: Option<&ServiceName>,
     source: Source,
@@ -44,7 +45,7 @@ pub(in crate::grpc) fn status(
         stale_reason,
         missing,
         services: services
-            .map(|(name, service)| service_status(&fleet, name, service, view.as_ref()))
+            .map(|(name, service)| service_status(context, &fleet, name, service, view.as_ref()))
             .collect(),
         cursor: Some(v1::Cursor::end_of(fleet.revision)),
         plaintext: setups.plaintext(),
@@ -56,6 +57,7 @@ pub(in crate::grpc) fn status(
 }
 
 fn service_status(
+    context: &Context,
     fleet: &Fleet,
     name: &ServiceName,
     service: &Service,
@@ -90,8 +92,10 @@ fn service_status(
             fence: Some(lock.fence.into()),
             release: Some(lock.release.clone().into()),
             granted_at_ms: granted_at_ms(fleet, lock.fence),
+            program: lock.task.to_string(),
         }),
         mixed: service.mixed,
+        database: database(context, fleet, name, service),
         stopped: service.stopped.clone().map(Into::into),
         last_good_push: service
             .rollouts

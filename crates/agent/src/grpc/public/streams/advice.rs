@@ -1,6 +1,9 @@
 //! Suggests the next step after a rollout has ended.
 
-use model::fleet::{Failure, Outcome, PhaseKind, Rollout};
+use model::{
+    fleet::{Failure, Halt, Outcome, PhaseKind, Rollout, Service},
+    planner::Hold,
+};
 
 /// The text by which the host state machine reports a missed deadline.
 const DEADLINE_MARKER: &str = "deadline of ";
@@ -22,6 +25,21 @@ pub(super) fn next(rollout: &Rollout, outcome: &Outcome, quarantined: Option<&st
         (Outcome::RollbackFailed, _) => {
             format!("`deployinator status --service {service}` lists the hosts that did not recover")
         }
+    }
+}
+
+/// The suggested next step for a halted rollout.
+pub(super) fn after_halt(known: &Service, rollout: &Rollout, halt: &Halt) -> String {
+    let service = &rollout.service;
+    let ends = api::advised(&Hold::of_halt(service, known, rollout, halt).ends_when());
+    match halt {
+        Halt::BackupFailed { host, .. } => format!(
+            "bin/migrate was not started. Fix the backup on {host}, and retry: `deployinator resume --service {service}`; \
+             or give up: `deployinator abort --service {service}`"
+        ),
+        // The hold's text continues the word "until".
+        Halt::NoWayBack { .. } => ends.trim_start_matches("you ").to_owned(),
+        _ => ends,
     }
 }
 

@@ -1,20 +1,18 @@
 //! The `events` and `watch` streams. Events are numbered by revision, so a client can resume at another agent.
 
 mod advice;
+mod outcome;
 mod sender;
 
 use std::{sync::Arc, time::Duration};
 
 use api::{
-    failed, refusal,
-    v1::{self, Cursor, Ended, Gap, events_response, watch_response::Item},
-    write_outcome,
+    refusal,
+    v1::{self, Cursor, Gap, events_response, watch_response::Item},
 };
 use model::{
-    HostId, Revision, RolloutId, ServiceName,
-    fleet::{Availability, HostService, Outcome, PhaseKind},
-    fleet::{EXIT_HALTED, Event, Fleet, Refusal, Rollout, RolloutKind, RolloutPhase},
-    planner::Hold,
+    Revision, RolloutId, ServiceName,
+    fleet::{Event, Fleet, Refusal},
 };
 use tokio::time::Instant;
 use tokio_stream::StreamExt as _;
@@ -209,7 +207,8 @@ async fn local_watch(
     let (sender, stream) = Sender::stream();
     let before = Cursor::end_of(Revision(rollout.0.saturating_sub(1)));
     let from = request.after.unwrap_or(before);
-    let watcher = Watcher { dispatcher: dispatcher.clone(), membership, service, rollout, to: sender };
+    let services = outcome::services(&membership.link.node().state().borrow(), &service, rollout);
+    let watcher = Watcher { dispatcher: dispatcher.clone(), membership, services, rollout, to: sender };
     tokio::spawn(async move {
         // Ends when the client disconnects or has received the outcome.
         let _ = watcher.run(from).await;
@@ -227,7 +226,7 @@ async fn find_rollout(
     id: Option<RolloutId>,
 ) -> Result<RolloutId, Status> {
     let mut state = membership.link.node().state();
-    let newest = dispatcher.own_status(service.to_string()).await;
+    let newest = dispatcher.own_status(Some(service.to_string())).await;
     let has_leader = newest.as_ref().is_ok_and(|newest| !newest.stale);
     let required = match (id, newest) {
         // The leader knows every rollout that was accepted before the query.
@@ -260,7 +259,8 @@ async fn find_rollout(
 struct Watcher {
     dispatcher: Dispatcher,
     membership: Arc<Membership>,
-    service: ServiceName,
+    /// Several for a joint push, in its order.
+    services: Vec<ServiceName>,
     rollout: RolloutId,
     to: Sender<v1::WatchResponse>,
 }
@@ -268,7 +268,9 @@ struct Watcher {
 impl Watcher {
     async fn run(&self, mut cursor: Cursor) -> Result<(), Gone> {
         let mut state = self.membership.link.node().state();
-        let (dispatcher, service) = (self.dispatcher.clone(), self.service.to_string());
+        let is_joint = 1 < self.services.len();
+        let only = self.services.first().filter(|_| !is_joint);
+        let (dispatcher, service) = (self.dispatcher.clone(), only.map(ToString::to_string));
         let fetch = move || {
             let (dispatcher, service) = (dispatcher.clone(), service.clone());
             async move { dispatcher.own_status(service).await }
@@ -276,15 +278,20 @@ impl Watcher {
         let mut statuses = self.dispatcher.backend().status_cache.subscribe(
             &self.membership,
             &self.dispatcher.backend().handle.context().tasks,
-            &self.service,
+            only.cloned(),
             fetch,
         );
+        if is_joint {
+            // The client must know the services before their events arrive.
+            let revision = state.borrow().revision;
+            self.send_status(statuses.latest(revision).await).await?;
+        }
         let mut checks = tokio::time::interval(REPLICA_CHECK_INTERVAL);
         let replica = Replica::of(&self.membership);
         loop {
             let (NewEvents { gap, events, revision }, ended) = {
                 let fleet = state.borrow_and_update();
-                (NewEvents::since(&fleet, cursor), self.ended(&fleet))
+                (NewEvents::since(&fleet, cursor), outcome::of_all(&fleet, &self.services, self.rollout))
             };
             let was_gap = gap.is_some();
             if let Some(gap) = gap {
@@ -292,7 +299,7 @@ impl Watcher {
             }
             for event in events {
                 cursor = cursor_of(&event);
-                if event.service.as_ref() == Some(&self.service) {
+                if event.service.as_ref().is_some_and(|service| self.services.contains(service)) {
                     self.send(Item::Event((&*event).into())).await?;
                 }
             }
@@ -315,74 +322,14 @@ impl Watcher {
 
     async fn send_status(&self, status: Option<Arc<v1::StatusResponse>>) -> Result<(), Gone> {
         let Some(status) = status else { return Ok(()) };
-        self.to.send_alone(|| v1::WatchResponse { item: Some(Item::Picture((*status).clone())) }).await
+        let picture = || {
+            let services = self.services.iter().filter_map(|name| status.service(name.as_str()).cloned());
+            Item::Picture(v1::StatusResponse { services: services.collect(), ..(*status).clone() })
+        };
+        self.to.send_alone(|| v1::WatchResponse { item: Some(picture()) }).await
     }
 
     async fn send(&self, item: Item) -> Result<(), Gone> {
         self.to.send(v1::WatchResponse { item: Some(item) }).await
     }
-
-    /// The outcome of the rollout and of any rollback that it caused, or that it is halted until an operator decides.
-    fn ended(&self, fleet: &Fleet) -> Option<Ended> {
-        let rollouts = &fleet.services.get(&self.service)?.rollouts;
-        let rollout = rollouts.get(&self.rollout)?;
-        let caused = |other: &&Arc<Rollout>| matches!(other.kind, RolloutKind::RollbackOf { rollout, .. } if rollout == self.rollout);
-        let rollback = rollouts.values().find(caused);
-        // A rollout that fails without a rollback, such as a restart, ends before its hosts have recovered.
-        let changes = fleet
-            .declaring(&self.service)
-            .filter_map(|(host, on_host)| Some((host, on_host, on_host.change.as_ref()?)));
-        let is_failed = rollout.outcome() == Some(&Outcome::Failed) && rollback.is_none();
-        let (stuck, returning): (Vec<_>, Vec<_>) = changes
-            .filter(|(_, _, change)| is_failed && change.purpose.rollout() == Some(self.rollout))
-            .partition(|(_, on_host, change)| {
-                change.phase == PhaseKind::Stuck || on_host.availability == Availability::Unknown
-            });
-        let (outcome, exit_code, reason, next) = match &rollout.phase {
-            _ if !returning.is_empty() => return None,
-            _ if !stuck.is_empty() => {
-                let why = |(host, on_host, _): &(&HostId, &HostService, _)| {
-                    format!("{host} is out of service: {}", on_host.out_reason.as_deref().unwrap_or_default())
-                };
-                let reason = stuck.iter().map(why).collect::<Vec<_>>().join("; ");
-                let next = format!("`deployinator status {}` shows how to restore it", self.service);
-                (write_outcome(&Outcome::Failed), Outcome::RollbackFailed.exit_code(), reason, next)
-            }
-            RolloutPhase::Ended { outcome } => {
-                let why =
-                    rollout.failures.first().map(|(host, failure)| format!("{host}: {}", failure.reason));
-                let quarantined = quarantined(fleet, rollout);
-                let next = advice::next(rollout, outcome, quarantined.as_deref());
-                let reason = why.or(quarantined).unwrap_or_default();
-                (write_outcome(outcome), outcome.exit_code(), reason, next)
-            }
-            RolloutPhase::Halted { why, .. } => {
-                let known = fleet.services.get(&self.service)?;
-                let ends = Hold::of_halt(&self.service, known, rollout, why).ends_when();
-                let next = api::advised(&ends);
-                ((v1::Outcome::Halted.into(), None), EXIT_HALTED, why.to_string(), next)
-            }
-            _ => return None,
-        };
-        let release = rollout.target.as_ref().map(|target| &target.id);
-        let failures = rollout.failures.iter().map(|(host, failure)| failed(host, release, failure));
-        Some(Ended {
-            rollout: rollout.id.0,
-            outcome: outcome.0,
-            exit_code: exit_code.into(),
-            rollback: rollback.map(|rollback| rollback.id.0),
-            rollback_outcome: rollback
-                .and_then(|rollback| rollback.outcome())
-                .map(|outcome| write_outcome(outcome).0),
-            superseded_by: outcome.1,
-            reason,
-            next,
-            failures: failures.collect(),
-        })
-    }
-}
-
-fn quarantined(fleet: &Fleet, rollout: &Rollout) -> Option<String> {
-    let target = rollout.target.as_ref()?;
-    Some(fleet.services.get(&rollout.service)?.quarantine.get(&target.id)?.reason.clone())
 }

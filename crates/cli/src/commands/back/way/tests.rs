@@ -18,7 +18,12 @@ pub(in crate::commands::back) fn history(words: &str) -> HistoryResponse {
         let kind = if word.starts_with('<') { RolloutKind::Rollback } else { RolloutKind::Push };
         Rollout {
             id: at as u64 + 1,
-            target: Some(Release { id: name.into(), source: format!("/{name}"), migrates: false }),
+            target: Some(Release {
+                id: name.into(),
+                source: format!("/{name}"),
+                migrates: false,
+                schema: None,
+            }),
             kind: kind.into(),
             by: Some(Operator::new("ann", reason).into()),
             phase: Some(over.clone()),

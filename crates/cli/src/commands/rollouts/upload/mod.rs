@@ -4,7 +4,7 @@ mod copies;
 mod local;
 mod send;
 
-use std::path::Path;
+use std::{path::Path, sync::Arc};
 
 use api::{Client, Exit, v1};
 use directory::Archive;
@@ -21,11 +21,9 @@ pub(super) enum Delivery {
     /// They read the source themselves.
     InPlace,
     /// The same, because an upload is not possible. `local` is the id of this machine's copy, if that is a valid release.
-    NotUploaded {
-        why: String,
-        local: Option<ReleaseId>,
-    },
-    Uploaded(Box<Upload>),
+    NotUploaded { why: String, local: Option<ReleaseId> },
+    /// One upload for each service, because each accepts its own.
+    Uploaded(Vec<Upload>),
 }
 
 /// A local release, and the service that it is for.
@@ -33,7 +31,9 @@ pub(super) struct Upload {
     client: Client,
     service: ServiceName,
     source: String,
-    local: Local,
+    local: Arc<Local>,
+    /// Upload even if the hosts have the source.
+    force: bool,
     /// One line for the user about the last upload.
     pub(super) summary: String,
 }
@@ -41,7 +41,7 @@ pub(super) struct Upload {
 /// Uploads the release at `source`, unless the hosts have it.
 pub(super) async fn deliver(
     client: &Client,
-    service: &ServiceName,
+    services: &[ServiceName],
     source: &str,
     args: &Push,
 ) -> Result<Delivery, Failure> {
@@ -54,7 +54,7 @@ pub(super) async fn deliver(
         return Ok(Delivery::InPlace);
     }
     let local = match Local::open(source, args.nix_key.as_deref()).await {
-        Ok(local) => local,
+        Ok(local) => Arc::new(local),
         Err(failure) if args.nix_key.is_some() => return Err(failure),
         // A store path need not exist on this machine.
         Err(failure) if is_closure => {
@@ -63,7 +63,7 @@ pub(super) async fn deliver(
         }
         Err(failure) => {
             let request = v1::PlanUploadRequest {
-                service: service.to_string(),
+                service: services[0].to_string(),
                 source: source.into(),
                 ..Default::default()
             };
@@ -74,22 +74,49 @@ pub(super) async fn deliver(
             };
         }
     };
-    let mut upload = Upload {
+    let upload = |service: &ServiceName| Upload {
         client: client.clone(),
         service: service.clone(),
         source: source.into(),
-        local,
+        local: local.clone(),
+        force: false,
         summary: String::new(),
     };
-    let plan = upload.run().await?;
-    Ok(match plan.in_place {
-        true if plan.unsupported.is_empty() => Delivery::InPlace,
-        true => Delivery::NotUploaded { why: plan.unsupported, local: Some(upload.local.id) },
-        false => Delivery::Uploaded(upload.into()),
-    })
+    run_all(services.iter().map(upload).collect(), local.id.clone()).await
+}
+
+/// A push has one source, so if any of its services needs an upload, all do.
+async fn run_all(mut uploads: Vec<Upload>, id: ReleaseId) -> Result<Delivery, Failure> {
+    let mut plans = Vec::new();
+    for upload in &mut uploads {
+        plans.push(upload.run().await?);
+    }
+    if plans.iter().all(|plan| plan.in_place) {
+        let why = plans.into_iter().map(|plan| plan.unsupported).find(|why| !why.is_empty());
+        return Ok(why.map_or(Delivery::InPlace, |why| Delivery::NotUploaded { why, local: Some(id) }));
+    }
+    for (upload, first) in uploads.iter_mut().zip(&plans) {
+        upload.force = true;
+        if first.in_place
+            && let v1::PlanUploadResponse { in_place: true, unsupported, .. } = upload.run().await?
+        {
+            let text = format!("push {}: {} accepts no upload: {unsupported}", upload.source, upload.service);
+            let next =
+                "allow uploads for all of these services, or push a source that all their hosts can read";
+            return Err(Failure::new(Exit::Rejected, text, Some(next)));
+        }
+        if 1 < plans.len() {
+            upload.summary = format!("{}: {}", upload.service, upload.summary);
+        }
+    }
+    Ok(Delivery::Uploaded(uploads))
 }
 
 impl Delivery {
+    pub(super) fn uploads(&mut self) -> &mut [Upload] {
+        if let Self::Uploaded(uploads) = self { uploads } else { &mut [] }
+    }
+
     /// Warns if the hosts have other content at the pushed path than this machine. It is no error, because earlier versions never read
     /// the local copy.
     pub(super) fn warn_if_different(&self, pushed: Option<&v1::Release>) {
@@ -129,6 +156,7 @@ impl Upload {
             release,
             source: self.source.clone(),
             closure: self.local.closure(),
+            force: self.force,
         };
         let mut attempts = 0;
         loop {

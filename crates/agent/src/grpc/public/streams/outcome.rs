@@ -1,0 +1,156 @@
+//! The result that ends a watch (P12).
+
+use std::sync::Arc;
+
+use api::{
+    Exit, failed,
+    v1::{self, Ended},
+    write_outcome,
+};
+use model::{
+    HostId, RolloutId, ServiceName,
+    fleet::{
+        Availability, EXIT_HALTED, EventKind, Fleet, Halt, HostService, MigrationState, Outcome, PhaseKind,
+        Rollout, RolloutKind, RolloutPhase, Task,
+    },
+};
+
+use super::advice;
+
+/// Of several results, the one whose code comes first here is reported.
+const WORST_FIRST: [Exit; 5] =
+    [Exit::Halted, Exit::RollbackFailed, Exit::Failed, Exit::Superseded, Exit::Done];
+
+/// The services of a push or its rollback, in their order. `Rollout::joint` is not enough: it is empty in a rollback, and in a
+/// rollout that could not follow the others back.
+pub(super) fn services(fleet: &Fleet, service: &ServiceName, id: RolloutId) -> Vec<ServiceName> {
+    let cause = |rollout: &Rollout| match rollout.kind {
+        RolloutKind::RollbackOf { rollout, .. } => rollout,
+        _ => rollout.id,
+    };
+    let all = || fleet.services.values().filter_map(|known| known.rollouts.get(&id));
+    let Some(own) = all().find(|rollout| rollout.service == *service) else { return vec![service.clone()] };
+    let mut names: Vec<_> = all().filter(|it| cause(it) == cause(own)).map(|it| it.service.clone()).collect();
+    names.sort_by_key(|name| all().find_map(|it| it.joint.iter().position(|other| other == name)));
+    names
+}
+
+/// A halt as soon as any service is halted; otherwise the worst result, once all have one.
+pub(super) fn of_all(fleet: &Fleet, services: &[ServiceName], id: RolloutId) -> Option<Ended> {
+    if let [only] = services {
+        return of_one(fleet, only, id);
+    }
+    // A busy service may have dropped its finished rollout from the history.
+    let is_kept =
+        |name: &&ServiceName| fleet.services.get(*name).is_some_and(|it| it.rollouts.contains_key(&id));
+    let each: Vec<_> = services.iter().filter(is_kept).map(|name| (name, of_one(fleet, name, id))).collect();
+    let results = || each.iter().filter_map(|(name, ended)| Some((name, ended.as_ref()?)));
+    // Among equals, the service that failed explains more than those that followed it.
+    let (name, worst) = results().min_by_key(|(_, it)| {
+        (
+            WORST_FIRST.iter().position(|exit| exit.code() == it.exit()),
+            it.failures.is_empty(),
+            it.reason.is_empty(),
+        )
+    })?;
+    if worst.exit() != EXIT_HALTED && results().count() < each.len() {
+        return None;
+    }
+    let outcomes = each.iter().map(|(name, ended)| v1::ServiceOutcome {
+        service: name.to_string(),
+        outcome: ended.as_ref().map(|ended| ended.outcome),
+    });
+    Some(Ended {
+        reason: if worst.reason.is_empty() { String::new() } else { format!("{name}: {}", worst.reason) },
+        failures: results().flat_map(|(_, ended)| ended.failures.clone()).collect(),
+        services: outcomes.collect(),
+        ..worst.clone()
+    })
+}
+
+/// The outcome of the rollout and of any rollback that it caused, or that it is halted until an operator decides.
+fn of_one(fleet: &Fleet, service: &ServiceName, id: RolloutId) -> Option<Ended> {
+    let rollouts = &fleet.services.get(service)?.rollouts;
+    let rollout = rollouts.get(&id)?;
+    let caused = |other: &&Arc<Rollout>| matches!(other.kind, RolloutKind::RollbackOf { rollout, .. } if rollout == id);
+    let rollback = rollouts.values().find(caused);
+    // A rollout that fails without a rollback, such as a restart, ends before its hosts have recovered.
+    let changes = fleet
+        .declaring(service)
+        .filter_map(|(host, on_host)| Some((host, on_host, on_host.change.as_ref()?)));
+    let is_failed = rollout.outcome() == Some(&Outcome::Failed) && rollback.is_none();
+    let (stuck, returning): (Vec<_>, Vec<_>) = changes
+        .filter(|(_, _, change)| is_failed && change.purpose.rollout() == Some(id))
+        .partition(|(_, on_host, change)| {
+            change.phase == PhaseKind::Stuck || on_host.availability == Availability::Unknown
+        });
+    let (outcome, exit_code, reason, next) = match &rollout.phase {
+        _ if !returning.is_empty() => return None,
+        _ if !stuck.is_empty() => {
+            let why = |(host, on_host, _): &(&HostId, &HostService, _)| {
+                format!("{host} is out of service: {}", on_host.out_reason.as_deref().unwrap_or_default())
+            };
+            let reason = stuck.iter().map(why).collect::<Vec<_>>().join("; ");
+            let next = format!("`deployinator status {service}` shows how to restore it");
+            (write_outcome(&Outcome::Failed), Outcome::RollbackFailed.exit_code(), reason, next)
+        }
+        RolloutPhase::Ended { outcome } => {
+            let why = rollout.failures.first().map(|(host, failure)| format!("{host}: {}", failure.reason));
+            let quarantined = quarantined(fleet, rollout);
+            let next = advice::next(rollout, outcome, quarantined.as_deref());
+            let reason = why.or(quarantined).unwrap_or_default();
+            (write_outcome(outcome), outcome.exit_code(), reason, next)
+        }
+        RolloutPhase::Halted { why, .. } => {
+            let next = advice::after_halt(fleet.services.get(service)?, rollout, why);
+            ((v1::Outcome::Halted.into(), None), EXIT_HALTED, why.to_string(), next)
+        }
+        _ => return None,
+    };
+    let release = rollout.target.as_ref().map(|target| &target.id);
+    let failures = rollout.failures.iter().map(|(host, failure)| failed(host, release, failure));
+    Some(Ended {
+        rollout: rollout.id.0,
+        outcome: outcome.0,
+        exit_code: exit_code.into(),
+        rollback: rollback.map(|rollback| rollback.id.0),
+        rollback_outcome: rollback
+            .and_then(|rollback| rollback.outcome())
+            .map(|outcome| write_outcome(outcome).0),
+        superseded_by: outcome.1,
+        reason,
+        next,
+        failures: failures.collect(),
+        tail: halting_output(fleet, rollout).unwrap_or_default(),
+        services: Vec::new(),
+    })
+}
+
+fn quarantined(fleet: &Fleet, rollout: &Rollout) -> Option<String> {
+    let target = rollout.target.as_ref()?;
+    Some(fleet.services.get(&rollout.service)?.quarantine.get(&target.id)?.reason.clone())
+}
+
+/// The last output of the backup or migration that halted the rollout.
+fn halting_output(fleet: &Fleet, rollout: &Rollout) -> Option<String> {
+    let (known, target) = (fleet.services.get(&rollout.service)?, &rollout.target.as_ref()?.id);
+    let state = match &rollout.phase {
+        RolloutPhase::Halted { why: Halt::BackupFailed { .. }, .. } => {
+            let shares =
+                |name: &ServiceName| *name == rollout.service || known.database.partners.contains(name);
+            let mut events = fleet.events.iter().rev().filter(|it| it.service.as_ref().is_some_and(shares));
+            events.find_map(|event| match &event.kind {
+                EventKind::Task { task: Task::BackupForMigrate, release, state } if release == target => {
+                    Some(state)
+                }
+                _ => None,
+            })?
+        }
+        RolloutPhase::Halted { .. } => &known.migrations.get(target)?.fleet,
+        _ => return None,
+    };
+    match state {
+        MigrationState::Failed { tail, .. } | MigrationState::Unknown { tail, .. } => Some(tail.to_string()),
+        _ => None,
+    }
+}

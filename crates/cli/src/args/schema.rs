@@ -1,0 +1,39 @@
+//! Arguments of `contract` and `schema`.
+
+use clap::{Args, Subcommand};
+
+use super::{By, OnYourWord, OneOrAll, WaitFor, Which};
+
+#[derive(Debug, Args)]
+pub(crate) struct Contract {
+    #[command(flatten)]
+    pub(crate) which: Which,
+    #[command(flatten)]
+    pub(crate) wait: WaitFor,
+    #[command(flatten)]
+    pub(crate) by: By,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Schema {
+    /// Show the oldest schema generation that may run, the backups, and a waiting contract.
+    Show(OneOrAll),
+    /// Record the generation of a restored database. Later migrations and contracts can then run again.
+    Set(SchemaSet),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SchemaSet {
+    /// The oldest generation that works with the database. A release without a generation has 0.
+    pub(crate) generation: u32,
+    /// A release of that generation whose migration the restored database lacks. Repeatable.
+    #[arg(long, value_name = "RELEASE")]
+    pub(crate) undo: Vec<String>,
+    /// The database has the migrations of higher generations, and lacks only their contracts.
+    #[arg(long, conflicts_with = "undo")]
+    pub(crate) keep_migrations: bool,
+    #[command(flatten)]
+    pub(crate) which: Which,
+    #[command(flatten)]
+    pub(crate) word: OnYourWord,
+}

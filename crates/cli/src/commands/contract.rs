@@ -1,0 +1,92 @@
+//! `contract`: runs the waiting `bin/contract` now.
+
+use api::{
+    ClientError, Exit, Operation,
+    v1::{ServiceRequest, ServiceStatus, StatusResponse},
+};
+use model::ServiceName;
+
+use super::{
+    Context, level, operator,
+    waiting::{self, Pending},
+};
+use crate::{
+    args::Contract,
+    failure::Failure,
+    render::{self, Done},
+};
+
+pub(super) async fn contract(context: &mut Context, args: Contract) -> Result<u8, Failure> {
+    let service = context.service(args.which.name()).await?;
+    let before = context.client.status(Some(&service)).await?;
+    level::check(&before, "bin/contract")?;
+    let mut generation = before.service(service.as_str()).and_then(awaited);
+    let request = ServiceRequest { service: service.to_string(), by: Some(operator(args.by).into()) };
+    match context.client.operate(Operation::Contract(request)).await {
+        Ok(revision) => {
+            let text = format!("bin/contract of {service} starts as soon as no older release runs");
+            let done = Done::of("contract", service.clone(), revision).says(text);
+            let next = format!("check its result: `deployinator schema show {service}`");
+            context.printer.done(&if args.wait.wait { done } else { done.next(next) });
+        }
+        // It has already run, perhaps by its timer. The caller still wants the result.
+        Err(ClientError::Refused { reason, .. })
+            if args.wait.wait && generation.is_some() && reason.contains("bin/contract") => {}
+        Err(error) => return Err(error.into()),
+    }
+    if args.wait.wait {
+        if generation.is_none() {
+            // The rollout completed between the status and the request.
+            generation =
+                context.client.status(Some(&service)).await?.service(service.as_str()).and_then(awaited);
+        }
+        let subject = format!("bin/contract of {service}");
+        waiting::until(context, &subject, args.wait.timeout, |status| pending(status, &service, generation))
+            .await?;
+        context.printer.reached(None, &[service], "contracted");
+    }
+    Ok(0)
+}
+
+/// The generation of the pending contract, or else of the newest release if its contract has succeeded.
+fn awaited(service: &ServiceStatus) -> Option<u32> {
+    let database = service.database.as_ref()?;
+    let newest = service.active.as_ref().map_or(&service.completed, |active| &active.target);
+    let schema = newest.as_ref().and_then(|release| release.schema);
+    let done = schema.filter(|it| it.contracts && it.generation <= database.contracted);
+    database.contract.as_ref().map(|it| it.generation).or(done.map(|it| it.generation))
+}
+
+fn pending(
+    status: &StatusResponse,
+    name: &ServiceName,
+    generation: Option<u32>,
+) -> Result<Vec<Pending>, Failure> {
+    let database = status.service(name.as_str()).and_then(|it| it.database.clone()).unwrap_or_default();
+    if generation.is_some_and(|generation| generation <= database.contracted) {
+        return Ok(Vec::new());
+    }
+    let Some(contract) = database.contract.filter(|it| Some(it.generation) == generation) else {
+        return Err(waiting::reversed(&format!("bin/contract of {name}"), name.as_str()));
+    };
+    if contract.needs_verdict() {
+        return Err(Failure::new(
+            Exit::Halted,
+            render::contract_report(&contract),
+            Some(&render::contract_remedy(&contract)),
+        ));
+    }
+    let hold =
+        status.service(&contract.service).and_then(|it| it.holds.iter().find(|hold| hold.rollout.is_none()));
+    let is_stopped = status.service(&contract.service).is_some_and(|it| it.stopped.is_some());
+    let why = match hold {
+        Some(hold) => hold.text.clone(),
+        None if is_stopped => "bin/contract waits until the service is started".to_owned(),
+        None => "waiting for bin/contract".to_owned(),
+    };
+    Ok(vec![Pending {
+        host: hold.and_then(|it| it.host.clone()).unwrap_or_default(),
+        service: contract.service,
+        why,
+    }])
+}

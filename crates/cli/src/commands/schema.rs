@@ -1,0 +1,69 @@
+//! `schema`: shows the schema floor, and sets it after a restore.
+
+use api::{Operation, v1::SetSchemaRequest};
+
+use super::{Context, confirm::Override, exit_of, level, naming, only};
+use crate::{
+    args::{Schema, SchemaSet},
+    failure::Failure,
+    render::{self, Done},
+};
+
+pub(super) async fn run(context: &mut Context, args: Schema) -> Result<u8, Failure> {
+    match args {
+        Schema::Show(args) => {
+            let status = context.client.status(args.only().as_ref()).await?;
+            context.printer.schemas(&status);
+            Ok(exit_of(&status))
+        }
+        Schema::Set(args) => set(context, args).await,
+    }
+}
+
+async fn set(context: &mut Context, args: SchemaSet) -> Result<u8, Failure> {
+    let SchemaSet { generation, undo, keep_migrations, which, word } = args;
+    let service = context.service(which.name()).await?;
+    let status = context.client.status(Some(&service)).await?;
+    level::check(&status, "a schema floor")?;
+    let now = only(status, &service).unwrap_or_default();
+    let recorded = || now.migrations.iter().map(|known| &known.release);
+    let look = format!("list the migrations: `deployinator migration show --service {service}`");
+    let undo = undo.iter().map(|typed| naming::release(recorded(), typed, "undo a migration", &look));
+    let undo: Vec<String> = undo.collect::<Result<_, _>>()?;
+    let newest = now.active.as_ref().map_or(now.completed.as_ref(), |active| active.target.as_ref());
+    if let Some(kept) = newest.filter(|it| it.generation() <= generation && undo.is_empty())
+        && recorded().any(|id| *id == kept.id)
+    {
+        context.printer.notice(&format!(
+            "the migration of {0} stays recorded, and will not run again; if the database lacks it, add `--undo {0}`",
+            kept.id
+        ));
+    }
+    let database = now.database.unwrap_or_default();
+    let names = [vec![service.to_string()], database.partners.clone()].concat().join(", ");
+    let mut what = format!("set the schema floor of {names} to generation {generation}");
+    if !undo.is_empty() {
+        what = format!("{what}, without the migrations of {}", undo.join(", "));
+    }
+    let repeated = if keep_migrations { "contract" } else { "migrate and contract" };
+    let risk = format!(
+        "releases of generation {generation} or later may run, and later generations {repeated} again; \
+         if the database is newer than that, they may fail or damage data"
+    );
+    let assumes = format!("the database is at generation {generation}, for example after a restore");
+    Override { what: what.clone(), now: render::database_lines(&database), assumes, risk }
+        .confirm(word.yes)?;
+    let request = SetSchemaRequest {
+        service: service.to_string(),
+        by: Some(word.operator().into()),
+        generation: Some(generation),
+        undo,
+        keep_migrations,
+    };
+    let revision = context.client.operate(Operation::SetSchema(request)).await?;
+    let next = format!(
+        "roll back, or push a release that fits the database; see what runs: `deployinator status {service}`"
+    );
+    context.printer.done(&Done::of("schema set", service, revision).says(what).next(next));
+    Ok(0)
+}

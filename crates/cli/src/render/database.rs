@@ -1,0 +1,105 @@
+//! The schema floor, backups and contract of a service, for people.
+
+use std::fmt::Write as _;
+
+use api::v1::{Database, MigrationWord, PendingContract, StatusResponse};
+
+use super::{
+    lists,
+    paint::Paint,
+    text::{seconds, tail},
+};
+
+/// One line for each fact that is known.
+pub(crate) fn database_lines(database: &Database) -> Vec<String> {
+    let Database { floor, raised_by, floor_backup, last_backup, partners, contract, .. } = database;
+    let mut lines = Vec::new();
+    if 0 < *floor {
+        let by = raised_by.as_ref().map_or("set by an operator".to_owned(), |id| format!("raised by {id}"));
+        let backup =
+            floor_backup.as_ref().map(|name| format!(" after the backup {name}")).unwrap_or_default();
+        lines.push(format!("schema floor: generation {floor}, {by}{backup}"));
+    }
+    if !partners.is_empty() {
+        lines.push(format!("shares its database with {}", partners.join(", ")));
+    }
+    lines.extend(last_backup.iter().map(|name| format!("last backup: {name}")));
+    lines.extend(contract.iter().map(|contract| contract_line(contract) + &way_back(contract, *floor)));
+    lines
+}
+
+fn is_waiting(contract: &PendingContract) -> bool {
+    contract.state.as_ref().is_none_or(|state| state.word() == MigrationWord::Never)
+}
+
+pub(crate) fn contract_line(contract: &PendingContract) -> String {
+    let state = match contract.due_in_ms {
+        _ if !is_waiting(contract) => lists::program_state(contract.state.as_ref()),
+        Some(0) => "due".to_owned(),
+        Some(left) => format!("starts in {}", seconds(left)),
+        None => "waits for your request".to_owned(),
+    };
+    format!("bin/contract of {} (generation {}): {state}", contract.release, contract.generation)
+}
+
+fn way_back(contract: &PendingContract, floor: u32) -> String {
+    if !is_waiting(contract) || contract.due_in_ms == Some(0) {
+        return String::new();
+    }
+    let open = if floor < contract.generation { "; the way back stays open until then" } else { "" };
+    format!("{open}; to run it now: `deployinator contract {}`", contract.service)
+}
+
+/// The contract's state, followed by its last output.
+pub(crate) fn contract_report(contract: &PendingContract) -> String {
+    let output = contract.state.as_ref().map_or("", |state| &state.tail);
+    contract_line(contract) + &tail(output, Paint { colored: false })
+}
+
+pub(crate) fn contract_remedy(PendingContract { release, service, .. }: &PendingContract) -> String {
+    format!(
+        "check the database, then record the result or retry: \
+         `deployinator migration resolve {release} succeeded|failed|retry --service {service} --reason WHY`"
+    )
+}
+
+/// The entries of `migration show` after the migrations.
+pub(super) fn programs(database: &Database) -> Vec<String> {
+    let mut entries: Vec<_> = succeeded(database).into_iter().collect();
+    entries.extend(database.last_backup.iter().map(|name| format!("last backup: {name}")));
+    entries.extend(database.contract.iter().map(|contract| {
+        let next = contract.needs_verdict().then(|| format!("\n  next: {}", contract_remedy(contract)));
+        contract_report(contract) + &next.unwrap_or_default()
+    }));
+    entries
+}
+
+fn succeeded(Database { contracted, .. }: &Database) -> Option<String> {
+    (0 < *contracted).then(|| format!("contracted up to generation {contracted}"))
+}
+
+pub(super) fn schemas(status: &StatusResponse, paint: Paint) -> String {
+    let mut text = lists::stale(status, paint);
+    for service in &status.services {
+        let release = service.completed.as_ref().map_or("not deployed yet".to_owned(), |it| {
+            format!("last completed release: {}, generation {}", it.id, it.generation())
+        });
+        let _ = writeln!(text, "{}  {release}", paint.strong(&service.service));
+        let database = service.database.clone().unwrap_or_default();
+        let no_floor =
+            (database.floor == 0).then(|| "schema floor: generation 0, so any release may run".to_owned());
+        let next = service
+            .contract()
+            .filter(|it| it.needs_verdict())
+            .map(|it| format!("next: {}", contract_remedy(it)));
+        for line in
+            no_floor.into_iter().chain(database_lines(&database)).chain(succeeded(&database)).chain(next)
+        {
+            let _ = writeln!(text, "  {line}");
+        }
+    }
+    if status.services.is_empty() {
+        text.push_str("no services");
+    }
+    text
+}

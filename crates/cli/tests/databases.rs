@@ -1,0 +1,171 @@
+//! Contracts, the schema floor, and commands for several services.
+
+use std::fs;
+
+use api::{
+    fake::{FakeAgent, Play},
+    v1::{self, MigrationWord, Outcome, StatusResponse, watch_response::Item},
+};
+
+use crate::support::{
+    self, fleet,
+    operators::{asked, contains, with},
+    run, the_end,
+};
+
+/// `web` is idle, and the contract of generation 7 waits.
+pub(crate) fn status() -> StatusResponse {
+    let contract = v1::PendingContract {
+        service: "web".into(),
+        release: "dir-1111".into(),
+        generation: 7,
+        state: state(MigrationWord::Never),
+        due_in_ms: Some(3 * 3_600_000),
+    };
+    let database = v1::Database {
+        floor: 6,
+        raised_by: Some("dir-1111".into()),
+        floor_backup: Some("web-53.dump".into()),
+        last_backup: Some("web-53.dump".into()),
+        partners: vec!["worker".into()],
+        contracted: 6,
+        contract: Some(contract),
+    };
+    let web = v1::ServiceStatus { active: None, database: Some(database), ..fleet::service() };
+    StatusResponse { fleet_level: 3, services: vec![web], ..fleet::status() }
+}
+
+fn state(word: MigrationWord) -> Option<v1::MigrationState> {
+    Some(v1::MigrationState { word: word.into(), tail: "lock timeout".into(), ..Default::default() })
+}
+
+fn edited(edit: impl FnOnce(&mut v1::Database)) -> StatusResponse {
+    let mut status = status();
+    edit(status.services[0].database.as_mut().unwrap());
+    status
+}
+
+async fn check(agent: &FakeAgent, typed: &str, code: i32, words: &str) {
+    let said = run(&[agent], &typed.split(' ').collect::<Vec<_>>()).await;
+    let text = said.out + &said.err;
+    assert!(said.code == Some(code) && text.contains(words), "{typed}: {:?}: {text}", said.code);
+}
+
+/// An agent whose services went from dir-0000 to dir-1111.
+async fn with_history(status: StatusResponse) -> FakeAgent {
+    let completed = |id, release| v1::Rollout {
+        id,
+        target: Some(fleet::release(release)),
+        phase: fleet::over(Outcome::Completed, 0),
+        ..fleet::rollout()
+    };
+    let agent = with(vec![status]).await;
+    agent.script().history.rollouts = vec![completed(20, "dir-1111"), completed(10, "dir-0000")];
+    agent.script().push = Some(Ok(v1::PushResponse::default()));
+    agent
+}
+
+#[tokio::test]
+async fn an_older_fleet_is_sent_nothing_that_it_would_ignore() {
+    let agent = with_history(fleet::status()).await;
+    let temporary = tempfile::tempdir().unwrap();
+    let (dir, write) =
+        (temporary.path().display(), |name, text| fs::write(temporary.path().join(name), text).unwrap());
+    let push = format!("push {dir} --no-upload --service web");
+    for typed in [
+        &format!("{push} --downtime"),
+        &format!("{push} --service worker"),
+        "rollback --service web --service worker",
+    ] {
+        check(&agent, typed, 5, "needs fleet level 3").await;
+    }
+    for key in ["downtime = true", "contract_after = 'manual'", "schema_of = 'api'"] {
+        write("policy", key);
+        check(&agent, &format!("{push} --policy {dir}/policy"), 5, "needs fleet level 3").await;
+        check(&agent, &format!("policy set {dir}/policy web"), 5, "needs fleet level 3").await;
+    }
+    write("deployinator.toml", "[environment]\nA = 'b'");
+    check(&agent, &push, 5, "deployinator.toml needs fleet level 3").await;
+    assert!(asked(&agent).is_empty() && agent.script().pushed.is_empty());
+    write("deployinator.toml", "[other_tool]\nA = 'b'");
+    check(&agent, &push, 0, "accepted").await;
+}
+
+#[tokio::test]
+async fn status_says_how_long_the_way_back_stays_open() {
+    let said = run(&[&with(vec![status()]).await], &["status"]).await;
+    contains(
+        &said,
+        &[
+            "floor: generation 6",
+            "with worker",
+            "last backup: web-53.dump",
+            "in 3 h 0 min; the way back stays open",
+        ],
+    );
+}
+
+#[tokio::test]
+async fn a_wait_for_a_contract_succeeds_only_if_the_contract_does() {
+    let ended = |word| edited(|it| it.contract.as_mut().unwrap().state = state(word));
+    for (after, code, words) in [
+        (edited(|it| (it.contract, it.contracted) = (None, 7)), 0, "contracted"),
+        (edited(|it| it.contract = None), 1, "reversed"),
+        (ended(MigrationWord::Failed), 3, "lock timeout"),
+        (ended(MigrationWord::Unknown), 3, "migration resolve dir-1111"),
+    ] {
+        check(&with(vec![status(), after]).await, "contract web --wait", code, words).await;
+    }
+}
+
+#[tokio::test]
+async fn the_floor_refuses_a_rollback_and_is_set_only_after_a_confirmation() {
+    let agent = with_history(status()).await;
+    let set = "schema set 0 --service web --reason WHY";
+    check(&agent, "rollback web --dry-run", 5, &format!("web-53.dump, and then run: `deployinator {set}`"))
+        .await;
+    check(&agent, set, 64, "--yes").await;
+    assert!(asked(&agent).is_empty());
+    check(&agent, &format!("{set} --yes"), 0, "floor of web, worker to generation 0").await;
+}
+
+#[tokio::test]
+async fn services_roll_back_together_only_if_one_request_does_it() {
+    let typed = "rollback --service web --service worker";
+    let mut status = edited(|it| it.floor = 0);
+    status.services[0].migrations = vec![v1::Migration {
+        release: "dir-0000".into(),
+        host: None,
+        state: state(MigrationWord::Succeeded),
+    }];
+    status.services.push(v1::ServiceStatus { service: "worker".into(), ..status.services[0].clone() });
+    let agent = with_history(status.clone()).await;
+    check(&agent, typed, 0, "of web, worker").await;
+    let push = agent.script().pushed.remove(0);
+    assert_eq!((&*push.source, push.also, push.downtime), ("dir-0000", vec!["worker".into()], false));
+    check(&agent, "rollback --service web --service web", 64, "named twice").await;
+
+    status.services[0].database = None;
+    check(&with_history(status.clone()).await, typed, 5, "not known to share a database").await;
+    status.services[0].active = Some(fleet::rollout());
+    check(&with_history(status.clone()).await, typed, 5, "--to RELEASE").await;
+    status.services[1].migrations.clear();
+    status.services[1].policy = Some(v1::Policy { downtime: true, ..Default::default() });
+    check(&with_history(status).await, typed, 5, "may need downtime").await;
+}
+
+#[tokio::test]
+async fn until_canary_waits_for_the_first_wave_of_every_service() {
+    for (worker_waves, code) in [(0, 1), (2, 0)] {
+        let service = |name: &str, waves| {
+            let active =
+                v1::Rollout { waves, joint: vec!["web".into(), "worker".into()], ..fleet::rollout() };
+            v1::ServiceStatus { service: name.into(), active: Some(active), ..fleet::service() }
+        };
+        let picture =
+            StatusResponse { services: vec![service("web", 2), service("worker", worker_waves)], ..status() };
+        let agent =
+            support::agent(vec![Play::Say(Item::Picture(picture)), the_end(Outcome::RolledBack)]).await;
+        check(&agent, "watch web --until canary", code, "").await;
+    }
+}
