@@ -65,7 +65,8 @@ async fn any_agent_says_what_a_push_would_do_and_it_does_that() -> Result<()> {
         assert!(ran.code == 0 && ran.out.contains(words), "{words:?} in {ran:#?}");
     }
     let after = stage.fleet.status_of(0).await?;
-    let service = |status: &v1::StatusResponse| web(status).map(|web| (web.active.clone(), web.policy));
+    let service =
+        |status: &v1::StatusResponse| web(status).map(|web| (web.active.clone(), web.policy.clone()));
     assert_eq!(service(&before), service(&after), "asking changes nothing");
     assert_eq!(stage.history_at(0).await?.len(), 1);
     assert_eq!(stage.migrations_of("release-2"), 0);

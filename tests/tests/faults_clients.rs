@@ -86,8 +86,7 @@ async fn clients_that_do_not_read_hold_up_nobody_and_are_told_all_when_they_read
 fn too_large() -> Vec<v1::PushRequest> {
     let (service, source) = (SERVICE.to_owned(), "/somewhere".to_owned());
     let long = "x".repeat(5 << 20);
-    let fine =
-        v1::PushRequest { service, source, policy: None, by: by("a test"), provenance: None, basis: None };
+    let fine = v1::PushRequest { service, source, policy: None, by: by("a test"), ..Default::default() };
     let named = |name: &str, reason: &str| {
         Some(v1::Operator { name: name.into(), reason: reason.into(), caller: None })
     };
@@ -316,6 +315,7 @@ async fn push_on(
             by: by("a test"),
             provenance: None,
             basis: None,
+            ..Default::default()
         };
         answers.spawn(async move { (which, client.push(request).await.map(tonic::Response::into_inner)) });
     }

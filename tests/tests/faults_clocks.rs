@@ -19,7 +19,7 @@ async fn hosts_whose_clocks_are_hours_apart_roll_like_any_others() -> Result<()>
     // Whoever leads goes, so that another one counts on, by its own clock.
     let policy = v1::Policy { wave_soak_ms: Some(500), ..policy() };
     let recipe = Recipe { start_ms: 600, ..Recipe::good("release-2") };
-    let mut rollout = Disturbed::push(&mut stage, recipe, policy).await?;
+    let mut rollout = Disturbed::push(&mut stage, recipe, policy.clone()).await?;
     rollout.watch.until_phase(HostPhase::Probing).await?;
     let leader = stage.leader().await?;
     stage.fleet.kill(leader)?;

@@ -45,6 +45,7 @@ mod restore;
 mod rollbacks;
 mod rollout;
 mod runs;
+mod schema;
 mod security;
 mod services;
 mod signatures;

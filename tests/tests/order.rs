@@ -35,6 +35,7 @@ async fn web_after_db() -> Result<(Stage, IpAddr)> {
         by: by("a test"),
         provenance: None,
         basis: None,
+        ..Default::default()
     };
     client(stage.fleet.agents[0].address).await?.push(request).await?;
     within("db serves", async || answer_at(ip, DB_PORT).await.ok()).await?;

@@ -139,6 +139,7 @@ async fn what_is_no_release_is_refused_and_disturbs_nothing() -> Result<()> {
         by: by("a test"),
         provenance: None,
         basis: None,
+        ..Default::default()
     };
     let refusal =
         client(stage.fleet.agents[0].address).await?.push(request).await.expect_err("no such service");

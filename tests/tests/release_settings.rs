@@ -92,3 +92,25 @@ async fn a_drained_host_offers_no_release_below_the_floor() -> Result<()> {
         .await?;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_runs_during_a_downtime_and_an_undone_migration_runs_again() -> Result<()> {
+    let (stage, _) = Stage::serving(1).await?;
+    let (source, gate) = (stage.release(&Recipe::good("two"))?, stage.dir().join("gate"));
+    let script = format!("#!/bin/sh\ntouch {gate:?}\nwhile [ -e {gate:?} ]; do sleep 0.1; done\n");
+    fs::write(format!("{source}/bin/migrate"), script)?;
+    for _ in 0..2 {
+        done(&stage, &[0], &format!("push {source} --downtime")).await?;
+        tests::within("the migration runs", async || gate.exists().then_some(())).await?;
+        assert_eq!(done(&stage, &[0], "run -- cat NAME").await?, "two\n");
+        let id = done(&stage, &[0], "run -- printenv DEPLOYINATOR_RELEASE").await?;
+        fs::remove_file(&gate)?;
+        done(&stage, &[0], &format!("push {source} --wait")).await?;
+        done(&stage, &[0], "stop --reason restore --yes --wait").await?;
+        let set = "schema set 0 --reason restore --yes";
+        ends_with(&stage, &[], 0, set, (0, "--undo")).await?;
+        done(&stage, &[0], &format!("{set} --undo {}", id.trim())).await?;
+        done(&stage, &[0], "rollback --wait").await?;
+    }
+    Ok(())
+}

@@ -201,3 +201,23 @@ async fn a_crash_of_ssh_keygen_is_reported_as_such() -> Result<()> {
     assert!(code == 5 && said.contains(reason), "{said}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_joint_push_does_not_migrate_until_each_service_has_its_signatures() -> Result<()> {
+    let Some(mut stage) = stage()? else { return Ok(()) };
+    require(&stage, 0)?
+        .replace("[service.web]", "[service.worker]\ncommand = ['bin/worker', '600']\n[service.web]")?;
+    stage.fleet.start_all()?;
+    stage.fleet.formed().await?;
+    tests::says(&stage, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+    let source = stage.release(&Recipe::good("one"))?;
+    fs::copy("/bin/sleep", format!("{source}/bin/worker"))?;
+    done(&stage, &[0], &format!("push {source} --service worker --service web")).await?;
+    tests::says(&stage, "status worker", "web goes first").await?;
+    waits(&mut stage, "0 of 2 people signed").await?;
+    for key in ["ann", "bob"] {
+        assert_eq!(stage.migrations_of("one"), 0);
+        done(&stage, &[0], &sign(&stage, &format!("{source} --service web --yes"), key)).await?;
+    }
+    within("the migration has run", async || (stage.migrations_of("one") == 1).then_some(())).await
+}

@@ -60,7 +60,7 @@ impl ReleaseVariables {
             (Err(_), None) => Ok(()),
             (Err(error), Some(_)) => Err(error.to_string()),
             (Ok(_), None) => Err(format!(
-                "its {} was ignored by the agent that took the push; upgrade all agents, and push it again",
+                "its {} was ignored by the agent that took the push; abort its rollout, upgrade all agents, and push it again",
                 manifest::FILE
             )),
             (Ok(_), Some(_)) => Err(format!(

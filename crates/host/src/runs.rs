@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use model::{Fence, Incarnation, ReleaseId, Revision, ServiceName};
+use model::{Fence, Incarnation, Release, ReleaseId, Revision, ServiceName, fleet::Assignment, host::Ledger};
 use ports::Fault;
 use supervisor::runs::{self, About, Attachment, Mode, Request, Run};
 
@@ -53,6 +53,9 @@ pub enum RunError {
     /// The floor rose while this host was drained.
     #[error("this host's release is below the schema floor")]
     BelowFloor,
+    /// The floor may have risen while this host was drained.
+    #[error("this host is drained, and has not heard from the leader whether its release may still run")]
+    FloorUnknown,
     /// Too many commands are running.
     #[error("{MAX_RUNNING} commands of the service are running on this host, which is the limit")]
     TooMany,
@@ -83,10 +86,7 @@ pub async fn start(
     let (program, arguments) = words.split_first().ok_or(RunError::Empty)?;
     let state_dir = &world.site.directories.state;
     let ledger = ledger::load(&ledger::service_dir(state_dir, service))?;
-    let release = ledger.serving.ok_or(RunError::NoRelease)?;
-    if world.site.assignments.borrow().is_below_floor(service, &release) {
-        return Err(RunError::BelowFloor);
-    }
+    let release = choose_release(&ledger, &world.site.assignments.borrow(), service)?;
     let root = world.store.verify(&release.id).await?;
     let fence = ledger.fence.unwrap_or(Fence { incarnation: Incarnation::default(), revision: Revision(0) });
     let mut launch = world.describe(fence, &release, root, Purpose::Command(program, arguments)).await?;
@@ -106,6 +106,23 @@ pub async fn start(
     let request = Request { launch, mode, log_limit_bytes, open_files };
     let attachment = run.start(&own_program::keeper(), about, &request).await?;
     Ok((run, attachment))
+}
+
+/// During a downtime the host has no release. An operator who checks the database then gets the one that is being deployed.
+fn choose_release(
+    ledger: &Ledger,
+    assigned: &Assignment,
+    service: &ServiceName,
+) -> Result<Release, RunError> {
+    let staged = assigned
+        .services
+        .get(service)
+        .and_then(|own| own.stage.iter().find(|it| own.staged.contains(&it.id)));
+    let release = ledger.serving.as_ref().or(staged).ok_or(RunError::NoRelease)?;
+    if ledger.is_idle() && !assigned.enrolled {
+        return Err(RunError::FloorUnknown);
+    }
+    if assigned.is_below_floor(service, release) { Err(RunError::BelowFloor) } else { Ok(release.clone()) }
 }
 
 fn make_room(parent: &Path) -> Result<(), RunError> {

@@ -33,7 +33,7 @@ async fn another_services_host_forwards_an_upload_and_neither_it_nor_its_deploye
     let bob = api::Client::over_tls(vec![address.to_string().parse()?], tls::Credentials::open(&folder)?);
     let (service, release) = ("api".to_owned(), web.id.clone());
     let plan = bob
-        .plan_upload(&v1::PlanUploadRequest { service, release, source: "/x".into(), closure: vec![] })
+        .plan_upload(&v1::PlanUploadRequest { service, release, source: "/x".into(), ..Default::default() })
         .await?;
     assert_eq!((plan.host.as_str(), plan.base.as_str()), ("h1", ""));
     let by_id = v1::PushRequest { service: "api".into(), source: web.source, ..Default::default() };

@@ -11,7 +11,7 @@ use super::*;
 use crate::cluster::test_cluster::{TEST_TIMEOUT, two_nodes};
 
 async fn enrol(link: &Link, host: &HostId) {
-    let declared = Declaration { port: 8100, probe: None, balancer: None, channel: None };
+    let declared = Declaration { port: 8100, probe: None, balancer: None, channel: None, backs_up: false };
     let enrolment = Enrolment {
         host: host.clone(),
         state: host.to_string(),

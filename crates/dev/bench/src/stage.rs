@@ -165,7 +165,7 @@ impl Stage {
         policy: &v1::Policy,
     ) -> Result<v1::PushResponse> {
         let by = Some(v1::Operator { name: "bench".into(), reason: String::new(), caller: None });
-        let policy = Some(*policy);
+        let policy = Some(policy.clone());
         let request = v1::PushRequest {
             service: SERVICE.into(),
             source: source.into(),

@@ -10,6 +10,7 @@ mod bench;
 mod build;
 mod conda;
 mod conformance;
+mod databases;
 mod demo;
 mod dependencies;
 mod features;

@@ -26,6 +26,11 @@ const SYSTEM_PROGRAMS: &str = "/usr/sbin";
 /// Installs the proxies that are missing, and returns a `PATH` that has all three.
 pub(crate) fn prepare(shell: &Shell) -> Result<OsString> {
     setup::ensure("proxies")?;
+    path_with_caddy(shell)
+}
+
+/// Installs Caddy if it is missing, and returns a `PATH` that has it and the system's servers.
+pub(crate) fn path_with_caddy(shell: &Shell) -> Result<OsString> {
     let path = env::var_os("PATH").unwrap_or_default();
     let folders = caddy_folder(shell)?.into_iter().chain(env::split_paths(&path));
     env::join_paths(folders.chain([SYSTEM_PROGRAMS.into()])).context("add the proxies to PATH")

@@ -40,12 +40,31 @@ pub(crate) fn environment(shell: &Shell, requirements: &str, folder: &Path) -> R
     }
     eprintln!("installing what {requirements} lists below {}; once, for about 20 s", folder.display());
     run(shell, Command::new(&system).args(["-m", "venv"]).arg(folder), "make a virtual environment")?;
-    let mut pip = Command::new(&python);
-    pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-input"]);
-    pip.args(["--require-hashes", "--only-binary", ":all:", "-r"]).arg(&wanted);
-    run(shell, &mut pip, &format!("install what {requirements} lists with pip"))?;
+    run(
+        shell,
+        &mut pip(&python, "install", requirements),
+        &format!("install what {requirements} lists with pip"),
+    )?;
     fs::write(&installed, wanted_text).with_context(|| format!("write {}", installed.display()))?;
     Ok(python)
+}
+
+/// Downloads the wheels that `requirements` lists into `folder`, unless it exists.
+pub(crate) fn download(shell: &Shell, python: &Path, requirements: &str, folder: &Path) -> Result<()> {
+    if folder.exists() {
+        return Ok(());
+    }
+    let partial = folder.with_extension("partial");
+    let what = format!("download what {requirements} lists with pip");
+    run(shell, pip(python, "download", requirements).arg("--dest").arg(&partial), &what)?;
+    fs::rename(&partial, folder).with_context(|| format!("create {}", folder.display()))
+}
+
+fn pip(python: &Path, verb: &str, requirements: &str) -> Command {
+    let mut pip = Command::new(python);
+    pip.args(["-m", "pip", verb, "--quiet", "--disable-pip-version-check", "--no-input"]);
+    pip.args(["--require-hashes", "--only-binary", ":all:", "-r", requirements]);
+    pip
 }
 
 fn named() -> Option<PathBuf> {

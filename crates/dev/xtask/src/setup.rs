@@ -21,7 +21,7 @@ const SSH_SERVER: &str = "openssh-server";
 const SSHD: &str = "/usr/sbin/sshd";
 const NO_SSHD: &str = "/etc/ssh/sshd_not_to_be_run";
 /// Packages that enable and start a system service of the same name. Tests run their own copies.
-const SERVERS: [&str; 2] = ["haproxy", "nginx"];
+const SERVERS: [&str; 3] = ["haproxy", "nginx", "postgresql"];
 
 /// Which part is set up.
 #[derive(Debug, Args)]
@@ -45,7 +45,7 @@ struct Part {
     works: &'static [&'static str],
 }
 
-const PARTS: [Part; 8] = [
+const PARTS: [Part; 9] = [
     Part {
         name: "scripts",
         about: "ShellCheck, Flake8 and mypy, for the scripts",
@@ -93,6 +93,13 @@ const PARTS: [Part; 8] = [
         packages: &["haproxy", "nginx", "util-linux"],
         programs: &["/usr/sbin/haproxy", "/usr/sbin/nginx", "flock", "setpriv"],
         works: &[],
+    },
+    Part {
+        name: "databases",
+        about: "PostgreSQL, curl, and Python with venv, for the tests of migrations (`cargo verify --only databases`)",
+        packages: &["postgresql", "curl", "python3-venv"],
+        programs: &["/usr/bin/pg_ctlcluster", "/usr/bin/psql", "/usr/bin/curl"],
+        works: &["/usr/bin/python3", "-c", PYTHON_WORKS],
     },
     Part {
         name: "lab",

@@ -21,7 +21,7 @@ struct Site {
 }
 
 fn release() -> Release {
-    Release { id: "a".parse().unwrap(), source: "a".into(), migrates: false }
+    Release { id: "a".parse().unwrap(), source: "a".into(), migrates: false, schema: None }
 }
 
 impl Site {

@@ -50,7 +50,7 @@ fn fence(revision: u64) -> Fence {
 
 /// The ledger of a host that had a release in service.
 fn serving() -> Ledger {
-    let release = Release { id: "a".parse().unwrap(), source: "/a".into(), migrates: false };
+    let release = Release { id: "a".parse().unwrap(), source: "/a".into(), migrates: false, schema: None };
     Ledger { serving: Some(release), ..Ledger::default() }
 }
 

@@ -91,6 +91,7 @@ impl ServiceContext<'_> {
                 actual: text(known.map(|heard| &heard.mark)),
             });
         }
+        let refused_before = same.and_then(|heard| heard.refused.clone());
         let is_unchanged = known.is_some_and(|heard| heard.answered.as_ref() == Some(&word.mark));
         match &word.found {
             // The same pointer as before an error page, say. To push it again would undo a roll back.
@@ -110,11 +111,15 @@ impl ServiceContext<'_> {
                     self.hear(word, None, false);
                     Ok(reply)
                 }
+                // The old code may be about to go, so the pointer is tried again.
+                Err(refusal @ Refusal::NotTolerated { .. }) => {
+                    if refused_before != Some(refusal.to_string()) {
+                        self.refuse(word, refusal.to_string(), true);
+                    }
+                    Ok(Reply::Done)
+                }
                 Err(
-                    refusal @ (Refusal::Quarantined { .. }
-                    | Refusal::BelowFloor { .. }
-                    | Refusal::NotTolerated { .. }
-                    | Refusal::NotNow(_)),
+                    refusal @ (Refusal::Quarantined { .. } | Refusal::BelowFloor { .. } | Refusal::NotNow(_)),
                 ) => {
                     self.refuse(word, refusal.to_string(), false);
                     Ok(Reply::Done)

@@ -267,6 +267,12 @@ pub enum Request {
     SetSchema {
         /// The new floor.
         generation: u32,
+        /// Releases up to that generation whose migrations the database lacks.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        undo: Vec<ReleaseId>,
+        /// The database has the migrations of higher generations, and lacks only their contracts.
+        #[serde(default, skip_serializing_if = "crate::is_default")]
+        keep_migrations: bool,
     },
     /// Pass a signature on to the hosts.
     Sign {

@@ -151,7 +151,9 @@ impl ServiceContext<'_> {
         by: &Operator,
     ) -> Result<(), Refusal> {
         let undone = self.service.last_completed().filter(|it| self.service.is_forgotten(it));
-        if undone.is_some() && !release.is_some_and(|it| self.service.will_migrate(it)) {
+        let is_way_back =
+            |it: &Release| self.service.release(&it.id).is_some() && !self.service.will_migrate(it);
+        if undone.is_some() && release.is_none_or(is_way_back) {
             self.start(by);
         }
         self.check_not_stopped()

@@ -19,13 +19,22 @@ pub struct Migrations {
     /// The release's schema generation.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub generation: u32,
+    /// Whether `schema set` has ever reset this record.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub undone: bool,
 }
 
 impl Migrations {
     /// Nothing was run yet.
     #[must_use]
     pub fn of_release(release: &Release, per: MigratePer) -> Self {
-        Self { per, fleet: MigrationState::Never, hosts: BTreeMap::new(), generation: release.generation() }
+        Self {
+            per,
+            fleet: MigrationState::Never,
+            hosts: BTreeMap::new(),
+            generation: release.generation(),
+            undone: false,
+        }
     }
 
     /// What counts for this host.

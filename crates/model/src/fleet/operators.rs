@@ -43,7 +43,9 @@ impl ServiceContext<'_> {
             Request::Drain { host } => self.drain(host, by),
             Request::Admit { host } => self.admit(host, by),
             Request::Contract => self.request_contract(by),
-            Request::SetSchema { generation } => self.set_schema(*generation, by),
+            Request::SetSchema { generation, undo, keep_migrations } => {
+                self.set_schema(*generation, undo, *keep_migrations, by)
+            }
             Request::Stop => self.stop(by),
             Request::Start => Ok(self.start(by)),
             Request::Sign { release, signature } => self.sign(release, signature, by, proposer),
@@ -62,7 +64,8 @@ impl ServiceContext<'_> {
                 self.members().all(|(_, here)| same(here.current.as_ref()) || here.excluded.is_some());
             let mut completed = self.service.rollouts.values().rev();
             let last = completed.find(|rollout| rollout.outcome() == Some(&Outcome::Completed))?;
-            return (all_there && same(last.target.as_ref())).then_some(last.id);
+            return (all_there && !self.service.is_forgotten(release) && same(last.target.as_ref()))
+                .then_some(last.id);
         };
         let moving = !active.is_rollback() && self.service.next.is_none();
         (moving && same(active.target.as_ref())).then_some(active.id)
@@ -236,7 +239,7 @@ impl ServiceContext<'_> {
         }
         self.for_joint(
             id,
-            |context| if leave { context.check_may_end(id) } else { context.check_way_back(id) },
+            |context| if leave { context.check_may_leave(id) } else { context.check_way_back(id) },
         )?;
         self.for_joint(id, |context| context.abort_one(id, leave, by)).map(|()| Reply::Done)
     }

@@ -94,6 +94,12 @@ impl ServiceContext<'_> {
         let Some(id) = found[0].filter(|_| found.iter().all(|other| *other == found[0])) else {
             return Ok(None);
         };
+        let target = self.service.rollouts.get(&id).and_then(|it| it.target.as_ref());
+        if push.release.schema.is_some() && target.is_some_and(|it| it.schema != push.release.schema) {
+            return Err(Refusal::NotNow(format!(
+                "{id} ignored this release's deployinator.toml; change the release so that it gets a new id, and push that"
+            )));
+        }
         if push.options.downtime && self.rollout(id).is_ok_and(|open| !open.downtime.requested) {
             return Err(Refusal::Busy {
                 rollout: id,
@@ -111,7 +117,8 @@ impl ServiceContext<'_> {
         let by_policy = view.sharing().any(|(_, it)| it.policy.downtime);
         let downtime =
             Downtime { requested: forced || by_policy && will_migrate, forced, ..Downtime::default() };
-        if will_migrate {
+        self.check_no_contract_skipped(release)?;
+        if will_migrate || !release.migrates {
             self.check_tolerated(release, if downtime.requested { names } else { &[] })?;
         }
         let joint = if names.len() == 1 { &[] } else { names };

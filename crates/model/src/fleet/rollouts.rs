@@ -57,9 +57,11 @@ impl ServiceContext<'_> {
         let back = matches!(kind, RolloutKind::RollbackOf { .. });
         let was_stopped = |cause| self.service.rollouts.get(&cause).is_some_and(|it| it.downtime.stopped);
         let restarts_all = matches!(kind, RolloutKind::RollbackOf { rollout, .. } if was_stopped(rollout));
+        // After a restore, the hosts of a release that migrates again need a turn too.
+        let is_undone = kind == RolloutKind::Push && target.is_some_and(|it| self.service.is_forgotten(it));
+        let restarts = kind == RolloutKind::Restart || is_undone;
         let state = |here: &HostService| {
-            let there =
-                here.change.is_none() && here.current.as_ref() == target && kind != RolloutKind::Restart;
+            let there = here.change.is_none() && here.current.as_ref() == target && !restarts;
             let serves = target.is_none() || here.availability == Availability::In;
             match &here.change {
                 _ if there && serves => Some(PartState::Changed),

@@ -157,7 +157,10 @@ impl Service {
             RolloutPhase::Queued | RolloutPhase::Staging | RolloutPhase::Rolling => true,
             RolloutPhase::Halted { during: Halting::Migrating, why: Halt::MigrationUnknown { .. } } => false,
             RolloutPhase::Halted { .. } => true,
-            RolloutPhase::Migrating | RolloutPhase::RollingBack { .. } | RolloutPhase::Ended { .. } => false,
+            // It may wait a day for the contract, which must not block a hotfix.
+            RolloutPhase::Migrating => (self.contract.as_ref().zip(active.target.as_ref()))
+                .is_some_and(|(contract, target)| contract.release.generation() < target.generation()),
+            RolloutPhase::RollingBack { .. } | RolloutPhase::Ended { .. } => false,
         };
         kind && phase && self.migration_lock.is_none()
     }

@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use model::ReleaseId;
+use model::{Release, ReleaseId};
 use ports::{
     Fault, Parcels,
     fault::Chain,

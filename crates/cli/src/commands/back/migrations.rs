@@ -43,10 +43,13 @@ fn state(seen: Seen, release: &Release) -> Option<MigrationWord> {
     let has_completed = |rollout: &Rollout| {
         rollout.exit_code() == Some(0) && rollout.target.as_ref().is_some_and(|it| it.id == release.id)
     };
+    // A completed release that is listed as never migrated was undone by `schema set`.
+    let is_listed = known.clone().next().is_some();
     let recorded =
         known.map(|known| known.word()).find(|word| matches!(word, Succeeded | Failed | Unknown | Running));
     recorded.or_else(|| {
-        (release.migrates && seen.history.rollouts.iter().any(has_completed)).then_some(Succeeded)
+        (release.migrates && !is_listed && seen.history.rollouts.iter().any(has_completed))
+            .then_some(Succeeded)
     })
 }
 

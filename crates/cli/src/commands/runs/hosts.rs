@@ -34,9 +34,13 @@ impl Hosts {
     /// Prefers the connected host. Excluded and drained hosts come last, because their release may be outdated.
     pub(super) async fn choose(&mut self) -> Result<String, Failure> {
         let connected = self.connected.0.clone();
-        let usable = self.all().await?.iter().filter(|it| it.current.is_some());
-        let best = usable.min_by_key(|it| {
-            (it.silent_ms.is_some(), it.excluded.is_some() || it.parked.is_some(), it.host != connected)
+        let best = self.all().await?.iter().min_by_key(|it| {
+            (
+                it.current.is_none(),
+                it.silent_ms.is_some(),
+                it.excluded.is_some() || it.parked.is_some(),
+                it.host != connected,
+            )
         });
         Ok(best.map_or(connected, |it| it.host.clone()))
     }

@@ -50,7 +50,7 @@ impl MigrateOnce {
                 .push((world.traits(service, release).release().generation(), applied.after.revision));
         }
         match request {
-            Request::SetSchema { generation } if applied.request().is_some() => {
+            Request::SetSchema { generation, .. } if applied.request().is_some() => {
                 let releases = world.scenario.service(service).releases.iter().map(Traits::release);
                 for release in releases.filter(|release| *generation < release.generation()) {
                     self.contract_again.push((release.generation(), applied.after.revision));

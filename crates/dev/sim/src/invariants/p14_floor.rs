@@ -19,7 +19,7 @@ pub(crate) struct Floor {
 
 impl Floor {
     pub(crate) fn applied(&mut self, applied: &Applied<'_>) {
-        if let Some(Request::SetSchema { generation }) = applied.request() {
+        if let Some(Request::SetSchema { generation, .. }) = applied.request() {
             (self.oldest, self.restored) = (self.oldest.min(*generation), applied.after.revision);
         }
     }

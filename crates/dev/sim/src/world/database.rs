@@ -41,7 +41,7 @@ impl World {
         let previous =
             self.known(service).and_then(|it| it.completed.iter().nth_back(usize::from(it.active.is_none())));
         if let Some(generation) = previous.map(Release::generation) {
-            self.ask(service, Request::SetSchema { generation });
+            self.ask(service, Request::SetSchema { generation, undo: Vec::new(), keep_migrations: false });
         }
     }
 
@@ -89,7 +89,14 @@ impl World {
                 .is_some_and(|it| matches!(it.phase, RolloutPhase::Halted { during: Halting::Rolling, .. }));
             if let Some(active) = known.active().filter(|_| is_blocked && round.is_multiple_of(PATIENCE)) {
                 if let Some(before) = active.before.as_ref().filter(|before| !known.allows(before)) {
-                    requests.extend([Request::Pause, Request::SetSchema { generation: before.generation() }]);
+                    requests.extend([
+                        Request::Pause,
+                        Request::SetSchema {
+                            generation: before.generation(),
+                            undo: Vec::new(),
+                            keep_migrations: false,
+                        },
+                    ]);
                 }
                 // The second is refused if the first has started a rollback.
                 requests.extend([false, true].map(|leave| Request::Abort { leave }));

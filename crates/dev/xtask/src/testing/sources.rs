@@ -21,10 +21,11 @@ pub(crate) enum Suite {
     Aws,
     Lab,
     Proxies,
+    Databases,
 }
 
 /// The other suites, with their programs and the beginnings of their sources' paths.
-const SUITES: [(Suite, &[&str], &[&str]); 4] = [
+const SUITES: [(Suite, &[&str], &[&str]); 5] = [
     (Suite::Nix, &["nix/real", "tests/nix"], &["crates/nix/tests/real/", "tests/tests/nix"]),
     (
         Suite::Aws,
@@ -33,6 +34,7 @@ const SUITES: [(Suite, &[&str], &[&str]); 4] = [
     ),
     (Suite::Lab, &["tests/lab"], &["tests/lab/"]),
     (Suite::Proxies, &["tests/proxies"], &["tests/tests/proxies/"]),
+    (Suite::Databases, &["tests/databases"], &["tests/tests/databases/"]),
 ];
 
 impl Suite {

@@ -4,8 +4,8 @@ use anyhow::Result;
 
 use super::{LAB_SHARES, Run, Tier, report::StepResult};
 use crate::{
-    aws, conformance, dependencies, features, house, lab, layers, mutants, nix, package, proxies, released,
-    scripts, setup, shell::Shell, sim, survivors, terraform, testing,
+    aws, conformance, databases, dependencies, features, house, lab, layers, mutants, nix, package, proxies,
+    released, scripts, setup, shell::Shell, sim, survivors, terraform, testing,
 };
 
 /// One check.
@@ -30,7 +30,7 @@ pub(super) enum When {
 }
 
 /// All checks, in the order in which they are run.
-pub(super) const STEPS: [Step; 18] = [
+pub(super) const STEPS: [Step; 19] = [
     Step { name: "fmt", about: "the formatting is rustfmt's", when: When::Quick, run: fmt },
     Step {
         name: "layers",
@@ -92,6 +92,12 @@ pub(super) const STEPS: [Step; 18] = [
         about: "no request fails behind HAProxy, Caddy and nginx; installs them",
         when: When::Shares(&[2]),
         run: proxies::check,
+    },
+    Step {
+        name: "databases",
+        about: "migrations and backups on PostgreSQL, with Django and Caddy; installs them",
+        when: When::Shares(&[3]),
+        run: databases::check,
     },
     Step {
         name: "conformance",
@@ -164,6 +170,7 @@ impl Step {
         match self.name {
             "nix" | "scripts" => setup::ensure(self.name),
             "proxies" => proxies::prepare(shell).map(drop),
+            "databases" => databases::prepare(shell).map(drop),
             "conformance" => conformance::prepare(shell),
             "aws" => {
                 aws::compile_ahead(shell);

@@ -39,14 +39,16 @@ impl Contract {
 }
 
 impl ServiceContext<'_> {
-    /// Schedules the contract of a release that has just completed. A completed older generation cancels one.
+    /// Schedules the contract of a release that has just completed. An older generation cancels one, and a release without the
+    /// program withdraws one that waits.
     pub(in crate::fleet) fn schedule_contract(&mut self, rollout: RolloutId, release: &Release) {
         let (generation, is_waiting) =
             (release.generation(), |it: &Contract| it.state == MigrationState::Never);
-        self.service.contract.take_if(|contract| generation < contract.release.generation());
-        if !release.schema.unwrap_or_default().contracts
-            || self.service.is_forgotten(release)
-            || generation <= self.service.database.contracted
+        let contracts = release.schema.unwrap_or_default().contracts;
+        self.service
+            .contract
+            .take_if(|it| generation < it.release.generation() || !contracts && is_waiting(it));
+        if !contracts || self.service.is_forgotten(release) || generation <= self.service.database.contracted
         {
             return;
         }
@@ -77,6 +79,24 @@ impl ServiceContext<'_> {
             requested: false,
             waited: Duration::ZERO,
         });
+    }
+
+    /// Refuses a higher generation that would skip a contract which is not scheduled. A scheduled one only delays it.
+    pub(in crate::fleet) fn check_no_contract_skipped(&self, release: &Release) -> Result<(), Refusal> {
+        let newest = self.service.active().map_or(self.service.last_completed(), |it| it.target.as_ref());
+        let skipped = newest.filter(|it| {
+            it.schema.unwrap_or_default().contracts
+                && self.service.allows(it)
+                && self.service.database.contracted < it.generation()
+                && it.generation() < release.generation()
+        });
+        let Some(skipped) = skipped.filter(|_| self.view().check_contracted(release).is_ok()) else {
+            return Ok(());
+        };
+        Err(Refusal::NotNow(format!(
+            "bin/contract of generation {} has not run; complete a push or restart of that generation first",
+            skipped.generation()
+        )))
     }
 
     pub(in crate::fleet) fn grant_contract(&mut self, host: &HostId, backed_up: bool) -> Result<(), Refusal> {

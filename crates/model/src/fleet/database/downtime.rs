@@ -175,6 +175,18 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
+    /// Whether `abort --leave` may end this rollout. Without a floor, only the open rollout keeps old code from returning.
+    pub(in crate::fleet) fn check_may_leave(&self, id: RolloutId) -> Result<(), Refusal> {
+        let rollout = self.rollout(id)?;
+        if rollout.downtime.irreversible && rollout.before.is_some() && self.check_way_back(id).is_ok() {
+            return Err(Refusal::NotNow(
+                "new hosts would start the old release on the migrated database; push a fix, or roll back"
+                    .into(),
+            ));
+        }
+        self.check_may_end(id)
+    }
+
     /// Whether an operator may roll this rollout back.
     pub(in crate::fleet) fn check_way_back(&self, id: RolloutId) -> Result<(), Refusal> {
         self.check_may_end(id)?;

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use super::{Database, Floor, Obstacle};
 use crate::{
-    HostId, Incarnation, Release, ServiceName,
+    HostId, Incarnation, Release, ReleaseId, ServiceName,
     fleet::{
         Availability, EventKind, Halt, Halting, HostService, MigrationState, Operator, Outcome, Refusal,
         Reply, RolloutPhase, context::ServiceContext,
     },
+    policy::MigratePer,
 };
 
 impl ServiceContext<'_> {
@@ -17,6 +18,8 @@ impl ServiceContext<'_> {
             return Ok(());
         }
         let Floor { generation: floor, backup, .. } = self.service.database.floor.clone();
+        // The backup is from the last rise, and so too new for still older code.
+        let backup = backup.filter(|_| release.generation() + 1 == floor);
         Err(Refusal::BelowFloor {
             release: release.id.clone(),
             generation: release.generation(),
@@ -111,7 +114,24 @@ impl ServiceContext<'_> {
     }
 
     /// An operator states the database's generation. Later migrations and contracts may then run again.
-    pub(in crate::fleet) fn set_schema(&mut self, generation: u32, by: &Operator) -> Result<Reply, Refusal> {
+    pub(in crate::fleet) fn set_schema(
+        &mut self,
+        generation: u32,
+        undo: &[ReleaseId],
+        keep_migrations: bool,
+        by: &Operator,
+    ) -> Result<Reply, Refusal> {
+        let is_recorded =
+            |id| self.service.migrations.get(id).is_some_and(|known| known.per == MigratePer::Fleet);
+        if let Some(id) = undo.iter().find(|id| !is_recorded(*id)) {
+            return Err(Refusal::NotNow(format!(
+                "{} has no fleet-wide migration of {id} to undo",
+                self.name
+            )));
+        }
+        let is_undone = |id: &ReleaseId, of_release: u32| {
+            generation < of_release && !keep_migrations || undo.contains(id)
+        };
         let view = self.view();
         for named @ (name, service) in view.sharing() {
             if let Some(lock) = &service.migration_lock {
@@ -120,7 +140,7 @@ impl ServiceContext<'_> {
             // It would migrate the restored database at once.
             if let Some(active) = service.active().filter(|it| {
                 it.is_rollback() || it.paused.is_none() && !matches!(it.phase, RolloutPhase::Halted { .. })
-            }) && active.target.as_ref().is_some_and(|target| generation < target.generation())
+            }) && active.target.as_ref().is_some_and(|target| is_undone(&target.id, target.generation()))
                 && view.joint_members(active).all(|it| !matches!(it.phase, RolloutPhase::Halted { .. }))
             {
                 return Err(Refusal::Busy { rollout: active.id, phase: active.phase.word().into() });
@@ -129,29 +149,33 @@ impl ServiceContext<'_> {
                 view.check_service(named, generation)?;
             }
         }
-        self.note(
-            None,
-            None,
-            EventKind::Asked { what: format!("set the schema generation to {generation}"), by: by.clone() },
-        );
+        let undone = undo.iter().map(|id| format!("undo the migration of {id}"));
+        for what in [format!("set the schema generation to {generation}")].into_iter().chain(undone) {
+            self.note(None, None, EventKind::Asked { what, by: by.clone() });
+        }
         self.set_floor(&Floor { generation, ..Floor::default() });
         self.update_database(|database| database.contracted = database.contracted.min(generation));
         self.for_sharing(|context| {
             context.service.contract.take_if(|contract| generation < contract.release.generation());
-            context.forget_migrations_after(generation);
+            context.forget_migrations(is_undone);
         });
         Ok(Reply::Done)
     }
 
     /// The records stay, so that a host's own note of an old run does not count after a recovery.
-    fn forget_migrations_after(&mut self, generation: u32) {
-        for known in self.service.migrations.values_mut().filter(|known| generation < known.generation) {
-            Arc::make_mut(known).fleet = MigrationState::Never;
+    fn forget_migrations(&mut self, is_undone: impl Fn(&ReleaseId, u32) -> bool) {
+        for (_, known) in
+            self.service.migrations.iter_mut().filter(|(id, known)| is_undone(id, known.generation))
+        {
+            let known = Arc::make_mut(known);
+            (known.fleet, known.undone) = (MigrationState::Never, true);
         }
         let unknown = self.service.active().and_then(|active| match &active.phase {
-            RolloutPhase::Halted { why: Halt::MigrationUnknown { .. }, .. } => {
-                active.target.as_ref().filter(|target| generation < target.generation()).map(|_| active.id)
-            }
+            RolloutPhase::Halted { why: Halt::MigrationUnknown { .. }, .. } => active
+                .target
+                .as_ref()
+                .filter(|target| is_undone(&target.id, target.generation()))
+                .map(|_| active.id),
             _ => None,
         });
         if let Some(id) = unknown {

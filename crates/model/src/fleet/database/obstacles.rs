@@ -54,7 +54,7 @@ pub enum Obstacle {
         service: ServiceName,
     },
     /// A service of the same push or database goes first.
-    #[error("waiting for {service}")]
+    #[error("{service} goes first")]
     OtherService {
         /// That service.
         service: ServiceName,
@@ -337,7 +337,8 @@ impl Service {
 
     /// Whether `schema set` has undone the migration of this completed release.
     pub(crate) fn is_forgotten(&self, release: &Release) -> bool {
-        0 < release.generation() && self.will_migrate(release)
+        let is_undone = self.migrations.get(&release.id).is_some_and(|known| known.undone);
+        (0 < release.generation() || is_undone) && self.will_migrate(release)
     }
 
     /// A release that is in the history.

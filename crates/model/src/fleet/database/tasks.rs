@@ -138,8 +138,10 @@ impl ServiceContext<'_> {
     fn backup_failed(&mut self, lock: &MigrationLock, reason: String, output: &str) {
         let halt = Halt::BackupFailed { host: lock.host.clone(), reason };
         if lock.task == Task::BackupForContract {
-            return self
-                .contract_became(MigrationState::Failed { reason: halt.to_string(), tail: output.into() });
+            return self.contract_became(MigrationState::Failed {
+                reason: format!("{halt}; bin/contract did not start, so retry it"),
+                tail: output.into(),
+            });
         }
         let is_going =
             |phase: &RolloutPhase| matches!(phase, RolloutPhase::Migrating | RolloutPhase::Rolling);

@@ -79,6 +79,9 @@ impl fmt::Display for EventKind {
                 let release = release.as_ref().map_or("the service", ReleaseId::as_str);
                 write!(f, "{release} failed while {}: {}", failure.phase, failure.reason)
             }
+            Self::HostSettled { release: None, end: Settled::Changed | Settled::Reverted } => {
+                f.write_str("stopped")
+            }
             Self::HostSettled { release, end } => {
                 let release = release.as_ref().map_or("no release", ReleaseId::as_str);
                 match end {

@@ -115,7 +115,7 @@ fn database_acts() -> Vec<Act> {
         policy(ContractAfter::Manual),
         policy(ContractAfter::Wait(Duration::from_secs(60))),
         Request::Contract,
-        Request::SetSchema { generation: 6 },
+        Request::SetSchema { generation: 6, undo: Vec::new(), keep_migrations: false },
     ];
     let rollout = RolloutId(30);
     let steps = vec![

@@ -181,6 +181,7 @@ fn parse_command(bytes: &[u8]) -> Result<Vec<String>, Status> {
 fn not_started(service: &ServiceName, error: &RunError) -> Status {
     let next = match error {
         RunError::NoRelease => "push a release first, or choose another host with --host".into(),
+        RunError::BelowFloor | RunError::FloorUnknown => "choose another host with --host, or admit this one".into(),
         RunError::TooMany => format!("wait, or stop one of them: `deployinator runs list --service {service}`"),
         RunError::Empty | RunError::Start(_) => "name a program in the service's PATH, or a path relative to the release; for shell syntax, use sh -c".into(),
         RunError::Ledger(_) | RunError::Prepare(_) => "run `deployinatord check` on that host".into(),

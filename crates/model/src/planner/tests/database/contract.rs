@@ -65,7 +65,7 @@ fn a_failure_needs_a_verdict_and_quarantines_nothing() {
 fn schema_set_drops_a_contract_below_the_new_floor() {
     let mut rig = waiting();
     rig.ask(WEB, Request::Stop);
-    rig.ask(WEB, Request::SetSchema { generation: 2 });
+    rig.ask(WEB, Request::SetSchema { generation: 2, undo: Vec::new(), keep_migrations: false });
     rig.ask(WEB, Request::Start);
     assert_eq!(rig.ask(WEB, push(schema(2, 1))), "h1 bin/migrate, h1 m2, h2 m2");
 }
@@ -78,4 +78,21 @@ fn a_late_partner_does_not_repeat_a_failed_contract() {
     rig.ask(WEB, Request::Contract);
     rig.ask(WORKER, set_policy(|it| it.schema_of = Some(name(WEB))));
     assert_eq!(rig.wait(DAY), "");
+}
+
+#[test]
+fn a_hotfix_supersedes_a_push_that_waits_and_can_withdraw_the_contract() {
+    let mut rig = Rig::new();
+    rig.ask(WEB, push(contracting("b")));
+    assert_eq!(rig.ask(WEB, push(schema(2, 1))), "");
+    assert!(rig.ask(WEB, push(schema(1, 0))).ends_with("h2 m1"));
+    assert_eq!(rig.service(WEB).contract, None);
+}
+
+#[test]
+fn a_higher_generation_cannot_supersede_a_release_with_a_contract() {
+    let mut rig = Rig::new();
+    rig.hangs = "h2 b";
+    rig.ask(WEB, push(contracting("b")));
+    assert!(rig.refusal(WEB, push(schema(2, 0))).to_string().contains("bin/contract of generation 1"));
 }

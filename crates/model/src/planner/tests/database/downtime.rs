@@ -46,7 +46,7 @@ fn old_code_returns_by_itself_only_if_the_schema_tolerates_it() {
     );
     rig.ask(WEB, push_with(schema(2, 2), &[], true));
     assert_eq!(rig.refusal(WEB, ABORT).word(), "below floor");
-    rig.ask(WEB, Request::SetSchema { generation: 0 });
+    rig.ask(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
     assert_eq!(rig.ask(WEB, ABORT), "h1 a, h2 a");
 }
 
@@ -70,4 +70,12 @@ fn a_preview_shows_the_downtime_or_what_holds_it() {
     let held = rig.preview(&schema(1, 1), &[], true).unwrap().remove(0);
     assert_eq!(held.ahead.end, End::Held);
     assert!(held.holds.iter().any(|(hold, _)| hold.why.name() == "old_release_runs"));
+}
+
+#[test]
+fn an_irreversible_downtime_cannot_be_left() {
+    let mut rig = Rig::new();
+    rig.fails = "h1 m";
+    rig.ask(WEB, push_with(plain("m"), &[], true));
+    assert!(rig.refusal(WEB, Request::Abort { leave: true }).to_string().contains("migrated database"));
 }

@@ -15,7 +15,10 @@ fn a_release_below_the_floor_is_refused_until_schema_set() {
     };
     assert_eq!(rig.refusal(WEB, Request::Rollback), below);
     assert_eq!(rig.refusal(WEB, push(plain("a"))), below);
-    assert_eq!(rig.ask(WEB, Request::SetSchema { generation: 0 }), "");
+    assert_eq!(
+        rig.ask(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false }),
+        ""
+    );
     assert_eq!(rig.ask(WEB, Request::Rollback), "h1 a, h2 a");
     assert!(rig.ask(WEB, push_with(schema(1, 1), &[], true)).contains("bin/migrate"));
 }
@@ -27,10 +30,29 @@ fn a_rollback_ends_the_stop_for_a_restore() {
         rig.ask(WEB, push_with(schema(1, 1), &[], true));
         rig.ask(WEB, Request::Stop);
         assert!(matches!(rig.refusal(WEB, back.clone()), Refusal::Stopped { .. }));
-        rig.ask(WEB, Request::SetSchema { generation: 0 });
+        rig.ask(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
         assert!(matches!(rig.refusal(WEB, push(schema(1, 1))), Refusal::Stopped { .. }));
         let done = rig.ask(WEB, back);
         assert!(done.ends_with("h2 a") && !done.contains("m1") && !done.contains("migrate"), "{done}");
+    }
+}
+
+#[test]
+fn a_migration_without_a_new_generation_runs_again_only_after_undo() {
+    for undo in [vec![], vec![plain("m").id]] {
+        let mut rig = Rig::new();
+        rig.refusal(
+            WEB,
+            Request::SetSchema { generation: 0, undo: vec![plain("m").id], keep_migrations: false },
+        );
+        rig.ask(WEB, push(plain("m")));
+        rig.ask(WEB, Request::Stop);
+        rig.ask(WEB, Request::SetSchema { generation: 0, undo: undo.clone(), keep_migrations: false });
+        if undo.is_empty() {
+            rig.ask(WEB, Request::Start);
+        }
+        assert!(rig.ask(WEB, Request::Rollback).ends_with("h2 a"));
+        assert_eq!(rig.ask(WEB, push(plain("m"))).contains("bin/migrate"), !undo.is_empty());
     }
 }
 
@@ -104,7 +126,7 @@ fn the_floor_rises_at_the_grant_and_falls_if_nothing_starts() {
     rig.hangs = "h1 bin/migrate";
     rig.ask(WEB, push(schema(2, 1)));
     assert_eq!(rig.floor(), 1);
-    rig.refusal(WEB, Request::SetSchema { generation: 0 });
+    rig.refusal(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
     rig.end_task(MigrationEnd::NotStarted { reason: "it is gone".into() });
     assert_eq!(rig.floor(), 0);
 }
@@ -113,7 +135,9 @@ fn the_floor_rises_at_the_grant_and_falls_if_nothing_starts() {
 fn schema_set_cannot_raise_the_floor_above_running_code() {
     let mut rig = Rig::new();
     assert!(
-        rig.refusal(WEB, Request::SetSchema { generation: 1 }).to_string().contains("h1 may still run a")
+        rig.refusal(WEB, Request::SetSchema { generation: 1, undo: Vec::new(), keep_migrations: false })
+            .to_string()
+            .contains("h1 may still run a")
     );
 }
 
@@ -121,7 +145,7 @@ fn schema_set_cannot_raise_the_floor_above_running_code() {
 fn a_failed_rollback_does_not_migrate_the_restored_database() {
     let mut rig = Rig::new();
     rig.ask(WEB, push(schema(1, 0)));
-    rig.ask(WEB, Request::SetSchema { generation: 0 });
+    rig.ask(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
     rig.fails = "h2 a";
     assert_eq!(rig.ask(WEB, Request::Rollback), "h1 a, h2 a");
     assert_eq!(rig.phase(WEB), "halted");
@@ -143,7 +167,7 @@ fn a_fleet_with_older_agents_refuses_every_database_feature() {
         set_policy(|it| it.schema_of = Some(name(WORKER))),
         set_policy(|it| it.contract_after = crate::policy::ContractAfter::Manual),
         Request::Contract,
-        Request::SetSchema { generation: 0 },
+        Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false },
     ] {
         assert!(rig.refusal(WEB, request).to_string().ends_with("level 3: upgrade the agents of h1"));
     }
@@ -153,4 +177,38 @@ fn a_fleet_with_older_agents_refuses_every_database_feature() {
     for key in ["backs_up", "database", "downtime", "generation", "joint", "contract", "schema"] {
         assert!(!state.contains(key), "{key}");
     }
+}
+
+#[test]
+fn the_running_release_migrates_again_after_schema_set_unless_migrations_are_kept() {
+    for keep_migrations in [false, true] {
+        let mut rig = Rig::new();
+        rig.ask(WEB, push(schema(1, 0)));
+        rig.ask(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations });
+        assert_eq!(rig.ask(WEB, push(schema(1, 0))).contains("bin/migrate"), !keep_migrations);
+    }
+}
+
+#[test]
+fn a_skipped_generation_without_a_migration_is_refused() {
+    assert_eq!(
+        Rig::new().refusal(WEB, push(Release { migrates: false, ..schema(2, 1) })).word(),
+        "not tolerated"
+    );
+}
+
+#[test]
+fn a_push_does_not_join_a_rollout_that_ignored_its_manifest() {
+    assert!(Rig::new().refusal(WEB, push(contracting("a"))).to_string().contains("new id"));
+}
+
+#[test]
+fn a_channel_retries_a_release_once_the_old_code_is_gone() {
+    let mut rig = Rig::partners();
+    rig.ask(WEB, push(schema(1, 0)));
+    let found = crate::fleet::Found::Release { release: schema(2, 1), provenance: Default::default() };
+    let word = crate::fleet::ChannelWord { channel: "c".into(), before: None, mark: "2".into(), found };
+    assert_eq!(rig.ask(WEB, Request::Follow(word.clone())), "");
+    rig.ask(WORKER, push(schema(1, 0)));
+    assert!(rig.ask(WEB, Request::Follow(word)).ends_with("h2 m2"));
 }

@@ -27,7 +27,7 @@ fn a_waiting_contract_may_have_run() {
     assert_eq!(rig.wait(100_000), "");
     rig.assert_held("contract_failed");
     assert_eq!(rig.refusal(WEB, Request::Rollback).word(), "below floor");
-    rig.ask(WEB, Request::SetSchema { generation: 0 });
+    rig.ask(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
     assert_eq!(rig.ask(WEB, Request::Rollback), "h1 a, h2 a");
 }
 
@@ -62,7 +62,7 @@ fn a_hosts_note_of_a_migration_raises_it_until_schema_set() {
     recover(&mut rig);
     rig.play.apply(enrol.clone());
     assert_eq!(rig.floor(), 1);
-    rig.ask(WEB, Request::SetSchema { generation: 0 });
+    rig.ask(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
     rig.play.apply(enrol);
     assert_eq!(rig.floor(), 0);
 }
