@@ -39,6 +39,50 @@ pub(super) fn add(chance: &mut Chance, scenario: &mut Scenario) {
     releases(chance, scenario);
     policies(chance, scenario);
     items(chance, scenario);
+    if chance.one_in(4) {
+        leave_old_code_behind(chance, scenario);
+    }
+}
+
+/// Random faults seldom leave old code behind just when the floor rises. Here two good releases raise it early, and one host misses them.
+fn leave_old_code_behind(chance: &mut Chance, scenario: &mut Scenario) {
+    const PUSH: u64 = 30_000;
+    let downtime = chance.one_in(3);
+    let schema = Some(Schema { generation: 1, tolerates: downtime.into(), contracts: true });
+    for service in &mut scenario.services {
+        for (release, schema) in service.releases.iter_mut().zip([None, schema, schema]) {
+            (release.schema, release.ill) = (schema, None);
+            release.migration = schema.map(|_| Migration { takes: Length(500), code: 0, only: None });
+        }
+        for policy in &mut service.policies {
+            (policy.migrate, policy.contract_after) =
+                (MigratePer::Fleet, ContractAfter::Wait(Duration::ZERO));
+            policy.max_unavailable = policy.max_unavailable.saturating_add(1);
+        }
+    }
+    scenario.items.retain(|(_, item)| !matches!(item, Item::Deploy { .. }));
+    let services: Vec<ServiceNo> = (0..scenario.services.len()).collect();
+    let (service, host) = (chance.index(services.len()), chance.index(scenario.hosts));
+    let (before, after) = match chance.below(4) {
+        0 => (
+            services
+                .iter()
+                .map(|&service| Item::Exclude { service, host })
+                .chain([Item::CutOff { host, length: Length(60_000) }])
+                .collect(),
+            Item::PowerLost { host, down: Length(500) },
+        ),
+        1 => (vec![Item::Drain { service, host }], Item::Admit { service, host }),
+        2 => (vec![Item::Stop { service }], Item::Start { service }),
+        _ => (Vec::new(), Item::Rollback { service }),
+    };
+    let pushed: Vec<ServiceNo> =
+        services.into_iter().filter(|&service| !before.contains(&Item::Stop { service })).collect();
+    scenario.items.extend(before.into_iter().map(|item| (PUSH - chance.below(10_000), item)));
+    scenario.items.push((PUSH + chance.between(10_000, 60_000), after));
+    for (at, release) in [(PUSH, 1), (PUSH + 60_000, 2)].into_iter().filter(|_| !pushed.is_empty()) {
+        scenario.items.push((at, Item::Deploy { services: pushed.clone(), release, downtime }));
+    }
 }
 
 /// A release has the same schema and migration in every service, but may be ill in only one.
