@@ -77,10 +77,6 @@ async fn an_archive_on_a_web_server_reaches_every_host_though_it_breaks_off_if_i
     let ended = stage.watch(&push).ended().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
     stage.all_on(&push.release.context("a release")?.id).await?;
-    assert_eq!(
-        (files.answered(), files.rests()),
-        (3, 1),
-        "each host fetches it once, and goes on after a cut"
-    );
+    assert_eq!((files.answered(), files.rests()), (2, 1), "one host fetches it, and resumes after a cut");
     Ok(())
 }

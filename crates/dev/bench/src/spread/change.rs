@@ -45,7 +45,8 @@ pub(super) async fn measure(run: &Run, section: &mut Section) -> Result<()> {
     section.figures.push(figure.number(ratio, "ratio").target("≤ 1", ratio <= 1.0));
     let mut table =
         Table::new("The client's traffic for that change", ["command", "sent", "received", "total"]);
-    for (command, traffic) in [("`deployinator push`", ours), ("`rsync -rpz --checksum --whole-file`", rsync)]
+    for (command, traffic) in
+        [("`deployinator push DIR`", ours), ("`rsync -rpz --checksum --whole-file`", rsync)]
     {
         let bytes = [traffic.sent, traffic.received, traffic.sent + traffic.received];
         table.row(
