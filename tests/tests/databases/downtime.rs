@@ -1,0 +1,146 @@
+//! Runs docs/examples/stop-migrate-start.md behind Caddy.
+
+use std::{fs, net::SocketAddr};
+
+use anyhow::{Context, Result};
+use tests::{Stage, within};
+use tokio::{
+    net::TcpStream,
+    process::{Child, Command},
+};
+
+use crate::{
+    notes::CREATE_TABLE,
+    page::Page,
+    site::{BACKUPS, Site, load, none_failed},
+};
+
+const PAGE: Page = Page(include_str!("../../../docs/examples/stop-migrate-start.md"));
+const CADDYFILE: &str = "/etc/caddy/Caddyfile";
+const CADDY_PORT: u16 = 8000;
+const RENAME: &str = "ALTER TABLE notes RENAME text TO body";
+const BROKEN: &str = "#!/bin/sh\necho 'cannot start'\nexit 1\n";
+const BACKUP_AND_MIGRATION: [&str; 2] = ["backup-migrate", "migrate"];
+
+struct Host {
+    _caddy: Child,
+    address: SocketAddr,
+    site: Site,
+}
+
+impl Host {
+    /// The page's host, with a first release.
+    async fn start() -> Result<Self> {
+        let mut site = Site::new(Stage::headless(1, "")?).await?;
+        let (ip, address) = (site.ip(), SocketAddr::new(site.ip(), CADDY_PORT));
+        // Another user may have no access to the virtual environment.
+        site.use_services(PAGE, &format!("environment.DEMO_BIND = '{ip}'"))?;
+        site.record_steps().await?;
+        site.start().await?;
+
+        let server = PAGE.file(CADDYFILE)?.replace("app.example.com", &format!("http://:{CADDY_PORT}"));
+        let server = server.replace("127.0.0.1", &ip.to_string());
+        let options = format!("admin off\nauto_https off\ndefault_bind {ip}\nlog {{\nlevel error\n}}");
+        site.write(CADDYFILE, &format!("{{\n{options}\n}}\n{server}"))?;
+        let mut caddy = Command::new("caddy");
+        caddy.args(["run", "--config"]).arg(site.path(CADDYFILE)).kill_on_drop(true);
+        caddy.envs(["XDG_DATA_HOME", "XDG_CONFIG_HOME"].map(|name| (name, site.stage.dir())));
+        let caddy = caddy.spawn().context("start Caddy: `cargo verify --only databases` installs it")?;
+        within("Caddy listens", async || TcpStream::connect(address).await.ok()).await?;
+
+        let host = Self { _caddy: caddy, address, site };
+        host.build("text", CREATE_TABLE)?;
+        host.site.follow(PAGE, "Deploy", 0).await?;
+        host.ran_while_stopped(&BACKUP_AND_MIGRATION).await?;
+        Ok(host)
+    }
+
+    fn build(&self, column: &str, migration: &str) -> Result<()> {
+        self.site.write_server("dist/bin/serve", column)?;
+        self.site.write_server("dist/bin/sync", column)?;
+        self.site.write_step("dist/bin/migrate", "migrate", &format!("#!/bin/sh\npsql -c '{migration}'\n"))
+    }
+
+    /// Checks that exactly these steps have run, and that no service was connected to the database then.
+    async fn ran_while_stopped(&self, steps: &[&str]) -> Result<()> {
+        assert_eq!(self.site.postgres.query("postgres", "SELECT max(clients) FROM steps").await?, ["0"]);
+        assert_eq!(self.site.new_steps().await?, steps);
+        Ok(())
+    }
+
+    async fn both_serve(&self, release: &str) -> Result<()> {
+        for (service, path) in [("web", "/"), ("sync", "/sync/")] {
+            let answer = self.site.run(&format!("curl -sS http://{}{path}", self.address), 0).await?;
+            assert_eq!(answer, format!("{service} {release}"));
+        }
+        Ok(())
+    }
+
+    async fn logs(&mut self, release: &str) -> Result<String> {
+        self.site.variables = vec![("release", release.to_owned())];
+        self.site.follow(PAGE, "Read the logs", 0).await
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_services_stop_and_migrate_once_but_only_after_a_backup() -> Result<()> {
+    let host = Host::start().await?;
+    let (site, load) = (&host.site, load(host.address));
+    host.build("body", RENAME)?;
+    site.follow(PAGE, "Deploy", 0).await?;
+    host.ran_while_stopped(&BACKUP_AND_MIGRATION).await?;
+    let second = site.release().await?;
+    host.both_serve(&second).await?;
+
+    fs::remove_dir_all(site.path(BACKUPS))?;
+    host.build("content", "ALTER TABLE notes RENAME body TO content")?;
+    assert!(site.follow(PAGE, "Deploy", 3).await?.contains("before_migrate failed"));
+    host.both_serve(&second).await?;
+    host.ran_while_stopped(&["backup-migrate"]).await?;
+
+    fs::create_dir(site.path(BACKUPS))?;
+    site.follow(PAGE, "If the backup fails", 0).await?;
+    host.ran_while_stopped(&BACKUP_AND_MIGRATION).await?;
+    host.both_serve(&site.release().await?).await?;
+    none_failed(load).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_release_keeps_its_logs_apart_from_the_restored_one() -> Result<()> {
+    let mut host = Host::start().await?;
+    let first = host.site.release().await?;
+    host.build("text", "ALTER TABLE notes ADD IF NOT EXISTS title text")?;
+    host.site.write("dist/bin/serve", BROKEN)?;
+    host.site.follow(PAGE, "Deploy", 3).await?;
+    let failed = host.site.stage.history_at(0).await?.remove(0).target.context("a release")?.id;
+    host.site.run("deployinator status --check", 1).await?;
+    host.site.follow(PAGE, "If the release fails", 0).await?;
+    host.both_serve(&first).await?;
+    host.ran_while_stopped(&BACKUP_AND_MIGRATION).await?;
+
+    let logs = host.logs(&failed).await?;
+    assert!(logs.contains("cannot start") && !logs.contains("serving"), "{logs}");
+    let logs = host.logs(&first).await?;
+    assert!(logs.matches("serving").count() == 2 && !logs.contains("cannot start"), "{logs}");
+
+    host.site.write("dist/deployinator.toml", "[schema]\ngeneration = 1\ntolerates = 0\n")?;
+    host.site.follow(PAGE, "Deploy", 1).await?;
+    host.both_serve(&first).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failure_after_a_breaking_migration_needs_a_restore() -> Result<()> {
+    let host = Host::start().await?;
+    let (site, first) = (&host.site, host.site.release().await?);
+    host.build("body", RENAME)?;
+    site.write("dist/bin/serve", BROKEN)?;
+    site.write("dist/deployinator.toml", "[schema]\ngeneration = 1\ntolerates = 1\n")?;
+    site.follow(PAGE, "Deploy", 3).await?;
+    let backup = site.backup_in(&site.follow(PAGE, "If the release fails", 5).await?)?;
+
+    site.run(&format!("pg_restore --clean --create --dbname=postgres {backup}"), 0).await?;
+    site.run("deployinator schema set 0 --service web --reason restored --yes", 0).await?;
+    site.follow(PAGE, "If the release fails", 0).await?;
+    host.both_serve(&first).await?;
+    host.ran_while_stopped(&BACKUP_AND_MIGRATION).await
+}

@@ -1,0 +1,52 @@
+"""Usage: notes.py COLUMN. Each request writes and reads that column.
+
+The health check does not use the table, so it cannot detect a wrong schema.
+"""
+
+import os
+import sys
+from http.server import BaseHTTPRequestHandler
+from socketserver import ThreadingTCPServer
+
+import psycopg
+
+COLUMN = sys.argv[1]
+RELEASE = os.environ["DEPLOYINATOR_RELEASE"]
+SERVICE = os.environ["DEPLOYINATOR_SERVICE"]
+database = psycopg.connect(autocommit=True, application_name="notes")
+
+
+def add_note() -> tuple[int, str]:
+    try:
+        database.execute(f"INSERT INTO notes ({COLUMN}) VALUES ('note')")
+        empty = database.execute(f"SELECT FROM notes WHERE {COLUMN} IS NULL")
+    except psycopg.Error as error:
+        return 500, str(error)
+    if empty.rowcount:
+        return 500, f"{empty.rowcount} notes have no {COLUMN}"
+    return 200, f"{SERVICE} {RELEASE}"
+
+
+class Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    # One write per response, so that SIGTERM cannot cut one in half.
+    wbufsize = -1
+
+    def do_GET(self) -> None:
+        status, text = (200, "ok") if self.path == "/healthz" else add_note()
+        body = text.encode()
+        self.send_response_only(status)
+        self.send_header("content-length", str(len(body)))
+        self.send_header("x-demo-release", RELEASE)
+        self.end_headers()
+        self.wfile.write(body)
+
+
+class Server(ThreadingTCPServer):
+    allow_reuse_address = True
+    request_queue_size = 64
+
+
+print("serving", RELEASE, flush=True)
+address = os.environ["DEMO_BIND"], int(os.environ["PORT"])
+Server(address, Handler).serve_forever()

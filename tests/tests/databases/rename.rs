@@ -1,0 +1,48 @@
+//! Renames a column as docs/guide/migrations.md does, and restores a backup as docs/guide/databases.md does.
+
+use anyhow::Result;
+
+use crate::{
+    notes::ALL_STEPS,
+    page::GUIDE,
+    site::{Site, none_failed},
+};
+
+const PUSH: &str = "deployinator push ./renamed --wait";
+const ROLLBACK: &str = "deployinator rollback --wait";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_column_is_renamed_under_load_and_restored_from_the_backup() -> Result<()> {
+    let mut site = Site::before_rename().await?;
+    let (first, load) = (site.release().await?, site.start_load()?);
+    site.run(PUSH, 0).await?;
+    assert_eq!(site.postgres.columns("notes").await?, ["body", "id", "text"]);
+    site.run(ROLLBACK, 0).await?;
+    site.stage.all_on(&first).await?;
+    // The rollback has cancelled the contract.
+    site.follow(GUIDE, "Contract", 5).await?;
+
+    site.run(PUSH, 0).await?;
+    site.follow(GUIDE, "Contract", 0).await?;
+    assert_eq!(site.postgres.columns("notes").await?, ["body", "id"]);
+    assert_eq!(site.new_steps().await?, ALL_STEPS);
+    let backup = site.backup_in(&site.run(ROLLBACK, 5).await?)?;
+    assert!(backup.contains("-contract-"), "{backup}");
+    assert_eq!(site.backup_in(&site.run("deployinator schema show", 0).await?)?, backup);
+    assert_eq!(load.snapshot().releases.len(), 2);
+    let requests = none_failed(load).await?;
+    assert_eq!(site.postgres.query("app", "SELECT count(body) FROM notes").await?, [requests.to_string()]);
+
+    site.variables.push(("backup", backup));
+    site.follow(GUIDE, "Restore a backup", 0).await?;
+    site.stage.all_on(&first).await?;
+    assert_eq!(site.new_steps().await?, [""; 0], "the restored database must not be migrated");
+    assert_ne!(site.postgres.query("app", "SELECT count(text) FROM notes").await?, ["0"]);
+
+    let load = site.start_load()?;
+    site.run(PUSH, 0).await?;
+    site.follow(GUIDE, "Contract", 0).await?;
+    assert_eq!(site.new_steps().await?, ALL_STEPS);
+    assert_eq!(site.postgres.columns("notes").await?, ["body", "id"]);
+    none_failed(load).await.map(drop)
+}

@@ -1,0 +1,176 @@
+//! A fleet with a database, and a project folder in which the commands of a page run.
+
+use std::{
+    env,
+    fs::{self, Permissions},
+    net::{IpAddr, SocketAddr},
+    os::unix::fs::PermissionsExt as _,
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, Result, ensure};
+use demo::load::{Load, LoadOptions};
+use tests::{PATIENCE, Stage, web};
+use tokio::{process::Command, time::timeout};
+
+use crate::{
+    page::{GUIDE, Page},
+    postgres::Postgres,
+};
+
+pub(crate) const BACKUP_SCRIPT: &str = "/usr/local/bin/backup-db";
+pub(crate) const BACKUPS: &str = "/var/backups/db";
+
+pub(crate) struct Site {
+    /// Declared first, so that it shuts down before the stage kills all processes.
+    pub(crate) postgres: Postgres,
+    pub(crate) stage: Stage,
+    /// Shell variables that a page tells its reader to set.
+    pub(crate) variables: Vec<(&'static str, String)>,
+}
+
+impl Site {
+    /// Starts the database and installs the guide's backup script. The agents are not started.
+    pub(crate) async fn new(stage: Stage) -> Result<Self> {
+        let postgres = Postgres::start(stage.dir().join("postgres")).await?;
+        let site = Self { postgres, stage, variables: Vec::new() };
+        for folder in [BACKUPS, ""] {
+            fs::create_dir_all(site.path(folder))?;
+        }
+        fs::set_permissions(site.path(BACKUPS), Permissions::from_mode(0o777))?;
+        site.write(BACKUP_SCRIPT, GUIDE.file(BACKUP_SCRIPT)?)?;
+        let database = site.postgres.environment().map(|(name, value)| format!("{name}={value}\n"));
+        site.write("/etc/app.env", &format!("{}SECRET_KEY=only-for-tests\n", database.concat()))?;
+        Ok(site)
+    }
+
+    pub(crate) fn ip(&self) -> IpAddr {
+        self.stage.fleet.agents[0].address.ip()
+    }
+
+    /// Maps an absolute path into the stage, and a relative one into the project.
+    pub(crate) fn path(&self, path: &str) -> PathBuf {
+        let dir = self.stage.dir();
+        path.strip_prefix('/').map_or_else(|| dir.join("project").join(path), |path| dir.join(path))
+    }
+
+    /// Replaces the paths of the pages with those of this test.
+    fn localise(&self, text: &str) -> String {
+        let paths = ["/etc/app.env", BACKUP_SCRIPT, BACKUPS];
+        paths
+            .iter()
+            .fold(text.to_owned(), |text, path| text.replace(path, &self.path(path).to_string_lossy()))
+    }
+
+    pub(crate) fn write(&self, path: &str, text: &str) -> Result<()> {
+        let file = self.path(path);
+        fs::create_dir_all(file.parent().context("a folder")?)?;
+        fs::write(&file, self.localise(text))?;
+        let mode = if text.starts_with("#!") { 0o755 } else { 0o644 };
+        Ok(fs::set_permissions(file, Permissions::from_mode(mode))?)
+    }
+
+    /// Replaces the stage's service with those of a page. `user` replaces each of its `user` lines.
+    pub(crate) fn use_services(&self, page: Page, user: &str) -> Result<()> {
+        let services =
+            page.file("/etc/deployinator/services.toml")?.replace("127.0.0.1", &self.ip().to_string());
+        let services = services.replace("user = \"app\"", &format!("{user}\nsources = ['upload']"));
+        let file = &self.stage.fleet.agents[0].config;
+        let mut config = fs::read_to_string(file)?;
+        let (start, end) = config.find("[service.web]").zip(config.find("[timers]")).context("a service")?;
+        config.replace_range(start..end, &services);
+        Ok(fs::write(file, config)?)
+    }
+
+    /// Starts the agents, whose configuration may contain the paths of the pages.
+    pub(crate) async fn start(&mut self) -> Result<()> {
+        for agent in &self.stage.fleet.agents {
+            fs::write(&agent.config, self.localise(&fs::read_to_string(&agent.config)?))?;
+        }
+        self.stage.fleet.start_all()?;
+        self.stage.fleet.formed().await?;
+        tests::says(&self.stage, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+        for status in self.stage.fleet.status().await?.services {
+            self.run(&format!("echo 'soak = \"300ms\"' | deployinator policy set - {}", status.service), 0)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Writes the files of a section, then runs its commands, which must exit with `code`.
+    pub(crate) async fn follow(&self, page: Page, heading: &str, code: i32) -> Result<String> {
+        let mut script = String::new();
+        for block in page.section(heading)? {
+            match block.file {
+                Some(path) => self.write(path, block.text)?,
+                None => script += block.text,
+            }
+        }
+        self.run(&script, code).await
+    }
+
+    /// Runs a script in the project, and returns its output. It must exit with `code`.
+    pub(crate) async fn run(&self, script: &str, code: i32) -> Result<String> {
+        let (cli, venv, started) = (self.stage.fleet.cli(), venv()?, Instant::now());
+        let programs = Path::new(cli.get_program()).parent().context("the programs' folder")?;
+        let mut shell = Command::new("sh");
+        shell.args(["-ec", &format!("exec 2>&1\n{script}")]).current_dir(self.path(""));
+        shell.env_clear().envs(cli.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        shell.env("PATH", format!("{}:{}/bin:/usr/bin:/bin", programs.display(), venv.display()));
+        shell.env("HOME", self.stage.dir()).envs(self.postgres.environment()).envs(self.variables.clone());
+        shell.env("PIP_NO_INDEX", "1").env("PIP_FIND_LINKS", venv.join("wheels"));
+        let output = self.path("/output");
+        shell.stdin(Stdio::null()).stdout(fs::File::create(&output)?).kill_on_drop(true);
+        let status = timeout(PATIENCE * 4, shell.status()).await;
+        let text = fs::read_to_string(output)?;
+        eprintln!("$ {} # {:.1?}\n{text}", script.trim(), started.elapsed());
+        let status = status.with_context(|| format!("waited until `{script}` ended"))??;
+        ensure!(status.code() == Some(code), "`{script}`: {status}, expected {code}\n{text}");
+        Ok(text)
+    }
+
+    /// The last completed release of `web`.
+    pub(crate) async fn release(&self) -> Result<String> {
+        let status = self.stage.fleet.status().await?;
+        Ok(web(&status).and_then(|web| web.completed.clone()).context("a completed release")?.id)
+    }
+
+    /// The existing backup file that a message names.
+    pub(crate) fn backup_in(&self, message: &str) -> Result<String> {
+        let mut files = fs::read_dir(self.path(BACKUPS))?.flatten().map(|it| it.path().display().to_string());
+        files.find(|file| message.contains(file)).with_context(|| format!("no backup is named in: {message}"))
+    }
+}
+
+/// The virtual environment with the packages of requirements.txt, and their files in `wheels`.
+pub(crate) fn venv() -> Result<PathBuf> {
+    let program = env::current_exe()?;
+    let found = program.ancestors().map(|dir| dir.join("databases/venv")).find(|venv| venv.is_dir());
+    found.context("find the Python packages: `cargo verify --only databases` installs them")
+}
+
+/// Sends `GET /` continuously, without retries.
+pub(crate) fn load(target: SocketAddr) -> Load {
+    Load::start_for_test(LoadOptions {
+        short_workers: 3,
+        long_workers: 0,
+        upload_workers: 0,
+        think: Duration::from_millis(100),
+        patience: PATIENCE,
+        keep: Some(Duration::ZERO),
+        ..LoadOptions::new(target)
+    })
+}
+
+/// Stops the load after some more requests, and returns how many were sent. All must have succeeded.
+pub(crate) async fn none_failed(load: Load) -> Result<u64> {
+    let goal = load.snapshot().requests + 12;
+    tests::within("more requests have ended", async || (goal <= load.snapshot().requests).then_some(()))
+        .await?;
+    let totals = load.stop().await;
+    eprintln!("{totals:?}");
+    ensure!(totals.failed == 0, "requests failed: {totals:#?}");
+    Ok(totals.requests)
+}
