@@ -3,7 +3,7 @@
 use std::{
     fs::{self, File},
     io::{self, Read as _},
-    os::{fd::AsRawFd as _, unix::fs::MetadataExt as _},
+    os::unix::fs::MetadataExt as _,
     path::Path,
 };
 
@@ -28,15 +28,14 @@ pub fn read(root: &Path, nix_store: Option<&Path>) -> Result<Manifest, Error> {
         found => found.map_err(unreadable)?,
     };
     let allowed = fs::canonicalize(nix_store.unwrap_or(root)).map_err(unreadable)?;
-    let target = fs::canonicalize(path).ok().filter(|it| it.starts_with(&allowed)).ok_or_else(outside)?;
+    let target = fs::canonicalize(path).map_err(|_| outside())?;
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
-    let file =
-        File::from(rustix::fs::open(&target, flags, Mode::empty()).map_err(|it| unreadable(it.into()))?);
-    // The owner of a pushed directory could have swapped a parent for a link since the check.
-    if fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).is_ok_and(|it| !it.starts_with(&allowed))
-    {
-        return Err(outside());
+    // Opened name by name, because the owner of a pushed directory could swap a parent for a link.
+    let mut opened = rustix::fs::open(&allowed, flags, Mode::empty());
+    for name in target.strip_prefix(&allowed).map_err(|_| outside())? {
+        opened = opened.and_then(|parent| rustix::fs::openat(parent, name, flags, Mode::empty()));
     }
+    let file = File::from(opened.map_err(|error| unreadable(error.into()))?);
     if !file.metadata().map_err(unreadable)?.is_file() {
         return Err(Error::new("is not a regular file", USE_A_FILE));
     }
