@@ -110,7 +110,7 @@ async fn s13_archives_roll_a_fleet_without_nix_though_downloads_break_off_and_no
         roll(lab, &job, "archive on a web server", &address, &directory).await?;
         let (answered, rests) = (files.answered(), files.rests());
         ensure!(
-            (answered, rests) == (lab.hosts.len() + CUTS, CUTS),
+            (answered, rests) == (1 + CUTS, CUTS),
             "{answered} answers, of which {rests} went on where another had broken off"
         );
         Ok(())

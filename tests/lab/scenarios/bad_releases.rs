@@ -84,9 +84,9 @@ async fn s02_what_one_host_cannot_take_or_the_cache_breaks_off_disturbs_nobody()
             ensure!(said.contains(word), "nothing about {word:?} in: {said}");
         }
         told(lab, &["abort", "--service", WEB]).await?;
-        // Fetched by whoever was asked to push it and by one host, by half by another, and by nobody after that.
+        // The push inspects it, and the first download breaks off. A host that had it would pass it on.
         let half = lab.release(&Recipe::good("half"))?;
-        lab.cache.go_dark_after(2);
+        lab.cache.go_dark_after(1);
         let said = expect(lab, &half, SHORT_STAGING, 3).await?;
         ensure!(said.contains("not staged in time on"), "it does not say where it is missing: {said}");
         lab.wait("a host that says which cache does not answer", async |lab: &Lab| {
