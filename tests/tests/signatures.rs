@@ -215,9 +215,11 @@ async fn a_joint_push_does_not_migrate_until_each_service_has_its_signatures() -
     done(&stage, &[0], &format!("push {source} --service worker --service web")).await?;
     tests::says(&stage, "status worker", "web goes first").await?;
     waits(&mut stage, "0 of 2 people signed").await?;
+    let status = stage.fleet.status_of(0).await?;
+    let rollout = web(&status).and_then(|web| web.active.as_ref()).context("a rollout")?.id;
     for key in ["ann", "bob"] {
         assert_eq!(stage.migrations_of("one"), 0);
-        done(&stage, &[0], &sign(&stage, &format!("{source} --service web --yes"), key)).await?;
+        done(&stage, &[0], &sign(&stage, &format!("r{rollout} --service web --yes"), key)).await?;
     }
     within("the migration has run", async || (stage.migrations_of("one") == 1).then_some(())).await
 }

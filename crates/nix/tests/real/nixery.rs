@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 /// Builds a release without anything of nixpkgs. A dependency is named by its path, and is not copied.
 const RELEASE: &str = r#"
-{ name, serve, migrate, pad, script, dep ? null }:
+{ name, serve, migrate, pad, script ? "", dep ? null }:
 derivation {
   inherit name serve migrate pad script;
   system = builtins.currentSystem;
