@@ -1,5 +1,5 @@
-//! What the caches are asked directly: whether they have a path, and who signed it. Their answers choose words and turn a
-//! push down early; what is staged is checked by Nix itself.
+//! Queries caches for a path and its signatures. The answers improve error messages and refuse a push early; Nix itself
+//! verifies staged paths.
 
 use std::time::Duration;
 

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::path::StorePath;
 
-/// What a listing says of one entry, usually `bin`.
+/// One entry of a listing, usually `bin`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Programs {
     /// They are there.

@@ -66,7 +66,7 @@ impl Inner {
         (Plan::read(&said), ran)
     }
 
-    /// What has to be fetched.
+    /// Lists the paths to fetch.
     async fn plan(&self, path: &StorePath) -> Result<Plan, Trouble> {
         let (plan, ran) = self.dry_run(&[path.as_str()]).await;
         match (plan.unknown.first(), ran) {

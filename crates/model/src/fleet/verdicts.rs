@@ -74,7 +74,7 @@ impl ServiceContext<'_> {
         Ok(Reply::Done)
     }
 
-    /// A rollout that waits for a word on a migration of this release waits no longer, if nothing of it is unknown.
+    /// Resumes a rollout that waits for a verdict, once all migration results of this release are known.
     pub(super) fn goes_on_migrating(&mut self, release: &ReleaseId) {
         let unknown = |(_, state): (_, &MigrationState)| matches!(state, MigrationState::Unknown { .. });
         if self.service.migrations.get(release).is_some_and(|known| known.states().any(unknown)) {

@@ -118,7 +118,7 @@ fn not_started(launch: &Launch, attempted: &str, source: &io::Error) -> Reply {
         return Reply::Fault { permanent: true, attempted: attempted.to_owned(), problem };
     }
     if lacks_means(source) {
-        // What the host is short of, or gives too much of, is no word on the release.
+        // Exhausted resources and an oversized environment count as faults of the host, not of the release.
         let permanent = source.kind() == io::ErrorKind::ArgumentListTooLong;
         return Reply::Fault { permanent, attempted: attempted.to_owned(), problem: source.to_string() };
     }

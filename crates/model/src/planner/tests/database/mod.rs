@@ -91,7 +91,7 @@ fn enrolment(host: u32, service: &str, backs_up: bool) -> Enrolment {
 
 struct Rig {
     play: Play,
-    /// What the hosts have done since the last request.
+    /// The hosts' actions since the last request.
     log: Vec<String>,
     /// The line of the log that fails.
     fails: &'static str,
