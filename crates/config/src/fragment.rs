@@ -16,6 +16,7 @@ use crate::{
 
 pub(crate) mod inventory;
 pub(crate) mod service;
+pub(crate) mod system;
 
 use inventory::InventoryFragment;
 use service::ServiceFragment;
@@ -31,6 +32,7 @@ pub(crate) struct Fragment {
     pub(crate) access: Option<Access>,
     pub(crate) headers: Option<Vec<HeaderFile>>,
     pub(crate) services: Vec<(ServiceName, ServiceFragment)>,
+    pub(crate) system: Field<system::SystemFragment>,
 }
 
 pub(crate) struct AgentFragment {
@@ -114,6 +116,7 @@ pub(crate) fn read(mut root: Section<'_>) -> Fragment {
         transport,
         timers: timers(root.section("timers")),
         people: people::read(root.named_sections("people")),
+        system: root.optional_section("system").map(system::read),
         services: root.named_sections("service").into_iter().filter_map(service).collect(),
     };
     root.finish(|key| (key == "policy" || is_policy(key)).then(policy_key_hint));
@@ -233,6 +236,10 @@ fn service((key, section): (String, Section<'_>)) -> Option<(ServiceName, Servic
     let sink = section.sink();
     let fragment = service::read(section);
     match values::name(&Value::String(key)) {
+        Ok(name) if ServiceName::is_system(&name) => {
+            sink.at(&place, "is reserved; use the table [system]");
+            None
+        }
         Ok(name) => Some((name, fragment)),
         Err(text) => {
             sink.at(&place, format!("the service's name {text}"));

@@ -30,6 +30,7 @@ mod reference;
 mod section;
 mod settings;
 mod settle;
+mod system;
 mod tree;
 mod values;
 
@@ -47,6 +48,7 @@ pub use settings::{
     LogFormat, NixStore, Program, Programs, Service, Settings, Signatures, Store, TargetGroup, Timers, Tls,
     Transport, UPLOAD_SOURCE,
 };
+pub use system::{ReleaseRules, SshLogin, System, SystemDeadlines};
 
 /// Makes settings of `sources`, which are (file name, text) pairs in the order of merging: a later one wins key
 /// by key, tables merge, lists are replaced. `origin` is where they come from, and is named when a key is in

@@ -5,7 +5,8 @@ use std::{num::NonZeroU32, ops::RangeInclusive, time::Duration};
 use model::{
     Policy,
     policy::{
-        ContractAfter, DEFAULTS, Deadlines, GRACE_LIMIT, HOSTS_LIMIT, MigratePer, OnFailure, WAIT_LIMIT,
+        CONTRACT_LIMIT, ContractAfter, DEFAULTS, Deadlines, GRACE_LIMIT, HOSTS_LIMIT, MigratePer, OnFailure,
+        WAIT_LIMIT,
     },
 };
 use toml::Value;
@@ -39,8 +40,6 @@ pub(crate) const POLICY_KEYS: [&str; 16] = [
 
 /// Shortest and longest deadline of a step.
 pub(crate) const DEADLINES: RangeInclusive<Duration> = Duration::from_secs(1)..=WAIT_LIMIT;
-/// The same limit as in the API.
-const CONTRACT_LIMIT: Duration = Duration::from_secs(90 * 24 * 3600);
 
 /// Makes a policy of the text of a policy file, which is called `file`. What it does not say is as in
 /// [`model::policy::DEFAULTS`].

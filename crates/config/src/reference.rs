@@ -16,6 +16,7 @@ mod policy;
 mod programs;
 mod signatures;
 mod store;
+mod system;
 
 use fleet::fleet;
 use policy::policy;
@@ -56,6 +57,7 @@ pub fn reference() -> String {
         ("## The fleet", fleet().into_iter().chain(store::keys()).collect()),
         ("## The timers", timers()),
         ("## The services", services()),
+        ("## The system", system::keys()),
     ];
     for (title, keys) in sections {
         add(&mut page, title, &keys);

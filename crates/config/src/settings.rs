@@ -10,7 +10,7 @@ use std::{
 mod balancer;
 
 pub use self::balancer::{Balancer, CheckBalancer, TargetGroup};
-use crate::{Access, HeaderFile, People};
+use crate::{Access, HeaderFile, People, System, SystemDeadlines};
 use model::{ClusterId, HostId, ServiceName};
 use ports::{
     Listed, ProbeSpec, Secret,
@@ -41,6 +41,8 @@ pub struct Settings {
     pub headers: Vec<HeaderFile>,
     /// The services of this host.
     pub services: BTreeMap<ServiceName, Service>,
+    /// How it takes system releases, if it does.
+    pub system: Option<System>,
 }
 
 /// This host's agent.
@@ -345,6 +347,10 @@ pub struct Defaults {
     pub program_timeout: Duration,
     /// `service.NAME.balancer.drain`.
     pub drain: Duration,
+    /// `system.deadlines`.
+    pub system_deadlines: SystemDeadlines,
+    /// `system.ssh_port`.
+    pub ssh_port: u16,
 }
 
 /// The only place where a default stands.
@@ -377,6 +383,12 @@ pub const DEFAULTS: Defaults = Defaults {
     channel_poll: Duration::from_secs(10),
     program_timeout: Duration::from_secs(10),
     drain: Duration::from_secs(30),
+    system_deadlines: SystemDeadlines {
+        activate: Duration::from_secs(300),
+        confirm: Duration::from_secs(60),
+        boot: Duration::from_secs(300),
+    },
+    ssh_port: 22,
 };
 
 /// The entry of `service.NAME.sources` that allows uploads.

@@ -21,6 +21,7 @@ mod inventory;
 mod order;
 mod service;
 mod store;
+mod system;
 
 /// What the files leave to the instance is taken from what it says of itself.
 pub(crate) fn settle(fragment: Fragment, instance: Option<&Instance>, sink: &Sink) -> Option<Settings> {
@@ -52,6 +53,9 @@ pub(crate) fn settle(fragment: Fragment, instance: Option<&Instance>, sink: &Sin
     let timers = timers(fragment.timers, sink);
     let services = service::services(fragment.services, agent.as_ref(), is_plaintext_refused, sink);
 
+    let system = service::optional(fragment.system, |it| {
+        system::system(it, (agent.as_ref(), store.as_ref()), is_plaintext_refused, sink)
+    });
     let (mut agent, inventory) = (agent?, inventory?);
     if agent.zone.is_none() {
         agent.zone = match &inventory {
@@ -73,6 +77,7 @@ pub(crate) fn settle(fragment: Fragment, instance: Option<&Instance>, sink: &Sin
         access: fragment.access?,
         headers: fragment.headers?,
         services: services?,
+        system: system?,
     })
 }
 

@@ -16,11 +16,9 @@ use crate::driver::Site;
 /// Makes the link match the ledger and the schema floor. A failure must not stop the service, and is retried at the next ledger write.
 pub(crate) fn update(site: &Site, service: &ServiceName, ledger: &Ledger) {
     let (directories, assigned) = (&site.directories, site.assignments.borrow().clone());
-    if ledger.serving.is_some() && ledger.is_idle() && !assigned.enrolled {
-        // The floor is not known yet, and may have risen while the host was drained.
-        return;
-    }
-    let release = ledger.serving.as_ref().filter(|release| !assigned.is_below_floor(service, release));
+    let meets_floor = |release| assigned.meets_floor(service, release, ledger.is_idle());
+    let Some(is_linked) = ledger.serving.as_ref().map_or(Some(false), meets_floor) else { return };
+    let release = ledger.serving.as_ref().filter(|_| is_linked);
     let target = release.map(|release| directories.releases.join(release.id.as_str()));
     if let Err(error) = set(&directories.state.join("current"), service, target.as_deref()) {
         tracing::warn!(%service, %error, "cannot update the link to the current release");

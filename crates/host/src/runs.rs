@@ -119,10 +119,9 @@ fn choose_release(
         .get(service)
         .and_then(|own| own.stage.iter().find(|it| own.staged.contains(&it.id)));
     let release = ledger.serving.as_ref().or(staged).ok_or(RunError::NoRelease)?;
-    if ledger.is_idle() && !assigned.enrolled {
-        return Err(RunError::FloorUnknown);
-    }
-    if assigned.is_below_floor(service, release) { Err(RunError::BelowFloor) } else { Ok(release.clone()) }
+    let meets_floor =
+        assigned.meets_floor(service, release, ledger.is_idle()).ok_or(RunError::FloorUnknown)?;
+    meets_floor.then(|| release.clone()).ok_or(RunError::BelowFloor)
 }
 
 fn make_room(parent: &Path) -> Result<(), RunError> {

@@ -1,7 +1,11 @@
 //! Who and what: one type for each kind of identity, so that the compiler tells them apart. Names are shared, as the state is full of them
 //! and is copied often.
 
-use std::{fmt, str::FromStr, sync::Arc};
+use std::{
+    fmt,
+    str::FromStr,
+    sync::{Arc, LazyLock},
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -20,7 +24,12 @@ pub struct InvalidId {
 /// Longest name of a host, service or cluster, in bytes.
 pub const NAME_LIMIT_BYTES: usize = 63;
 
+const SYSTEM: &str = "@system";
+
 fn check(kind: &'static str, value: &str) -> Result<(), InvalidId> {
+    if (kind, value) == ("service", SYSTEM) {
+        return Ok(());
+    }
     let problem = if value.is_empty() {
         "must not be empty"
     } else if value.len() > NAME_LIMIT_BYTES {
@@ -90,6 +99,21 @@ name! {
 name! {
     /// A cluster, made once when it forms. Peers of another one are refused.
     ClusterId, "cluster"
+}
+
+impl ServiceName {
+    /// `@system`: the host's whole system, which the fleet rolls like a service.
+    #[must_use]
+    pub fn system() -> Self {
+        static NAME: LazyLock<ServiceName> = LazyLock::new(|| ServiceName(SYSTEM.into()));
+        NAME.clone()
+    }
+
+    /// Whether this is `@system`.
+    #[must_use]
+    pub fn is_system(&self) -> bool {
+        self.as_str() == SYSTEM
+    }
 }
 
 /// Number of an applied log entry. Grows by one with each, and orders everything that is replicated.

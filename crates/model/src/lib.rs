@@ -2,7 +2,7 @@
 //!
 //! Three state machines live here: [`fleet`] is replicated and guards safety, [`planner`] runs on the leader and
 //! chooses what to do next, [`host`] runs on every agent and changes one service. A fourth, [`forming`], agrees on the
-//! members of a new cluster.
+//! members of a new cluster, and [`system`] changes a whole host.
 //!
 //! Absent on purpose: I/O, clocks, randomness, async. Time is an argument, and random values arrive in commands.
 
@@ -21,6 +21,7 @@ pub mod release;
 mod role;
 pub mod signature;
 pub mod spread;
+pub mod system;
 pub mod text;
 pub mod time;
 

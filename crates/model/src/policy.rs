@@ -112,6 +112,8 @@ pub enum MigratePer {
 pub const HOSTS_LIMIT: u32 = 10_000;
 /// Longest wait and longest deadline: a rollout is to end while somebody remembers why it was started.
 pub const WAIT_LIMIT: Duration = Duration::from_secs(24 * 3600);
+/// Longest `contract_after`.
+pub const CONTRACT_LIMIT: Duration = Duration::from_secs(90 * 24 * 3600);
 /// Longest time from SIGTERM to SIGKILL.
 pub const GRACE_LIMIT: Duration = Duration::from_secs(3600);
 

@@ -63,6 +63,7 @@ fn enrolment(
         obeyed: ledgers.values().filter_map(Ledger::obeyed).max(),
         migrated: migrated.collect(),
         migrated_before: before.collect(),
+        system: None,
     })
 }
 

@@ -4,7 +4,7 @@ use std::{num::NonZeroU32, time::Duration};
 
 use model::{
     Policy,
-    policy::{ContractAfter, DEFAULTS, Deadlines, GRACE_LIMIT, HOSTS_LIMIT, WAIT_LIMIT},
+    policy::{CONTRACT_LIMIT, ContractAfter, DEFAULTS, Deadlines, GRACE_LIMIT, HOSTS_LIMIT, WAIT_LIMIT},
 };
 
 use super::{
@@ -12,9 +12,6 @@ use super::{
     words::{Word, maybe_word},
 };
 use crate::v1;
-
-/// The same limit as in a policy file.
-const CONTRACT_LIMIT: Duration = Duration::from_secs(90 * 24 * 3600);
 
 impl From<Policy> for v1::Policy {
     fn from(policy: Policy) -> Self {

@@ -126,7 +126,10 @@ impl From<Halt> for v1::Halt {
                 Why::NotStaged(v1::HostReasons { hosts: hosts.collect() })
             }
             Halt::MigrationUnknown { host } => Why::MigrationUnknown(host.into()),
-            Halt::Failed { host } => Why::Failed(host.into()),
+            Halt::WrongSystem { host, reason } => {
+                Why::NotStaged(v1::HostReasons { hosts: vec![v1::HostReason { host: host.into(), reason }] })
+            }
+            Halt::Failed { host } | Halt::Trial { host, .. } => Why::Failed(host.into()),
             Halt::SetBack { host, times, reason } => {
                 Why::SetBack(v1::SetBack { host: host.into(), times, reason })
             }

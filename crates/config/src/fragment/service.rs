@@ -14,9 +14,9 @@ use crate::{
 };
 
 mod balancer;
-mod channel;
+pub(super) mod channel;
 mod programs;
-mod signatures;
+pub(crate) mod signatures;
 
 pub(crate) use balancer::{BalancerFragment, BalancerKind, CheckFragment, GroupFragment};
 pub(crate) use channel::ChannelFragment;

@@ -38,6 +38,19 @@ kind = "nix"
     trusted_public_keys = ["cache-1:AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA="]
     nix_bin = "/n"
     store_dir = "/s"
+    [system]
+    kind = "nixos"
+    name = "web"
+    drain = "always"
+    unguarded_boot = false
+    witnesses = 1
+    ssh = [{ user = "root", key = "ssh-ed25519 AAAAC3" }]
+    ssh_port = 22
+    deadlines = { activate = "1s", confirm = "1s", boot = "1s" }
+    sources = ["/srv"]
+    signatures = { people = 1, signers = "/s" }
+    channel = { url = "s3://releases/system", poll = "10s" }
+    unsigned_channel = false
     [timers]
     heartbeat = "1s"
     election_min = "2s"

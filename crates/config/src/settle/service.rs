@@ -13,14 +13,17 @@ use ports::{
 
 use super::order;
 use crate::{
-    fragment::service::{LimitsFragment, ProbeFragment, ProbeKind, ProgramsFragment, ServiceFragment},
+    fragment::service::{
+        LimitsFragment, ProbeFragment, ProbeKind, ProgramsFragment, ServiceFragment,
+        signatures::SignaturesFragment,
+    },
     problem::{Place, Sink},
     section::Field,
     settings::{Agent, Balancer, DEFAULTS, Programs, Service, Signatures},
 };
 
 mod balancer;
-mod channel;
+pub(super) mod channel;
 
 pub(super) fn services(
     fragments: Vec<(ServiceName, ServiceFragment)>,
@@ -127,10 +130,7 @@ fn service(
     });
     let channel =
         optional(fragment.channel, |fragment| channel::channel(fragment, is_plaintext_refused, sink));
-    let signatures = optional(fragment.signatures, |fragment| {
-        let (people, signers) = (fragment.people.required(sink), fragment.signers.required(sink));
-        Some(Signatures { people: people?, signers: signers? })
-    });
+    let signatures = optional(fragment.signatures, |fragment| signatures(fragment, sink));
     let after = fragment.after.or(Vec::new());
     let after_limit = fragment.after_limit.or(DEFAULTS.after_limit);
     let log_limit_bytes = fragment.log_limit_bytes.or(DEFAULTS.log_limit_bytes);
@@ -238,7 +238,12 @@ fn limits(fragment: LimitsFragment) -> Option<Limits> {
     })
 }
 
-fn optional<T, U>(field: Field<T>, make: impl FnOnce(T) -> Option<U>) -> Option<Option<U>> {
+pub(super) fn signatures(fragment: SignaturesFragment, sink: &Sink) -> Option<Signatures> {
+    let (people, signers) = (fragment.people.required(sink), fragment.signers.required(sink));
+    Some(Signatures { people: people?, signers: signers? })
+}
+
+pub(super) fn optional<T, U>(field: Field<T>, make: impl FnOnce(T) -> Option<U>) -> Option<Option<U>> {
     match field.optional()? {
         Some(fragment) => make(fragment).map(Some),
         None => Some(None),

@@ -1,27 +1,16 @@
 //! What one host is to do: its own view of the fleet, and nothing else.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+mod derive;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Fleet,
-    command::Operator,
-    database::Task,
-    host::{Availability, HostService, PhaseKind},
-    levels::LEVEL_3,
-    overlap::{OVERLAPS, Order, Overlap},
-    service::Service,
-};
+use super::{Availability, Operator, Order, Overlap, PhaseKind, Task};
 use crate::{
-    Fence, HostId, Policy, Release, ReleaseId, Revision, RolloutId, ServiceName, signature::Signature,
+    Fence, Policy, Release, ReleaseId, Revision, RolloutId, ServiceName, signature::Signature,
+    system::SystemAssignment,
 };
-
-/// The last releases that completed count as in use, whatever failed since: the present one, and the one that `rollback` goes to.
-const LAST_COMPLETED: usize = 2;
 
 /// What one host is to do.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -50,7 +39,13 @@ pub struct Assignment {
     /// The schema floors of its services, where above 0.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub floors: BTreeMap<ServiceName, u32>,
-    /// One for each service that it declares.
+    /// The fleet level, from level 3 on.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub level: u32,
+    /// Present if the fleet has recorded that the host takes system releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub system: Option<SystemAssignment>,
+    /// One for each service that it declares, including `@system`.
     pub services: BTreeMap<ServiceName, ServiceAssignment>,
 }
 
@@ -65,6 +60,9 @@ pub struct ServiceAssignment {
     pub migrate: Option<MigrationGrant>,
     /// The change to make, if this host has a slot.
     pub change: Option<ChangeGrant>,
+    /// A system change holds the service's slot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub held_by_system: bool,
     /// The release that the fleet believes in soaked service here.
     pub current: Option<Release>,
     /// An operator wants it out of service for maintenance, with a slot or while it waits for one.
@@ -149,174 +147,18 @@ impl Assignment {
         self.floors.get(service).is_some_and(|floor| release.generation() < *floor)
     }
 
+    /// Whether the release may run by the floor. `None` for an idle service without a leader, whose floor may have risen.
+    #[must_use]
+    pub fn meets_floor(&self, service: &ServiceName, release: &Release, is_idle: bool) -> Option<bool> {
+        (self.enrolled || !is_idle).then(|| !self.is_below_floor(service, release))
+    }
+
     /// Whether the host has to say again who it is, whose agent's run `by` did so in the entry of `since`: the fleet does not know it, or goes by
     /// what an earlier run said, whose word has come late. What is older than `since` says nothing about it.
     #[must_use]
     pub fn asks_who(&self, by: &str, since: Revision) -> bool {
         let late = !self.introduced_by.is_empty() && self.introduced_by != by;
         since <= self.revision && (!self.enrolled || late)
-    }
-}
-
-/// What `rollback` may go back to, the last one last.
-fn good(service: &Service) -> impl DoubleEndedIterator<Item = &Release> {
-    service.completed.iter().filter(|release| !service.quarantine.contains_key(&release.id))
-}
-
-/// An uploaded release whose rollout waits behind another one.
-fn queued_upload(service: &Service) -> Option<&Release> {
-    service.next()?.target.as_ref().filter(|target| target.is_uploaded())
-}
-
-impl Fleet {
-    /// What `host` is to do now.
-    #[must_use]
-    pub fn assignment(&self, host: &HostId) -> Assignment {
-        let Some(record) = self.hosts.get(host).filter(|record| record.departed.is_none()) else {
-            return Assignment { revision: self.revision, ..Assignment::default() };
-        };
-        let keep = self.kept(&record.services);
-        let services = record
-            .services
-            .keys()
-            .filter_map(|name| Some((name.clone(), self.for_service(host, name, keep.clone())?)));
-        let good = record.services.keys().filter_map(|name| self.services.get(name)).flat_map(good);
-        let without_backup =
-            record.services.iter().filter(|(_, here)| LEVEL_3 <= self.level && !here.declaration.backs_up);
-        let floor =
-            |name: &ServiceName| Some((name.clone(), self.services.get(name)?.database.floor.generation));
-        Assignment {
-            floors: record.services.keys().filter_map(floor).filter(|(_, floor)| 0 < *floor).collect(),
-            without_backup: without_backup.map(|(name, _)| name.clone()).collect(),
-            revision: self.revision,
-            completed: good.map(|release| release.id.clone()).collect(),
-            spares: self.spares(&record.services),
-            enrolled: true,
-            introduced_by: record.introduced_by.clone(),
-            state: Some(record.state.clone()),
-            services: services.collect(),
-        }
-    }
-
-    /// The hosts whose [assignment](Self::assignment) may differ in more than its revision, found without making any. `before` is an earlier copy.
-    #[must_use]
-    pub fn reassigned_since<'a>(&'a self, before: &'a Self) -> BTreeSet<&'a HostId> {
-        let services = || self.services.values().zip(before.services.values());
-        let same_for_all = self.level == before.level
-            && self.services.keys().eq(before.services.keys())
-            && services().all(|(now, then)| {
-                (&now.policy, &now.completed, &now.signatures, &now.stopped)
-                    == (&then.policy, &then.completed, &then.signatures, &then.stopped)
-                    && now.quarantine.keys().eq(then.quarantine.keys())
-                    && now.database.floor == then.database.floor
-                    && now.wanted() == then.wanted()
-                    && queued_upload(now) == queued_upload(then)
-            });
-        let mut hosts = BTreeSet::new();
-        let mut earlier = before.hosts.iter().peekable();
-        for (host, record) in &self.hosts {
-            while let Some((forgotten, _)) = earlier.next_if(|(other, _)| *other < host) {
-                hosts.insert(forgotten);
-            }
-            let was = earlier.next_if(|(other, _)| *other == host);
-            if !same_for_all || !was.is_some_and(|(_, was)| Arc::ptr_eq(was, record) || was == record) {
-                hosts.insert(host);
-            }
-        }
-        hosts.extend(earlier.map(|(forgotten, _)| forgotten));
-        let locks = services()
-            .filter(|(now, then)| {
-                (&now.migration_lock, &now.migrations, &now.contract)
-                    != (&then.migration_lock, &then.migrations, &then.contract)
-            })
-            .flat_map(|(now, then)| [&now.migration_lock, &then.migration_lock]);
-        hosts.extend(locks.flatten().map(|lock| &lock.host));
-        hosts
-    }
-
-    /// Queued uploads, and the releases that `rollback` goes to.
-    fn spares(&self, services: &BTreeMap<ServiceName, Box<HostService>>) -> Vec<(ServiceName, Release)> {
-        let mut spares = Vec::new();
-        for (name, here) in services {
-            let Some(service) = self.services.get(name).filter(|_| LEVEL_3 <= self.level) else { continue };
-            let wanted = service.wanted();
-            // A new host first fetches the release that it must serve.
-            let earlier = good(service).rev().take(LAST_COMPLETED).filter(|_| !here.staged.is_empty());
-            let releases = queued_upload(service).into_iter().chain(earlier);
-            spares.extend(releases.filter(|it| !wanted.contains(it)).map(|it| (name.clone(), it.clone())));
-        }
-        spares
-    }
-
-    /// What a host with these services must not collect: what each of them runs, is to run, or may go back to.
-    fn kept(&self, services: &BTreeMap<ServiceName, Box<HostService>>) -> BTreeSet<ReleaseId> {
-        let mut kept = BTreeSet::new();
-        for (name, here) in services {
-            let Some(service) = self.services.get(name) else { continue };
-            let wanted = service.wanted();
-            let changing = here.change.iter().flat_map(|change| [&change.to, &change.from]).flatten();
-            let last = good(service).rev().take(LAST_COMPLETED);
-            let all =
-                wanted.iter().chain(changing).chain(&here.current).chain(last).chain(queued_upload(service));
-            kept.extend(all.map(|release| release.id.clone()).chain(here.overlap.retiring.clone()));
-        }
-        kept
-    }
-
-    fn for_service(
-        &self,
-        host: &HostId,
-        name: &ServiceName,
-        keep: BTreeSet<ReleaseId>,
-    ) -> Option<ServiceAssignment> {
-        let here = self.hosts.get(host)?.services.get(name)?;
-        let service = self.services.get(name)?;
-        let wanted = service.wanted();
-        let migrate = service.migration_lock.as_ref().filter(|lock| lock.host == *host).map(|lock| {
-            let raises_floor = service.database.floor.generation < lock.task.floor(&lock.release);
-            let step = TaskStep { task: lock.task, backed_up: lock.backed_up, raises_floor };
-            MigrationGrant {
-                fence: lock.fence,
-                release: lock.release.clone(),
-                started: service.has_started(lock),
-                step,
-            }
-        });
-        let change = here.change.as_ref().map(|change| ChangeGrant {
-            fence: change.fence,
-            rollout: change.purpose.rollout(),
-            to: change.to.clone(),
-            from: change.from.clone(),
-            fallback: change
-                .from
-                .as_ref()
-                .is_some_and(|from| !service.quarantine.contains_key(&from.id) && service.allows(from)),
-            park: change.purpose == super::host::Purpose::Park,
-            revert: change.revert,
-            phase: change.phase,
-            order: change.order,
-            first_overlap: change.first_overlap,
-        });
-        let missing = wanted.iter().filter(|release| !here.staged.contains(&release.id));
-        let signatures = missing.filter_map(|release| {
-            let kept = service.signatures.get(&release.id)?;
-            Some((release.id.clone(), kept.iter().map(|one| one.signature.clone()).collect()))
-        });
-        Some(ServiceAssignment {
-            signatures: signatures.collect(),
-            overlap: (OVERLAPS <= self.level).then(|| here.overlap.clone()),
-            keep,
-            stage: wanted,
-            migrate,
-            change,
-            current: here.current.clone(),
-            parked: here.is_wanted_out(service),
-            parked_by: here.parked.clone(),
-            excluded_by: here.excluded.clone(),
-            availability: here.availability,
-            staged: here.staged.clone(),
-            policy: service.policy.clone(),
-        })
     }
 }
 

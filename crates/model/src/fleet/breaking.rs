@@ -52,6 +52,11 @@ impl ServiceContext<'_> {
 
     pub(super) fn break_slot(&mut self, host: &HostId, by: &Operator) -> Result<Reply, Refusal> {
         let here = self.host(host)?;
+        if !self.name.is_system() && self.check_no_system_change(host).is_err() {
+            return Err(Refusal::NotNow(format!(
+                "a system change holds the slots of {host}; break them with --service @system"
+            )));
+        }
         let is_barred =
             |old| !self.service.allows(old) || here.change.as_ref().is_some_and(|change| change.to.is_none());
         if here.is_parked() && here.current.as_ref().is_some_and(is_barred) {
@@ -61,6 +66,7 @@ impl ServiceContext<'_> {
         }
         let change = self.host_mut(host)?.change.take();
         let change = change.ok_or_else(|| Refusal::NotNow(format!("{host} holds no slot")))?;
+        self.free_services(host, &Default::default());
         let rollout = change.purpose.rollout();
         // The host still has its part to do: it is out, so that it takes none of the budget when it gets another slot.
         // What failed on it is not tried again, except that a roll back still wants it back.

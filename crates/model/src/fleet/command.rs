@@ -37,7 +37,6 @@ pub struct Command {
 /// What is asked of the fleet machine.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[expect(clippy::large_enum_variant, reason = "few acts are in memory at a time")]
 pub enum Act {
     /// A host says who it is and which services it declares. Done at each start of its agent.
     Enrol(Enrolment),
@@ -274,6 +273,10 @@ pub enum Request {
         #[serde(default, skip_serializing_if = "crate::is_default")]
         keep_migrations: bool,
     },
+    /// Reboot the hosts of `@system`, one slot after the other.
+    Reboot(crate::system::Reboot),
+    /// Let the fleet level rise, although hosts can then not go back to systems with older agents.
+    AllowLevel,
     /// Pass a signature on to the hosts.
     Sign {
         /// The release that it is for.
@@ -296,6 +299,7 @@ impl Request {
                 | Self::BreakGrant { .. }
                 | Self::Exclude { .. }
                 | Self::Stop
+                | Self::AllowLevel
                 | Self::SetSchema { .. }
         )
     }

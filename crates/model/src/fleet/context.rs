@@ -1,11 +1,14 @@
 //! What one command looks at: a service, the hosts, and the pen that writes the events.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use super::{
     command::Refusal,
     event::{Event, EventKind, Settled},
-    host::{Availability, Host, HostService, PhaseKind},
+    host::{Availability, Host, HostService, PhaseKind, Purpose},
     rollout::{PartState, Rollout},
     service::Service,
 };
@@ -181,6 +184,10 @@ impl ServiceContext<'_> {
     pub(super) fn revoke(&mut self, host: &HostId) {
         let Ok(here) = self.host_mut(host) else { return };
         let Some(change) = here.change.take_if(|change| change.phase == PhaseKind::Granted) else { return };
+        if change.purpose == Purpose::System {
+            let _ = self.switch_to(&ServiceName::system(), |system| system.revoke(host));
+        }
+        self.free_services(host, &BTreeSet::new());
         let rollout = change.purpose.rollout();
         if let Some(rollout) = rollout {
             self.turn_again(rollout, host);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{
-    Fleet,
+    Fleet, PhaseKind,
     command::{Evidence, Refusal, Reply},
     context::{EventWriter, ServiceContext},
     event::EventKind,
@@ -40,6 +40,10 @@ impl Fleet {
         }
         let record = Arc::make_mut(record);
         record.departed = Some(evidence.clone());
+        let trial = record
+            .system_change()
+            .filter(|it| it.phase != PhaseKind::Granted)
+            .and_then(|it| it.purpose.rollout());
         record.services.clear();
         writer.note(None, None, Some(host), EventKind::Departed { evidence: evidence.clone() });
         let names: Vec<ServiceName> = self.services.keys().cloned().collect();
@@ -47,6 +51,9 @@ impl Fleet {
             if let Ok(mut context) = self.context(&name, writer) {
                 context.without(host, "the host departed");
             }
+        }
+        if let Some(rollout) = trial {
+            self.context(&ServiceName::system(), writer)?.lost_on_trial(host, rollout);
         }
         self.forget_departed(writer);
         Ok(Reply::Done)

@@ -38,6 +38,16 @@ pub struct Enrolment {
     /// Those that it was granted before that one, as far as it remembers, oldest first.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub migrated_before: BTreeMap<ServiceName, Vec<(Fence, Release)>>,
+    /// Its declaration of `@system`. It is not in `declares`, because agents below fleet level 3 cannot read that name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub system: Option<Declaration>,
+}
+
+impl Enrolment {
+    fn declarations(&self, level: u32) -> BTreeMap<ServiceName, Declaration> {
+        let system = self.system.clone().filter(|_| LEVEL_3 <= level).map(|it| (ServiceName::system(), it));
+        self.declares.clone().into_iter().chain(system).collect()
+    }
 }
 
 impl Fleet {
@@ -48,9 +58,10 @@ impl Fleet {
         by: &str,
         writer: &mut EventWriter,
     ) -> Result<Reply, Refusal> {
-        let Enrolment { host, state, address, zone, declares, level, obeyed, migrated, migrated_before } =
+        let Enrolment { host, state, address, zone, level, obeyed, migrated, migrated_before, .. } =
             enrolment;
         self.check_level(host, *level)?;
+        let declares = &enrolment.declarations(self.level);
         if let Some(known) = self.hosts.get(host)
             && known.departed.is_none()
             && known.state != *state

@@ -97,6 +97,9 @@ impl ServiceContext<'_> {
         if let Some(to) = &to {
             self.check_release(host, to)?;
         }
+        if self.name.is_system() {
+            return self.give_host_slot(host, purpose, to);
+        }
         self.record_slot(host, purpose, to)
     }
 
@@ -133,14 +136,14 @@ impl ServiceContext<'_> {
             (Some(change), _, _) => format!("{} already", change.phase),
             (None, Some(_), _) if purpose != Purpose::Park => "excluded".into(),
             (None, _, Some(_)) if purpose != Purpose::Park => "drained for maintenance".into(),
-            _ => return Ok(()),
+            _ => return self.check_no_system_change(host),
         };
         Err(Refusal::HostNotFree { host: host.clone(), state })
     }
 
     /// P1. A host that is out already takes a slot, but none of the budget, so that a sick fleet can be repaired. One that nobody has
     /// heard from counts as out, but may well be in service: it is changed only if the others leave room for it.
-    fn check_budget(&self, host: &HostId, slots: u32) -> Result<(), Refusal> {
+    pub(super) fn check_budget(&self, host: &HostId, slots: u32) -> Result<(), Refusal> {
         let here = self.host(host)?;
         if !here.counts_toward_capacity() {
             return Ok(());

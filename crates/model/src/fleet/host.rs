@@ -12,7 +12,7 @@ use super::{
     command::{Evidence, Failure, Operator},
     overlap::{Order, Overlap},
 };
-use crate::{Fence, Release, ReleaseId, Revision, RolloutId, ServiceName};
+use crate::{Fence, Release, ReleaseId, Revision, RolloutId, ServiceName, system::SystemAssignment};
 
 /// What a host's configuration says of a service, so that differences between hosts can be named.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,6 +88,9 @@ pub struct HostService {
     /// Its second port, and what drains beside the release in service.
     #[serde(default, skip_serializing_if = "Overlap::is_none")]
     pub overlap: Overlap,
+    /// For `@system`: the host's state, and the terms of its last grant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub system: Option<Box<SystemAssignment>>,
 }
 
 impl HostService {
@@ -110,6 +113,7 @@ impl HostService {
             out_reason: None,
             setbacks: 0,
             overlap: Overlap::default(),
+            system: None,
         }
     }
 
@@ -190,6 +194,8 @@ pub enum Purpose {
     Converge,
     /// Maintenance, asked for by an operator.
     Park,
+    /// A change of the host's system holds the slot.
+    System,
 }
 
 impl Purpose {
@@ -198,7 +204,7 @@ impl Purpose {
     pub fn rollout(self) -> Option<RolloutId> {
         match self {
             Self::Rollout(rollout) => Some(rollout),
-            Self::Converge | Self::Park => None,
+            Self::Converge | Self::Park | Self::System => None,
         }
     }
 }

@@ -62,6 +62,14 @@ impl Act {
     #[must_use]
     pub fn needs(&self) -> Option<(&'static str, u32)> {
         match self {
+            Self::Ask { service, .. } | Self::Report { service, .. } if service.is_system() => {
+                Some(("system releases", LEVEL_3))
+            }
+            Self::Ask { request: Request::Reboot(_) | Request::AllowLevel, .. }
+            | Self::Report { report: Report::System(_), .. } => Some(("system releases", LEVEL_3)),
+            Self::Enrol(enrolment) if enrolment.declares.keys().any(crate::ServiceName::is_system) => {
+                Some(("system releases", LEVEL_3))
+            }
             Self::Ask { request, .. } if let Some(what) = request.database_feature() => Some((what, LEVEL_3)),
             Self::Ask { request: Request::Sign { .. }, .. } => Some(("signatures", CARRIES_SIGNATURES)),
             Self::Ask {
@@ -123,6 +131,9 @@ impl Fleet {
         let present = self.hosts.iter().filter(|(_, host)| host.departed.is_none());
         if let Some((host, behind)) = present.clone().find(|(_, host)| host.level < level) {
             return Err(Refusal::NotNow(format!("host {host} supports level {} only", behind.level)));
+        }
+        if self.level_limit() < level {
+            return Err(Refusal::NotNow("a host may have to go back to a system with an older agent".into()));
         }
         self.level = level;
         writer.note(None, None, None, EventKind::LevelRaised { level });

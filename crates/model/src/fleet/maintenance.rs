@@ -51,7 +51,7 @@ impl Fleet {
         for name in services {
             self.context(name, writer)?.host(host)?;
         }
-        for name in services {
+        for name in services.iter().filter(|name| !name.is_system()) {
             self.context(name, writer)?.drain(host, by)?;
         }
         Ok(Reply::Done)
@@ -118,9 +118,7 @@ impl ServiceContext<'_> {
 
     /// The planner then gives every host a grant to leave, whatever the budget: an exception to P1.
     pub(super) fn stop(&mut self, by: &Operator) -> Result<Reply, Refusal> {
-        if let Some(active) = self.service.active() {
-            return Err(Refusal::Busy { rollout: active.id, phase: active.phase.word().into() });
-        }
+        self.check_idle()?;
         if self.service.stopped.is_none() {
             self.service.stopped = Some(by.clone());
             self.note(None, None, EventKind::Asked { what: "stop".into(), by: by.clone() });
@@ -151,8 +149,10 @@ impl ServiceContext<'_> {
         by: &Operator,
     ) -> Result<(), Refusal> {
         let undone = self.service.last_completed().filter(|it| self.service.is_forgotten(it));
-        let is_way_back =
-            |it: &Release| self.service.release(&it.id).is_some() && !self.service.will_migrate(it);
+        let is_way_back = |it: &Release| {
+            let is_restored = it.generation() <= self.service.database.floor.generation || it.migrates;
+            self.service.release(&it.id).is_some() && !self.service.will_migrate(it) && is_restored
+        };
         if undone.is_some() && release.is_none_or(is_way_back) {
             self.start(by);
         }

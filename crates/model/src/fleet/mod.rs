@@ -42,7 +42,9 @@ mod pushes;
 mod rebuild;
 mod reports;
 mod rollouts;
+mod staging;
 mod steps;
+mod system;
 #[cfg(test)]
 mod tests;
 mod tickets;

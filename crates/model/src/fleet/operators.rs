@@ -16,6 +16,7 @@ impl ServiceContext<'_> {
         if request.overrides_a_promise() && by.reason.trim().is_empty() {
             return Err(Refusal::ReasonMissing);
         }
+        self.check_fits(request)?;
         if matches!(request, Request::Follow(_) | Request::Restart) {
             self.check_not_stopped()?;
         }
@@ -29,6 +30,8 @@ impl ServiceContext<'_> {
                 context.go_back(by)
             }),
             Request::Restart => self.restart(by),
+            Request::Reboot(reboot) => self.reboot(*reboot, by),
+            Request::AllowLevel => self.allow_level(by),
             Request::Pause => self.pause(by),
             Request::Resume => self.resume_all(by),
             Request::Abort { leave } => self.abort(*leave, by),
@@ -60,8 +63,9 @@ impl ServiceContext<'_> {
             return Some(next.id);
         }
         let Some(active) = self.service.active() else {
-            let all_there =
-                self.members().all(|(_, here)| same(here.current.as_ref()) || here.excluded.is_some());
+            let all_there = self.members().all(|(_, here)| {
+                same(here.current.as_ref()) && !here.needs_repair(false) || here.excluded.is_some()
+            });
             let mut completed = self.service.rollouts.values().rev();
             let last = completed.find(|rollout| rollout.outcome() == Some(&Outcome::Completed))?;
             return (all_there && !self.service.is_forgotten(release) && same(last.target.as_ref()))
@@ -110,13 +114,17 @@ impl ServiceContext<'_> {
     }
 
     fn restart(&mut self, by: &Operator) -> Result<Reply, Refusal> {
-        if let Some(active) = self.service.active() {
-            return Err(Refusal::Busy { rollout: active.id, phase: active.phase.word().into() });
-        }
+        self.check_idle()?;
         let release = self.service.last_completed().cloned();
         let release = release.ok_or_else(|| Refusal::NotNow("no release has completed yet".into()))?;
         self.check_floor(&release)?;
         Ok(Reply::Accepted(self.enqueue(release, RolloutKind::Restart, by)))
+    }
+
+    pub(super) fn check_idle(&self) -> Result<(), Refusal> {
+        self.service
+            .active()
+            .map_or(Ok(()), |it| Err(Refusal::Busy { rollout: it.id, phase: it.phase.word().into() }))
     }
 
     fn active_id(&self) -> Result<RolloutId, Refusal> {
@@ -246,7 +254,7 @@ impl ServiceContext<'_> {
 
     fn abort_one(&mut self, id: RolloutId, leave: bool, by: &Operator) -> Result<(), Refusal> {
         let restarts = self.rollout(id)?.kind == RolloutKind::Restart;
-        let touched = self.has_touched(id);
+        let touched = self.has_touched(id) && self.rollout(id)?.reboot.is_none();
         self.note(Some(id), None, EventKind::Asked { what: "abort".into(), by: by.clone() });
         if touched && !leave {
             self.roll_back(id, true, by);

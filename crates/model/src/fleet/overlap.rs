@@ -93,7 +93,7 @@ impl ServiceContext<'_> {
             return Order::Replace;
         };
         let gains = here.availability != Availability::Out || here.is_warm(to);
-        if !gains || !self.service.policy.beside || purpose == Purpose::Park {
+        if !gains || !self.service.policy.beside || matches!(purpose, Purpose::Park | Purpose::System) {
             return Order::Replace;
         }
         // A trial that fails goes back and halts. That takes a rollout that somebody asked for, and a release to go back to.

@@ -8,7 +8,7 @@ use super::{
     host::{Availability, PhaseKind},
     overlap::Overlap,
 };
-use crate::{Fence, HostId, Release, ReleaseId, RolloutId};
+use crate::{Fence, HostId, Release, ReleaseId, RolloutId, system::SystemReport};
 
 /// What happened on a host.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -106,6 +106,8 @@ pub enum Report {
     },
     /// Its second port has changed, or what drains beside the release in service.
     Overlap(Overlap),
+    /// A report of `@system`.
+    System(Box<SystemReport>),
     /// `bin/migrate` was started under this grant.
     MigrationStarted {
         /// The grant.
@@ -128,6 +130,7 @@ impl Report {
         match self {
             Self::Staged { release } | Self::NotStaged { release, .. } => format!("on staging {release}"),
             Self::Overlap(_) => "on its other port".to_owned(),
+            Self::System(_) => "on its system".to_owned(),
             Self::Runs { .. } => "on what it runs".to_owned(),
             Self::Moved { fence, from, to, .. } => format!("that change {fence} went from {from} to {to}"),
             Self::Failed { fence, .. } => format!("that change {fence} failed"),

@@ -21,6 +21,10 @@ impl ServiceContext<'_> {
         match report {
             Report::Staged { release } => self.staged(host, release)?,
             Report::NotStaged { release, reason } => self.not_staged(host, release, reason)?,
+            Report::System(report) => self.system_report(host, report)?,
+            _ if self.name.is_system() => {
+                return Err(Refusal::NotNow("this applies only to services".into()));
+            }
             Report::Runs { release } => self.runs(host, release.as_ref())?,
             Report::Moved { fence, from, to, reason } => {
                 self.moved(host, *fence, *from, *to, reason.as_ref())?;
@@ -46,39 +50,6 @@ impl ServiceContext<'_> {
         Ok(Reply::Done)
     }
 
-    fn staged(&mut self, host: &HostId, release: &ReleaseId) -> Result<(), Refusal> {
-        let here = self.host_mut(host)?;
-        here.stage_trouble.remove(release);
-        if here.staged.insert(release.clone()) {
-            let rollout = self.rollout_with(release);
-            self.note(rollout, Some(host), EventKind::Staged { release: release.clone() });
-        }
-        Ok(())
-    }
-
-    fn not_staged(&mut self, host: &HostId, release: &ReleaseId, reason: &str) -> Result<(), Refusal> {
-        let here = self.host_mut(host)?;
-        let was_staged = here.staged.remove(release);
-        let before = here.stage_trouble.insert(release.clone(), reason.to_owned());
-        // Troubles of releases that nobody wants any more would pile up.
-        while 16 < here.stage_trouble.len() {
-            here.stage_trouble.pop_first();
-        }
-        if was_staged || before.as_deref() != Some(reason) {
-            let rollout = self.rollout_with(release);
-            let kind = EventKind::NotStaged { release: release.clone(), reason: reason.to_owned() };
-            self.note(rollout, Some(host), kind);
-        }
-        Ok(())
-    }
-
-    pub(super) fn rollout_with(&self, release: &ReleaseId) -> Option<RolloutId> {
-        let open = [self.service.next(), self.service.active()].into_iter().flatten();
-        open.into_iter()
-            .find(|rollout| rollout.target.as_ref().is_some_and(|target| target.id == *release))
-            .map(|rollout| rollout.id)
-    }
-
     fn runs(&mut self, host: &HostId, release: Option<&Release>) -> Result<(), Refusal> {
         let has_completed = self.service.last_completed().is_some();
         let here = self.host_mut(host)?;
@@ -89,28 +60,34 @@ impl ServiceContext<'_> {
         here.current = release.cloned();
         // Before anything has completed, nothing is missed where nothing runs.
         here.counted &= release.is_some() || has_completed;
-        self.touch();
         release.into_iter().for_each(|release| self.learn_from_running(host, release));
-        // A host that turns out not to run what it was thought to run has its part still to do.
+        self.review_part(host, release);
+        Ok(())
+    }
+
+    /// A host that turns out not to run what it was thought to run has its part still to do.
+    pub(super) fn review_part(&mut self, host: &HostId, release: Option<&Release>) {
+        self.touch();
         if let Some(active) = self.service.active
             && self.part(active, host) == Some(PartState::Changed)
-            && self.rollout(active).is_ok_and(|rollout| rollout.target.as_ref() != release)
+            && self
+                .rollout(active)
+                .is_ok_and(|rollout| rollout.target.as_ref() != release && rollout.reboot.is_none())
         {
             self.set_part(active, host, PartState::Changing);
             self.turn_again(active, host);
         }
         self.goes_back_too(host);
         self.already_there(host);
-        Ok(())
     }
 
-    fn change_of(&mut self, host: &HostId, fence: Fence) -> Result<&mut Change, Refusal> {
+    pub(super) fn change_of(&mut self, host: &HostId, fence: Fence) -> Result<&mut Change, Refusal> {
         let change = self.host_mut(host)?.change.as_mut();
         let actual = change
             .as_ref()
             .map_or("no change is under way".into(), |change| format!("fence {}", change.fence));
         change
-            .filter(|change| change.fence == fence)
+            .filter(|change| change.fence == fence && change.purpose != Purpose::System)
             .ok_or(Refusal::Outdated { assumed: format!("fence {fence}"), actual })
     }
 
@@ -171,7 +148,7 @@ impl ServiceContext<'_> {
     }
 
     /// Ends the change and frees the slot.
-    fn settle(&mut self, host: &HostId, fence: Fence) -> Result<Change, Refusal> {
+    pub(super) fn settle(&mut self, host: &HostId, fence: Fence) -> Result<Change, Refusal> {
         self.change_of(host, fence)?;
         let here = self.host_mut(host)?;
         here.change.take().ok_or(Refusal::NoRollout)
@@ -231,7 +208,7 @@ impl ServiceContext<'_> {
                 let here = self.host_mut(host)?;
                 here.abandoned = here.abandoned.saturating_add(again);
             }
-            Purpose::Rollout(_) | Purpose::Park => (),
+            Purpose::Rollout(_) | Purpose::Park | Purpose::System => (),
         }
         self.already_there(host);
         Ok(())
@@ -317,7 +294,7 @@ impl ServiceContext<'_> {
     }
 
     /// A rollout that was begun while this host changed may find that nothing is left to do on it.
-    fn already_there(&mut self, host: &HostId) {
+    pub(super) fn already_there(&mut self, host: &HostId) {
         let Ok(here) = self.host(host) else { return };
         let (current, serves) = (here.current.clone(), here.availability == Availability::In);
         let changing = here.change.is_some();
@@ -330,7 +307,8 @@ impl ServiceContext<'_> {
                 _ => false,
             };
             let there = rollout.target == current && (serves || current.is_none());
-            if open && there && rollout.kind != RolloutKind::Restart {
+            let is_intact = self.host(host).is_ok_and(|here| !here.needs_repair(rollout.is_rollback()));
+            if open && there && is_intact && rollout.kind != RolloutKind::Restart {
                 self.set_part(id, host, PartState::Changed);
             }
         }

@@ -1,15 +1,18 @@
 //! One attempt to move a service to a release.
 
+mod halt;
+
 use std::{collections::BTreeMap, fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
+pub use self::halt::{Halt, Halting};
 use super::{
     command::{Failure, Operator},
     database::Downtime,
     provenance::Provenance,
 };
-use crate::{HostId, Policy, Release, RolloutId, ServiceName, time::WallTime};
+use crate::{HostId, Policy, Release, RolloutId, ServiceName, system::Reboot, time::WallTime};
 
 /// One attempt to move a service to a release.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -53,6 +56,9 @@ pub struct Rollout {
     /// Whether it stops all hosts, and how far that is.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub downtime: Downtime,
+    /// Set for a rolling reboot, which is a restart of `@system` without a target.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reboot: Option<Reboot>,
 }
 
 impl Rollout {
@@ -197,78 +203,6 @@ impl fmt::Display for RolloutPhase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.word())
     }
-}
-
-/// The phases that can be halted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Halting {
-    /// Nothing was touched yet.
-    Staging,
-    /// The migration's end is unknown.
-    Migrating,
-    /// The fleet is mixed.
-    Rolling,
-}
-
-/// Why a rollout is halted.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[serde(rename_all = "snake_case")]
-pub enum Halt {
-    /// The backup has vetoed the migration.
-    #[error("before_migrate failed on {host}: {reason}")]
-    BackupFailed {
-        /// The host.
-        host: HostId,
-        /// How it failed.
-        reason: String,
-    },
-    /// It has failed after a migration that the previous release may not survive.
-    #[error("{cause}; the previous release was not started, because the migration may have broken it")]
-    NoWayBack {
-        /// The failure.
-        cause: String,
-    },
-    /// It could not be staged on these hosts in time.
-    #[error("not staged in time on {}", hosts_and_reasons(.hosts))]
-    NotStaged {
-        /// Which, and why.
-        hosts: Vec<(HostId, String)>,
-    },
-    /// Nobody saw the end of the migration.
-    #[error("the result of the migration on {host} is unknown")]
-    MigrationUnknown {
-        /// Where it was started.
-        host: HostId,
-    },
-    /// A host failed, and the policy says pause.
-    #[error("failed on {host}, and on_failure is pause")]
-    Failed {
-        /// Where.
-        host: HostId,
-    },
-    /// A host went back for reasons outside the release: again and again, or in a trial of its second port.
-    #[error("{host} rolled back{}: {reason}", how_often(*times))]
-    SetBack {
-        /// Which.
-        host: HostId,
-        /// How often.
-        times: u32,
-        /// Why it did so last.
-        reason: String,
-    },
-}
-
-fn how_often(times: u32) -> String {
-    if times == 1 {
-        String::new()
-    } else {
-        format!(" {times} times in a row because of infrastructure failures, most recently")
-    }
-}
-
-fn hosts_and_reasons(hosts: &[(HostId, String)]) -> String {
-    hosts.iter().map(|(host, why)| format!("{host} ({why})")).collect::<Vec<_>>().join(", ")
 }
 
 /// How a rollout ended.

@@ -42,6 +42,7 @@ impl ServiceContext<'_> {
             ended: None,
             joint: Vec::new(),
             downtime: Downtime::default(),
+            reboot: None,
             target,
         };
         let release = rollout.target.as_ref().map(|release| release.id.clone());
@@ -61,7 +62,10 @@ impl ServiceContext<'_> {
         let is_undone = kind == RolloutKind::Push && target.is_some_and(|it| self.service.is_forgotten(it));
         let restarts = kind == RolloutKind::Restart || is_undone;
         let state = |here: &HostService| {
-            let there = here.change.is_none() && here.current.as_ref() == target && !restarts;
+            let there = here.change.is_none()
+                && here.current.as_ref() == target
+                && !restarts
+                && !here.needs_repair(back);
             let serves = target.is_none() || here.availability == Availability::In;
             match &here.change {
                 _ if there && serves => Some(PartState::Changed),
@@ -276,6 +280,10 @@ impl ServiceContext<'_> {
         match self.service.policy.on_failure {
             _ if self.rollout(id).is_ok_and(|it| !self.service.may_undo(it)) => {
                 self.halt(id, Halting::Rolling, Halt::NoWayBack { cause: format!("failed on {host}") });
+            }
+            _ if self.lacks_previous_apply(id) => {
+                let reason = "no release has completed, so there is no bin/apply to roll back to".into();
+                self.halt(id, Halting::Rolling, Halt::Trial { host: host.clone(), reason });
             }
             OnFailure::Rollback => self.roll_back(id, false, &Operator::default()),
             OnFailure::Pause => self.halt(id, Halting::Rolling, Halt::Failed { host: host.clone() }),

@@ -63,6 +63,9 @@ pub struct Service {
     /// The `bin/contract` that it has yet to run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub contract: Option<Contract>,
+    /// For `@system`: the fleet level that an operator has allowed, although previous systems have older agents.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub allowed_level: u32,
 }
 
 /// Why a release is kept from use.

@@ -26,7 +26,7 @@ impl ServiceContext<'_> {
     fn step(&mut self, step: &Step) -> Result<(), Refusal> {
         match step {
             Step::EndStaging { rollout, dropped } => self.end_staging(*rollout, dropped),
-            Step::Halt { rollout, why } => self.halt_staging(*rollout, why),
+            Step::Halt { rollout, why } => self.halt_step(*rollout, why),
             Step::GrantMigration { host, release } => self.grant_migration(host, release, false),
             Step::GrantContract { host } => self.grant_contract(host, false),
             Step::StopHost { rollout, host } => self.stop_host(*rollout, host),
@@ -140,9 +140,13 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    fn halt_staging(&mut self, id: RolloutId, why: &Halt) -> Result<(), Refusal> {
-        self.in_phase(id, &RolloutPhase::Staging)?;
-        self.halt(id, Halting::Staging, why.clone());
+    fn halt_step(&mut self, id: RolloutId, why: &Halt) -> Result<(), Refusal> {
+        let (phase, during) = match why {
+            Halt::Trial { .. } => (RolloutPhase::Rolling, Halting::Rolling),
+            _ => (RolloutPhase::Staging, Halting::Staging),
+        };
+        self.in_phase(id, &phase)?;
+        self.halt(id, during, why.clone());
         Ok(())
     }
 

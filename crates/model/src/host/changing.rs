@@ -21,11 +21,12 @@ use crate::{
 
 impl Host {
     /// The fleet has confirmed the grant just now: from here on it may not be asked any more.
-    pub(super) fn begin(&mut self, grant: ChangeGrant, now: Timestamp) {
+    pub(super) fn begin(&mut self, grant: ChangeGrant, for_system: bool, now: Timestamp) {
         // Whoever joins, or has joined, may be registered whatever the balancer says: what it is asked for may have its effect later. One that
         // is stuck may have joined before.
         let admitted = match &self.ledger.change {
             Some(Change { phase: Phase::Stuck { step, .. }, .. }) => Step::Starting <= *step,
+            Some(Change { phase: Phase::Aborting { .. }, .. }) => true,
             Some(change) => change.phase.step().is_some_and(|step| step.out() == Step::Leaving),
             None => grant.from.is_some(),
         };
@@ -61,6 +62,7 @@ impl Host {
             rejoins,
             first_overlap: grant.first_overlap && !order.replaces(),
             batches,
+            for_system,
         });
         match rejoins {
             Some(_) => self.proceed(Outcome::Done, now),
@@ -119,6 +121,9 @@ impl Host {
         let outcome = self.pause_rollback(&outcome, now).unwrap_or(outcome);
         let Some(change) = self.ledger.change.clone() else { return };
         let outcome = change.escalate(outcome);
+        if change.for_system {
+            self.note_for_system(&outcome);
+        }
         if (change.phase.step(), &outcome) == (Some(Step::Stopping), &Outcome::Done) {
             self.go_home(&change);
         }
@@ -192,8 +197,10 @@ impl Host {
             // Before the slot is free, so that the planner knows of the drain.
             self.push_report(Report::Overlap(self.overlap()), None, now);
         }
-        self.push_report(report, None, now);
-        self.reports.ended(now);
+        if !change.for_system {
+            self.push_report(report, None, now);
+            self.reports.ended(now);
+        }
         self.calls.collect.plan(now);
         self.begin_watch(now);
     }

@@ -32,6 +32,8 @@ pub enum Event {
         /// What to do.
         assignment: Box<ServiceAssignment>,
     },
+    /// The system machine wants the service down under this grant, or no longer.
+    Suspend(Option<Fence>),
     /// A proposed report was committed and answered.
     ReportAnswered {
         /// Which.

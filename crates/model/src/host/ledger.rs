@@ -144,6 +144,9 @@ pub struct Change {
     /// Its progress through the instances; none if they change together.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub batches: Option<Batches>,
+    /// It suspends the service for a system change, and is not reported to the fleet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub for_system: bool,
 }
 
 impl Change {
@@ -156,7 +159,11 @@ impl Change {
     /// wants it out any more, and no other grant says what to do instead.
     pub(super) fn rests_for_nothing(&self, revision: Revision, assigned: &ServiceAssignment) -> bool {
         let newer = self.fence.revision <= revision;
-        self.phase == Phase::Parked && newer && assigned.change.is_none() && !assigned.parked
+        self.phase == Phase::Parked
+            && newer
+            && assigned.change.is_none()
+            && !assigned.parked
+            && !self.for_system
     }
 
     /// Whether the host could not go back.

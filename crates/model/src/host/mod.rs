@@ -30,6 +30,7 @@ mod sides;
 pub mod sighting;
 mod staging;
 mod steady;
+mod suspension;
 #[cfg(test)]
 mod tests;
 mod timing;
@@ -53,6 +54,7 @@ pub use phase::{Phase, Step};
 pub use retiring::{Other, Retirement};
 pub use sides::{Side, Sides};
 pub use sighting::Sighting;
+pub use suspension::{Presence, ServiceStatus};
 
 use crate::{Policy, Release, Revision, Timestamp, fleet::assignment::ServiceAssignment};
 
@@ -103,6 +105,7 @@ pub struct Host {
     reports: Reports,
     watch: steady::Watch,
     migration: migrating::Run,
+    suspension: suspension::Suspension,
 }
 
 impl Host {
@@ -127,6 +130,7 @@ impl Host {
             reports: Reports::default(),
             watch: steady::Watch::default(),
             migration: migrating::Run::default(),
+            suspension: suspension::Suspension::default(),
         }
     }
 
@@ -178,6 +182,7 @@ impl Host {
         match event {
             Event::Booted => self.boot(now),
             Event::DeadlinePassed => {}
+            Event::Suspend(fence) => self.request_suspension(fence),
             Event::Assigned { revision, assignment } => self.assign(revision, *assignment, now),
             Event::ReportAnswered { id, answer, took } => self.report_answered(id, answer, took, now),
             Event::ProcessChanged(observed) => self.news(observed, now),
@@ -277,6 +282,7 @@ impl Host {
     /// Goes on as far as it can without anything else happening.
     fn go_on(&mut self, now: Timestamp) {
         self.recover(now);
+        self.follow_suspension(now);
         self.merge_for_maintenance(now);
         // A change has at most a dozen steps, and none is passed twice in a moment.
         for _ in 0..32 {
@@ -351,8 +357,15 @@ impl Host {
     }
 }
 
+/// At most the last [`TAIL_LIMIT_BYTES`], from the start of a character.
+#[must_use]
+pub fn end_of(text: &str) -> &str {
+    let from = text.len().saturating_sub(TAIL_LIMIT_BYTES);
+    (from..=text.len()).find_map(|at| text.get(at..)).unwrap_or_default()
+}
+
 /// A duration for people: its two largest units.
-fn words(duration: Duration) -> String {
+pub(crate) fn words(duration: Duration) -> String {
     let ms = duration.as_millis();
     let (seconds, minutes, hours) = (ms / 1000, ms / 60_000, ms / 3_600_000);
     let two = |large: u128, unit: &str, small: u128, part: &str| {

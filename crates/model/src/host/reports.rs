@@ -3,9 +3,10 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use super::{
-    GRANT_FRESH, Host, Phase, Side, TAIL_LIMIT_BYTES,
+    GRANT_FRESH, Host, Phase, Side,
     ahead::Way,
     effect::Effect,
+    end_of,
     event::{Answer, FaultSeen, ReportId, Ticket},
     ledger::Unanswered,
 };
@@ -109,6 +110,9 @@ impl Reports {
 impl Host {
     /// Queues a report. `tail` names the output whose end belongs to it.
     pub(super) fn push_report(&mut self, report: Report, tail: Option<(Fence, bool)>, now: Timestamp) {
+        if self.is_for_system(&report) {
+            return;
+        }
         let first_unsent = usize::from(matches!(&self.reports.in_flight, Some((_, Kind::Queued))));
         let ledger = self.remember();
         if matches!(report, Report::Availability { .. }) {
@@ -272,7 +276,7 @@ impl Host {
         if let Some(report) = self.migration_ended_unheard().filter(|_| untold(&Topic::MigrationEnded)) {
             return Some((report, Kind::Difference(Topic::MigrationEnded)));
         }
-        let steady = self.ledger.change.is_none() && assigned.change.is_none();
+        let steady = self.ledger.change.is_none() && assigned.change.is_none() && !assigned.held_by_system;
         if steady && assigned.current != self.ledger.serving && untold(&Topic::Runs) {
             let report = Report::Runs { release: self.ledger.serving.clone() };
             return Some((report, Kind::Difference(Topic::Runs)));
@@ -380,17 +384,11 @@ impl Host {
         self.reports.asked = Some((fence, first));
         let grant = self.grant_to_begin().filter(|grant| grant.fence == fence && !grant.revert);
         match grant.filter(|grant| self.order_of(grant).first() == first && !self.lacks_a_side(grant)) {
-            Some(grant) if took <= GRANT_FRESH => self.begin(grant, now),
+            Some(grant) if took <= GRANT_FRESH => self.begin(grant, false, now),
             Some(_) => {
                 self.log(format!("permission to start change {fence} took {took:?}: requesting it again"));
             }
             None => {}
         }
     }
-}
-
-/// At most the last [`TAIL_LIMIT_BYTES`], from the start of a character.
-fn end_of(text: &str) -> &str {
-    let from = text.len().saturating_sub(TAIL_LIMIT_BYTES);
-    (from..=text.len()).find_map(|at| text.get(at..)).unwrap_or_default()
 }

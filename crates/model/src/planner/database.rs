@@ -45,10 +45,15 @@ impl ServicePlanner<'_> {
         false
     }
 
-    /// A new leader stops nothing until it knows that no host is silent.
+    /// A new leader stops nothing until it knows that no host is silent. A system change would prolong the downtime.
     fn all_answer(&mut self, rollout: &Rollout) -> bool {
         let companions = self.view.companions(rollout);
         let hosts = companions.iter().flat_map(|it| self.fleet.declaring(&it.service)).map(|(host, _)| host);
+        let hosts: Vec<&HostId> = hosts.collect();
+        if !rollout.downtime.stopped && !hosts.iter().all(|host| self.is_free_of_system(Some(rollout), host))
+        {
+            return false;
+        }
         let left = self.sightings.learns_for(hosts, self.now).filter(|_| !rollout.downtime.stopped);
         if left.is_some() {
             self.hold_until(None, Why::LeaderLearning, left);
@@ -134,7 +139,7 @@ impl ServicePlanner<'_> {
         }
         let included = self.fleet.declaring(self.name).filter(|(_, here)| here.excluded.is_none());
         let best = included.min_by_key(|(host, here)| {
-            let is_away = self.is_silent(host) || !self.sightings.heard(host);
+            let is_away = self.changes_system(host) || self.is_silent(host) || !self.sightings.heard(host);
             (
                 self.check_backs_up(host, release).is_err(),
                 is_away,

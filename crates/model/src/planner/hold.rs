@@ -1,11 +1,13 @@
 //! Why the planner waits. `status` prints these word for word.
 
 mod ends;
+mod system;
 
 use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
+pub use self::system::SystemWait;
 use crate::{
     HostId, ReleaseId, RolloutId, ServiceName,
     fleet::{Halt, Obstacle, PhaseKind, Rollout, Service, Task},
@@ -71,6 +73,11 @@ impl Hold {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "why")]
 pub enum Why {
+    /// A system change waits, or is waited for.
+    System {
+        /// The cause.
+        wait: SystemWait,
+    },
     /// The database, or another service, is not ready.
     Blocked {
         /// The cause.
@@ -259,6 +266,7 @@ impl Why {
             Self::Queued { .. } => "queued",
             Self::ConfigurationDiffers { .. } => "configuration_differs",
             Self::NoHosts => "no_hosts",
+            Self::System { wait } => wait.name(),
         }
     }
 
@@ -280,6 +288,7 @@ impl Why {
             | Self::HostStuck { host, .. }
             | Self::HostFailed { host, .. }
             | Self::RetryLater { host, .. } => Some(host),
+            Self::System { wait } => wait.host(),
             _ => None,
         }
     }
@@ -332,6 +341,7 @@ impl fmt::Display for Why {
             Self::WaveSoak { wave } => write!(f, "wave {wave} is soaking"),
             Self::Paused { by } => write!(f, "paused by {by}"),
             Self::Blocked { obstacle } => obstacle.fmt(f),
+            Self::System { wait } => wait.fmt(f),
             Self::RunningTask { host, task } => write!(f, "{host} is running {task}"),
             Self::ContractFailed { release, reason } => {
                 write!(f, "bin/contract of {release} is recorded as {reason}")

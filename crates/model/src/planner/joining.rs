@@ -56,7 +56,7 @@ impl ServicePlanner<'_> {
                 self.hold(None, Why::HostFailed { host: host.clone(), reason: failure.reason.clone() });
                 continue;
             }
-            if !self.answers(None, host) {
+            if !self.answers(None, host) || self.awaits_system(host, here) {
                 continue;
             }
             if let Some(left) = self.sightings.retry_in(self.name, host, self.now) {

@@ -14,6 +14,7 @@ pub mod preview;
 mod rolling;
 pub mod sightings;
 mod staging;
+mod system;
 #[cfg(test)]
 mod tests;
 
@@ -22,7 +23,7 @@ use std::{collections::BTreeSet, time::Duration};
 use self::budget::CapacityBudget;
 pub use self::{
     handoff::Successors,
-    hold::{Hold, TimedHold, Why},
+    hold::{Hold, SystemWait, TimedHold, Why},
     preview::{Forecast, Preview, preview},
     sightings::Sightings,
 };
@@ -59,6 +60,8 @@ pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
         }
     }
     if let Some(level) = fleet.present().map(|(_, host)| host.level.min(supported_level())).min()
+        && fleet.level < level
+        && let level = level.min(fleet.level_limit())
         && fleet.level < level
     {
         plan.acts.push(Act::RaiseLevel { level });
@@ -236,6 +239,9 @@ impl<'a> ServicePlanner<'a> {
     /// Whether the host has spoken to this leader, and not too long ago; otherwise says so. Who was not heard may be long dead: what it
     /// were given now, those that live would wait for.
     fn answers(&mut self, rollout: Option<&Rollout>, host: &HostId) -> bool {
+        if !self.is_free_of_system(rollout, host) {
+            return false;
+        }
         if self.is_silent(host) {
             self.hold(rollout, Why::HostSilent { host: host.clone(), holds_slot: false });
             return false;
@@ -294,6 +300,12 @@ impl<'a> ServicePlanner<'a> {
     /// Why a host that has a slot is not done.
     fn why_changing(&self, host: &HostId, here: &HostService) -> Why {
         let host = host.clone();
+        if !self.name.is_system() && self.changes_system(&host) {
+            return Why::System { wait: SystemWait::Changing(host) };
+        }
+        if self.lost_in(&host, here).is_some_and(|left| !left.is_zero()) {
+            return Why::System { wait: SystemWait::Away(host) };
+        }
         if self.is_silent(&host) {
             return Why::HostSilent { host, holds_slot: true };
         }
@@ -310,7 +322,7 @@ impl<'a> ServicePlanner<'a> {
             let rests = |phase| phase == PhaseKind::Parked && here.is_wanted_out(self.service);
             if here.change.as_ref().is_some_and(|change| !rests(change.phase)) {
                 let why = self.why_changing(host, here);
-                self.hold(rollout, why);
+                self.hold_until(rollout, why, self.lost_in(host, here).filter(|left| !left.is_zero()));
             }
         }
     }

@@ -16,6 +16,9 @@ pub(super) fn wave_is_done(rollout: &Rollout) -> bool {
 impl ServicePlanner<'_> {
     pub(super) fn roll(&mut self, rollout: &Rollout) {
         self.changing(Some(rollout));
+        if self.halt_if_lost(rollout) {
+            return;
+        }
         let above_floor = rollout.target.as_ref().map_or(Ok(()), |target| self.view.check_floor(target));
         if !self.is_clear(Some(rollout), self.view.check_turn(rollout).and(above_floor)) {
             return;
@@ -73,7 +76,8 @@ impl ServicePlanner<'_> {
             let busy = here.is_some_and(|here| {
                 here.change.is_some() || here.drains_before(self.service, rollout.target.as_ref()).is_some()
             });
-            (self.is_silent(host), !self.sightings.heard(host), busy, good, serves, *host)
+            let leads = self.name.is_system() && self.sightings.is_leader(host);
+            (self.is_silent(host), !self.sightings.heard(host), busy, good, serves, leads, *host)
         });
         hosts
     }
@@ -91,7 +95,9 @@ impl ServicePlanner<'_> {
             }
             return;
         }
+        let canaries = self.system_canaries(rollout, &there);
         let size = match rollout.waves {
+            _ if canaries.is_some() => Some(self.service.policy.canary),
             // A canary wave that no host came through has shown nothing: the next one is a canary again.
             waves if rollout.has_canary() && (waves == 0 || !rollout.is_proven()) => {
                 Some(self.service.policy.canary)
@@ -99,6 +105,7 @@ impl ServicePlanner<'_> {
             _ if rollout.has_canary() => self.service.policy.wave,
             _ => None,
         };
+        let there = canaries.unwrap_or(there);
         let size = size.map_or(usize::MAX, |size| size.get() as usize);
         // The next waves wait for each host of this one: where it cannot take all of them, it takes none that may be dead.
         let unheard = there.iter().find(|host| !self.sightings.heard(host)).copied();
@@ -159,6 +166,9 @@ impl ServicePlanner<'_> {
     /// Takes room for the host, or says why there is none.
     pub(super) fn take_room(&mut self, rollout: Option<&Rollout>, host: &HostId, slots: u32) -> bool {
         let Some(here) = self.here(host) else { return false };
+        if self.budget.check(here, slots).is_ok() && !self.may_take_host(rollout, host, here) {
+            return false;
+        }
         let Err(full) = self.budget.take(host, here, slots) else { return true };
         if !self.budget.is_news(rollout.map(|rollout| rollout.id), full) {
             return false;
@@ -215,6 +225,8 @@ impl ServicePlanner<'_> {
             .declaring(self.name)
             .filter(|(_, here)| here.counts_toward_capacity() && here.is_out());
         let mut in_the_way = out.filter(|(host, here)| !waits(host, here));
+        // A system can also wait for a service or a voter, which ends by itself.
+        let blocked = blocked && !(self.name.is_system() && self.budget.holders.is_empty());
         if rollout.is_rollback() && stuck && blocked && in_the_way.all(|(_, here)| is_stuck(here)) {
             self.steps.push(Step::GiveUp { rollout: rollout.id });
         }

@@ -28,6 +28,8 @@ pub struct Sightings {
     /// When a host gave its change up for the so many-th time in a row.
     abandoned: BTreeMap<(ServiceName, HostId), (u32, Timestamp)>,
     holds: BTreeMap<HoldKey, Timestamp>,
+    voters: BTreeSet<HostId>,
+    leader: Option<HostId>,
 }
 
 /// What makes a hold the same one as before: service, rollout, name and host, not its changing words.
@@ -51,7 +53,22 @@ impl Sightings {
             watches: BTreeMap::new(),
             abandoned: BTreeMap::new(),
             holds: BTreeMap::new(),
+            voters: BTreeSet::new(),
+            leader: None,
         }
+    }
+
+    /// Notes the cluster's voters, which the fleet does not know. Call it before each plan.
+    pub fn set_voters(&mut self, leader: HostId, voters: BTreeSet<HostId>) {
+        (self.leader, self.voters) = (Some(leader), voters);
+    }
+
+    pub(super) fn voters(&self) -> &BTreeSet<HostId> {
+        &self.voters
+    }
+
+    pub(super) fn is_leader(&self, host: &HostId) -> bool {
+        self.leader.as_ref() == Some(host)
     }
 
     /// A host said something, by the leader's own clock of receipt.

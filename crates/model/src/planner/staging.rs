@@ -15,6 +15,9 @@ impl ServicePlanner<'_> {
         let takes_part = rollout.parts.iter().filter(|(_, part)| part.state != PartState::Dropped);
         let hosts: Vec<&HostId> =
             takes_part.map(|(host, _)| host).filter(|host| self.here(host).is_some()).collect();
+        if let Some(why) = self.wrong_system(&hosts, target) {
+            return self.steps.push(Step::Halt { rollout: rollout.id, why });
+        }
         let missing: Vec<&HostId> =
             hosts.iter().copied().filter(|host| !self.is_staged(host, target)).collect();
         let (silent, fetching): (Vec<&HostId>, Vec<&HostId>) =

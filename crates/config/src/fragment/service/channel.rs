@@ -20,7 +20,7 @@ const ADDRESS_LIMIT_BYTES: usize = 512;
 /// Shortest time between two looks, and longest.
 const POLL: std::ops::RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(3600);
 
-pub(super) fn read(mut section: Section<'_>) -> ChannelFragment {
+pub(crate) fn read(mut section: Section<'_>) -> ChannelFragment {
     let fragment =
         ChannelFragment { url: section.read("url", address), poll: section.read("poll", duration(POLL)) };
     section.finish(|_| None);

@@ -15,7 +15,7 @@ pub(crate) struct SignaturesFragment {
     pub(crate) signers: Field<PathBuf>,
 }
 
-pub(super) fn read(mut section: Section<'_>) -> SignaturesFragment {
+pub(crate) fn read(mut section: Section<'_>) -> SignaturesFragment {
     let people = section.read("people", number(1..=PEOPLE_LIMIT));
     let signers = section.read("signers", absolute_path);
     section.finish(|_| None);

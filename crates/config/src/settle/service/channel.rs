@@ -11,7 +11,7 @@ use crate::{
     settings::{Channel, DEFAULTS},
 };
 
-pub(super) fn channel(fragment: ChannelFragment, is_plaintext_refused: bool, sink: &Sink) -> Option<Channel> {
+pub(crate) fn channel(fragment: ChannelFragment, is_plaintext_refused: bool, sink: &Sink) -> Option<Channel> {
     if let Some((Address::Http(web), place)) = fragment.url.given()
         && is_plaintext_refused
         && !web.host().eq_ignore_ascii_case("localhost")

@@ -92,6 +92,8 @@ words! {
     Request::Push { options, .. } if !options.also.is_empty() => "joint push",
     Request::Push { .. } => "push",
     Request::Follow(_) => "follow",
+    Request::Reboot(_) => "reboot",
+    Request::AllowLevel => "allow level",
     Request::Rollback => "rollback",
     Request::Restart => "restart",
     Request::Pause => "pause",
@@ -119,6 +121,7 @@ words! {
     pub(crate) fn report_word(Report), REPORTS:
     Report::Staged { .. } => "staged",
     Report::NotStaged { .. } => "not staged",
+    Report::System(_) => "system",
     Report::Runs { .. } => "runs",
     Report::Moved { .. } => "moved",
     Report::Failed { .. } => "failed",
@@ -217,6 +220,8 @@ words! {
     Halt::Failed { .. } => "failed",
     Halt::BackupFailed { .. } => "backup failed",
     Halt::NoWayBack { .. } => "no way back",
+    Halt::WrongSystem { .. } => "wrong system",
+    Halt::Trial { .. } => "trial",
     Halt::SetBack { .. } => "set back",
 }
 
@@ -267,6 +272,7 @@ words! {
     Why::ContractFailed { .. } => "contract_failed",
     Why::RunningTask { .. } => "migrating: backup or contract",
     Why::NoWayBack { .. } => "halted: no way back",
+    Why::System { .. } => "system",
     Why::NoHosts => "no_hosts",
 }
 

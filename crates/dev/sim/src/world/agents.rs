@@ -227,6 +227,7 @@ impl World {
             obeyed: None,
             migrated: Default::default(),
             migrated_before: Default::default(),
+            system: None,
         };
         if let Some(agent) = &mut self.hosts[host].agent {
             agent.enrolling = true;

@@ -69,6 +69,7 @@ impl ServiceContext<'_> {
     ) -> Result<bool, Refusal> {
         let (view, backs_up) = (self.view(), self.host(host)?.declaration.backs_up);
         view.check_task(task, release)?;
+        self.check_no_system_change(host)?;
         let is_for_fleet = self.service.migrates_per(release) == MigratePer::Fleet;
         if let Some(service) = view.backup_service().filter(|_| is_for_fleet && !backs_up && !backed_up) {
             return Err(Obstacle::NoBackupHost { service: service.clone() }.into());

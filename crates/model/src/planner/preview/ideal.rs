@@ -2,8 +2,9 @@
 
 use super::Stage;
 use crate::{
-    HostId,
+    HostId, ServiceName,
     fleet::{Act, HostService, MigrationEnd, Overlap, PhaseKind, Purpose, Report},
+    system::{End, SystemReport, SystemState},
 };
 
 /// Whether a host with a slot comes to its end by itself: not one that could not go back, nor one that rests for maintenance.
@@ -75,8 +76,40 @@ impl Stage<'_> {
         self.reports(vec![(host.clone(), Report::MigrationStarted { fence }), (host, end)])
     }
 
+    /// The system changes of the service's hosts succeed. Returns whether there were any.
+    fn change_systems(&mut self) -> bool {
+        let ended = |host: &HostId| {
+            let record = self.fleet.hosts.get(host)?;
+            let here = record.system().filter(|here| goes_on(here))?;
+            let change = here.change.as_ref()?;
+            let goes_back = change.revert || change.phase == PhaseKind::Reverting;
+            let (end, current) = if goes_back {
+                (End::Reverted, change.from.clone())
+            } else {
+                (End::Changed, change.to.clone())
+            };
+            let state = SystemState {
+                current,
+                drifted: false,
+                damaged: false,
+                ..here.system_state().cloned().unwrap_or_default()
+            };
+            let serving = record.services.keys().cloned().collect();
+            let report =
+                Report::System(Box::new(SystemReport::Ended { fence: change.fence, end, state, serving }));
+            Some(Act::Report { host: host.clone(), service: ServiceName::system(), report })
+        };
+        let acts: Vec<Act> = self.heard().filter_map(|(host, _)| ended(host)).collect();
+        let any = !acts.is_empty();
+        acts.into_iter().for_each(|act| drop(self.apply(act)));
+        any
+    }
+
     /// Whoever has a slot is through with its change. Returns whether anybody had one.
     pub(super) fn change(&mut self) -> bool {
+        if self.change_systems() {
+            return true;
+        }
         let quarantine = &self.service().quarantine;
         let mut reports = Vec::new();
         for (host, here) in self.heard().filter(|(_, here)| goes_on(here)) {

@@ -1,0 +1,69 @@
+//! The fleet's rules for `@system`, where they differ from those of a service. They need fleet level 3.
+
+mod reports;
+mod requests;
+mod slot;
+
+use super::{Change, Fleet, Host, HostService};
+use crate::{
+    Release, ServiceName,
+    system::{SystemState, Verdict},
+};
+
+impl Host {
+    /// Its record of `@system`.
+    #[must_use]
+    pub fn system(&self) -> Option<&HostService> {
+        self.services.get(&ServiceName::system()).map(Box::as_ref)
+    }
+
+    /// The system change that holds the slots of all its services.
+    #[must_use]
+    pub fn system_change(&self) -> Option<&Change> {
+        self.system().filter(|here| here.system.as_ref().is_some_and(|it| it.has_services))?.change.as_ref()
+    }
+}
+
+impl HostService {
+    /// The host's last report, if this is `@system`.
+    #[must_use]
+    pub fn system_state(&self) -> Option<&SystemState> {
+        self.system.as_ref().map(|system| &system.state)
+    }
+
+    /// The host's verdict on a system release.
+    #[must_use]
+    pub fn verdict(&self, release: &Release) -> Option<&Verdict> {
+        self.system_state()?.verdicts.get(&release.id)
+    }
+
+    /// Whether the host needs its current release again. A rollback leaves changes by hand alone.
+    pub(super) fn needs_repair(&self, is_rollback: bool) -> bool {
+        self.system_state().is_some_and(|state| state.damaged || state.drifted && !is_rollback)
+    }
+
+    /// Whether a grant for `to` leaves the host's system as it is.
+    pub(crate) fn keeps_system(&self, to: Option<&Release>, rolls_back: bool) -> bool {
+        match to.and_then(|to| self.verdict(to)) {
+            Some(Verdict::Ready { system }) => {
+                self.system_state().is_some_and(|it| it.installed.as_ref() == Some(system))
+            }
+            Some(Verdict::Unnamed) => !rolls_back,
+            _ => false,
+        }
+    }
+}
+
+impl Fleet {
+    /// The highest fleet level at which every host could still go back to its previous system.
+    #[must_use]
+    pub fn level_limit(&self) -> u32 {
+        let name = ServiceName::system();
+        let Some(system) = self.services.get(&name) else { return u32::MAX };
+        if system.active.is_some() || self.declaring(&name).any(|(_, here)| here.change.is_some()) {
+            return self.level;
+        }
+        let fallbacks = self.declaring(&name).filter_map(|(_, here)| here.system_state()?.fallback_level);
+        fallbacks.min().unwrap_or(u32::MAX).max(system.allowed_level)
+    }
+}

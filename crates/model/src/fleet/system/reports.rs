@@ -1,0 +1,200 @@
+//! Applies the reports of system machines, and halts a rollout that may be destroying hosts.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    Fence, HostId, RolloutId, ServiceName,
+    fleet::{
+        Availability, Cause, Change, EventKind, Failure, Halt, Halting, Outcome, PartState, PhaseKind,
+        Refusal, RolloutPhase, Settled, context::ServiceContext,
+    },
+    system::{End, Kind, SystemReport, SystemState},
+};
+
+/// A rollout halts when a host gives up this often in a row. Each attempt may drain the host.
+const MAX_ATTEMPTS: u32 = 3;
+
+impl ServiceContext<'_> {
+    pub(in crate::fleet) fn system_report(
+        &mut self,
+        host: &HostId,
+        report: &SystemReport,
+    ) -> Result<(), Refusal> {
+        match report {
+            _ if !self.name.is_system() => Err(Refusal::NotNow("this applies only to @system".into())),
+            SystemReport::State(state) => {
+                if let Some(change) = &self.host(host)?.change {
+                    return Err(Refusal::HostNotFree { host: host.clone(), state: change.phase.to_string() });
+                }
+                self.record_state(host, state)?;
+                self.review_part(host, state.current.as_ref());
+                Ok(())
+            }
+            SystemReport::Begin { fence, silence_limit } => {
+                self.system_moved(host, *fence, PhaseKind::Draining, None)?;
+                self.host_mut(host)?.system.get_or_insert_default().silence_limit = *silence_limit;
+                Ok(())
+            }
+            SystemReport::Moved { fence, to, reason } => {
+                self.system_moved(host, *fence, *to, reason.as_ref())
+            }
+            SystemReport::Ended { fence, end, state, serving } => {
+                self.system_ended(host, *fence, end, state, serving)
+            }
+        }
+    }
+
+    fn record_state(&mut self, host: &HostId, state: &SystemState) -> Result<(), Refusal> {
+        let is_first = self.service.last_completed().is_none();
+        let here = self.host_mut(host)?;
+        here.system.get_or_insert_default().state = state.clone();
+        here.current.clone_from(&state.current);
+        (here.availability, here.out_reason) = (Availability::In, None);
+        // New hosts take the completed system without waiting for each other.
+        here.counted |= is_first || here.current.is_some();
+        state.verdicts.iter().try_for_each(|(release, verdict)| match verdict.problem() {
+            Some(reason) => self.not_staged(host, release, reason),
+            None => self.staged(host, release),
+        })
+    }
+
+    fn system_moved(
+        &mut self,
+        host: &HostId,
+        fence: Fence,
+        to: PhaseKind,
+        reason: Option<&String>,
+    ) -> Result<(), Refusal> {
+        let change = self.change_of(host, fence)?;
+        let (from, rollout) = (change.phase, change.purpose.rollout());
+        if to < from || PhaseKind::Stuck < to {
+            return Err(Refusal::Outdated {
+                assumed: format!("a phase before {to}"),
+                actual: from.to_string(),
+            });
+        }
+        change.phase = to;
+        let here = self.host_mut(host)?;
+        (here.availability, here.out_reason) = (Availability::Out, reason.cloned());
+        self.move_services(host, to)?;
+        if from != to {
+            self.note(rollout, Some(host), EventKind::HostMoved { from, to, reason: reason.cloned() });
+        }
+        if from != to && to == PhaseKind::Stuck {
+            self.stop_for(host, rollout, reason.map_or("", String::as_str));
+        }
+        Ok(())
+    }
+
+    fn system_ended(
+        &mut self,
+        host: &HostId,
+        fence: Fence,
+        end: &End,
+        state: &SystemState,
+        serving: &BTreeSet<ServiceName>,
+    ) -> Result<(), Refusal> {
+        let change = self.settle(host, fence)?;
+        self.free_services(host, serving);
+        self.record_state(host, state)?;
+        let (rollout, here) = (change.purpose.rollout(), self.host_mut(host)?);
+        let settled = match end {
+            End::Changed => {
+                (here.abandoned, here.failed) = (0, None);
+                rollout.into_iter().for_each(|id| self.set_part(id, host, PartState::Changed));
+                Some(Settled::Changed)
+            }
+            End::Reverted => Some(Settled::Reverted),
+            End::Abandoned(reason) => {
+                (here.abandoned, here.abandoned_reason) =
+                    (here.abandoned.saturating_add(1), Some(reason.clone()));
+                Some(Settled::Abandoned { reason: reason.clone() })
+            }
+            End::Failed(failure) => {
+                let release = change.to.as_ref().map(|release| release.id.clone());
+                here.failed = release.clone().map(|id| (id, failure.clone()));
+                self.note(rollout, Some(host), EventKind::HostFailed { release, failure: failure.clone() });
+                (!state.damaged).then_some(Settled::Reverted)
+            }
+        };
+        if let Some(end) = settled {
+            let release = state.current.as_ref().map(|release| release.id.clone());
+            self.note(rollout, Some(host), EventKind::HostSettled { release, end });
+        }
+        match end {
+            End::Failed(failure) => self.trial_failed(host, &change, failure, state.damaged),
+            End::Abandoned(reason) if MAX_ATTEMPTS <= self.host(host)?.abandoned => {
+                self.give_up_on(host, &change, reason)?;
+            }
+            _ => (),
+        }
+        rollout.into_iter().for_each(|id| self.turn_again(id, host));
+        self.already_there(host);
+        Ok(())
+    }
+
+    fn give_up_on(&mut self, host: &HostId, change: &Change, reason: &str) -> Result<(), Refusal> {
+        let failure = Failure {
+            phase: change.phase,
+            cause: Cause::Surroundings,
+            reason: reason.into(),
+            tail: "".into(),
+        };
+        let here = self.host_mut(host)?;
+        (here.abandoned, here.failed) = (0, change.to.as_ref().map(|release| (release.id.clone(), failure)));
+        self.stop_for(host, change.purpose.rollout(), &format!("gave up {MAX_ATTEMPTS} times: {reason}"));
+        Ok(())
+    }
+
+    fn trial_failed(&mut self, host: &HostId, change: &Change, failure: &Failure, is_damaged: bool) {
+        let Some(id) = change.purpose.rollout() else { return };
+        if failure.cause == Cause::Release && !is_damaged {
+            return self.count_failure(id, host, failure);
+        }
+        if let Ok(rollout) = self.rollout_mut(id) {
+            rollout.failures.push((host.clone(), failure.clone()));
+        }
+        if let Some(release) =
+            change.to.as_ref().filter(|it| failure.cause == Cause::Release && !self.is_good(&it.id))
+        {
+            self.quarantine(&release.id, Some(id), &format!("failed on {host}: {}", failure.reason));
+        }
+        self.stop_for(host, Some(id), &failure.reason);
+    }
+
+    /// Halts the active rollout for a host that needs an operator. A rollback continues without the host.
+    fn stop_for(&mut self, host: &HostId, granted_by: Option<RolloutId>, reason: &str) {
+        let Some(active) = self.service.active() else { return };
+        let (id, is_stuck) = (active.id, self.host(host).is_ok_and(|here| here.change.is_some()));
+        let is_open = matches!(
+            active.phase,
+            RolloutPhase::Rolling | RolloutPhase::Halted { why: Halt::Trial { .. }, .. }
+        );
+        if active.is_rollback() {
+            if is_stuck || granted_by == Some(id) {
+                self.set_part(id, host, PartState::Failed);
+            }
+        } else if is_open && granted_by.is_some() {
+            self.halt(id, Halting::Rolling, Halt::Trial { host: host.clone(), reason: reason.to_owned() });
+        }
+    }
+
+    /// P18: the system may have killed the host, and would then kill every other one.
+    pub(in crate::fleet) fn lost_on_trial(&mut self, host: &HostId, rollout: RolloutId) {
+        if self.rollout(rollout).is_ok_and(|it| it.is_rollback()) {
+            // Otherwise the remaining hosts would converge to that system.
+            self.service.mixed = true;
+            self.finish(rollout, &Outcome::RollbackFailed);
+        } else {
+            self.stop_for(host, Some(rollout), "it was terminated or removed during its trial");
+        }
+    }
+
+    /// Whether the rollout is the first with `bin/apply`, which nothing can undo.
+    pub(in crate::fleet) fn lacks_previous_apply(&self, id: RolloutId) -> bool {
+        self.rollout(id).is_ok_and(|rollout| rollout.before.is_none())
+            && self
+                .members()
+                .any(|(_, here)| here.system_state().is_some_and(|state| state.kind == Kind::Script))
+    }
+}

@@ -1,0 +1,129 @@
+//! The host slot: a system change holds the slots of all services of its host, or none.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    HostId, Release, ServiceName,
+    fleet::{
+        Availability, Change, HostService, PhaseKind, Purpose, Refusal, Service, context::ServiceContext,
+    },
+};
+
+impl HostService {
+    /// Whether a system change holds this service's slot.
+    #[must_use]
+    pub fn is_held_by_system(&self) -> bool {
+        self.change.as_ref().is_some_and(|change| change.purpose == Purpose::System)
+    }
+
+    /// Whether the service has work in progress on `host` that a system change would disturb.
+    pub(crate) fn is_busy(&self, host: &HostId, service: &Service) -> bool {
+        let rests = |change: &Change| change.purpose == Purpose::Park && change.phase == PhaseKind::Parked;
+        service.migration_lock.as_ref().is_some_and(|lock| lock.host == *host)
+            || self.overlap.retiring.is_some()
+            || self.change.as_ref().is_some_and(|change| !rests(change))
+    }
+}
+
+impl ServiceContext<'_> {
+    /// Refuses a slot or a migration lock while the host's system changes.
+    pub(in crate::fleet) fn check_no_system_change(&self, host: &HostId) -> Result<(), Refusal> {
+        match self.hosts.get(host).and_then(|record| record.system_change()) {
+            Some(_) => Err(Refusal::HostNotFree { host: host.clone(), state: "changing its system".into() }),
+            None => Ok(()),
+        }
+    }
+
+    /// Gives the host its slot of `@system`, and those of its services unless the system stays as it is.
+    pub(in crate::fleet) fn give_host_slot(
+        &mut self,
+        host: &HostId,
+        purpose: Purpose,
+        to: Option<Release>,
+    ) -> Result<(), Refusal> {
+        let rollout = purpose.rollout().and_then(|id| self.rollout(id).ok());
+        let (reboot, rolls_back) =
+            (rollout.and_then(|it| it.reboot), rollout.is_some_and(|it| !it.has_canary()));
+        let has_services = !self.host(host)?.keeps_system(to.as_ref(), rolls_back);
+        if has_services {
+            self.for_services(host, |service| service.check_joins_host_slot(host))?;
+            self.for_services(host, |service| service.join_host_slot(host))?;
+        }
+        let here = self.host_mut(host)?;
+        let system = here.system.get_or_insert_default();
+        (system.has_services, system.reboot, system.rolls_back) = (has_services, reboot, rolls_back);
+        let to = if reboot.is_some() { here.current.clone() } else { to };
+        self.record_slot(host, purpose, to)
+    }
+
+    fn check_joins_host_slot(&self, host: &HostId) -> Result<(), Refusal> {
+        let here = self.host(host)?;
+        if here.is_busy(host, self.service) {
+            return Err(Refusal::HostNotFree {
+                host: host.clone(),
+                state: format!("busy with {}", self.name),
+            });
+        }
+        // A drained service has its slot already.
+        if here.change.is_some() {
+            Ok(())
+        } else {
+            self.check_budget(host, self.service.policy.max_unavailable.get())
+        }
+    }
+
+    fn join_host_slot(&mut self, host: &HostId) -> Result<(), Refusal> {
+        self.touch();
+        let here = self.host(host)?;
+        if here.change.is_some() {
+            Ok(())
+        } else {
+            self.record_slot(host, Purpose::System, here.current.clone())
+        }
+    }
+
+    /// Moves the slots of the host's services along with that of its system.
+    pub(super) fn move_services(&mut self, host: &HostId, phase: PhaseKind) -> Result<(), Refusal> {
+        self.for_services(host, |service| {
+            service.touch();
+            let here = service.host_mut(host)?;
+            if let Some(change) = here.change.as_mut().filter(|change| change.purpose == Purpose::System) {
+                // The slot of a stuck service can be replaced, which this one must not be.
+                change.phase = phase.min(PhaseKind::Reverting);
+                (here.availability, here.out_reason) =
+                    (Availability::Out, Some("its system is changing".into()));
+            }
+            Ok(())
+        })
+    }
+
+    /// Frees the services' slots after that of `@system`. Does nothing for another service.
+    pub(in crate::fleet) fn free_services(&mut self, host: &HostId, serving: &BTreeSet<ServiceName>) {
+        if !self.name.is_system() {
+            return;
+        }
+        let _ = self.for_services(host, |service| {
+            service.touch();
+            let freed = service.host_mut(host)?.change.take_if(|change| change.purpose == Purpose::System);
+            if freed.is_some_and(|change| change.phase != PhaseKind::Granted)
+                && serving.contains(service.name)
+            {
+                service.set_availability(host, Availability::In);
+            }
+            if service.host(host)?.change.is_none() {
+                service.already_there(host);
+            }
+            Ok(())
+        });
+    }
+
+    fn for_services(
+        &mut self,
+        host: &HostId,
+        work: impl Fn(&mut Self) -> Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
+        let declared = self.hosts.get(host).into_iter().flat_map(|record| record.services.keys());
+        let names: Vec<ServiceName> = declared.filter(|name| !name.is_system()).cloned().collect();
+        names.iter().try_for_each(|name| self.switch_to(name, &work)?)
+    }
+}

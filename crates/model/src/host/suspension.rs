@@ -1,0 +1,132 @@
+//! Takes the service down and brings it back for a change of the host's system.
+//!
+//! The system machine holds the service's slot and reports for it, so these changes need no answer from the fleet.
+
+use super::{Host, Phase, phase::Outcome};
+use crate::{
+    Fence, Timestamp,
+    fleet::{Availability, ChangeGrant, Order, PhaseKind, Report},
+};
+
+/// The system machine's last request.
+#[derive(Debug, Default)]
+pub(super) struct Suspension {
+    /// `None` until the first request of this run; then the grant under which the service must be down, if any.
+    request: Option<Option<Fence>>,
+    /// The first failure since the request.
+    failure: Option<String>,
+}
+
+/// A service's state, as far as it matters to a system change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Presence {
+    /// It has not been observed yet.
+    #[default]
+    Unknown,
+    /// It has no release here, or an operator has drained or stopped it.
+    Absent,
+    /// It is drained and stopped for the system.
+    Suspended,
+    /// It is leaving or starting.
+    Changing,
+    /// It is in service, and has soaked.
+    Serving,
+    /// It should be in service, and is not.
+    Unhealthy,
+}
+
+/// A service's answer to the system machine.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ServiceStatus {
+    /// The request that this status refers to.
+    pub suspension: Option<Fence>,
+    /// The service's state.
+    pub presence: Presence,
+    /// Why the service could not follow the request.
+    pub failure: Option<String>,
+}
+
+impl Host {
+    /// The service's status for the system machine.
+    #[must_use]
+    pub fn status(&self) -> ServiceStatus {
+        let suspension = self.suspension.request.flatten();
+        let presence = match (&self.ledger.change, self.watch.mine) {
+            (Some(change), _) if change.phase != Phase::Parked => Presence::Changing,
+            (Some(change), _) if change.for_system => Presence::Suspended,
+            (Some(_), _) => Presence::Absent,
+            (None, _) if self.ledger.serving.is_none() => Presence::Absent,
+            (None, _) if self.ledger.returning => Presence::Changing,
+            (None, Some(Availability::In)) => Presence::Serving,
+            (None, Some(_)) => Presence::Unhealthy,
+            (None, None) => Presence::Unknown,
+        };
+        let failure = match self.ledger.change.as_ref().map(|change| &change.phase) {
+            _ if suspension.is_some() => None,
+            Some(Phase::Stuck { failure, .. }) => Some(&failure.reason),
+            _ => self.watch.why.as_ref().map(|(_, why)| why).filter(|_| presence == Presence::Unhealthy),
+        };
+        // A service that has recovered must not fail the next trial.
+        let recent = self
+            .suspension
+            .failure
+            .as_ref()
+            .filter(|_| suspension.is_some() || presence != Presence::Serving);
+        ServiceStatus { suspension, presence, failure: recent.or(failure).cloned() }
+    }
+
+    pub(super) fn request_suspension(&mut self, fence: Option<Fence>) {
+        if self.suspension.request != Some(fence) {
+            self.suspension = Suspension { request: Some(fence), failure: None };
+        }
+    }
+
+    pub(super) fn follow_suspension(&mut self, now: Timestamp) {
+        let Some(request) = self.suspension.request else { return };
+        let change = self.ledger.change.as_ref();
+        if change.is_some_and(|change| !change.for_system) {
+            return;
+        }
+        let parks = change.is_some_and(|change| change.park && change.phase.is_going());
+        match request.filter(|fence| self.ledger.fence <= Some(*fence)) {
+            Some(fence) if !parks && self.suspension.failure.is_none() => self.suspend(fence, now),
+            None if parks => self.remember().change.iter_mut().for_each(|change| change.park = false),
+            _ => (),
+        }
+    }
+
+    fn suspend(&mut self, fence: Fence, now: Timestamp) {
+        let Some(release) = self.ledger.serving.clone() else { return };
+        let grant = ChangeGrant {
+            fence,
+            rollout: None,
+            to: Some(release.clone()),
+            from: Some(release),
+            fallback: true,
+            park: true,
+            revert: false,
+            phase: PhaseKind::Granted,
+            order: Order::Replace,
+            first_overlap: false,
+        };
+        self.begin(grant, true, now);
+    }
+
+    /// Whether the report is about a suspension, of which the fleet knows nothing.
+    pub(super) fn is_for_system(&self, report: &Report) -> bool {
+        let is_step = matches!(
+            report,
+            Report::Moved { .. } | Report::Failed { .. } | Report::Stuck { .. } | Report::Parked { .. }
+        );
+        is_step && self.ledger.change.as_ref().is_some_and(|change| change.for_system)
+    }
+
+    pub(super) fn note_for_system(&mut self, outcome: &Outcome) {
+        let reason = match outcome {
+            Outcome::Failed(failure) => &failure.reason,
+            Outcome::GaveUp(reason) => reason,
+            _ => return,
+        };
+        self.suspension.failure.get_or_insert_with(|| reason.clone());
+    }
+}

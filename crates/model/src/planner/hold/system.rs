@@ -1,0 +1,82 @@
+//! The holds that system changes cause.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    HostId, ServiceName,
+    advice::{Advice, Remedy, advice},
+};
+
+/// A wait of a system change, or for one.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, thiserror::Error)]
+#[serde(rename_all = "snake_case")]
+pub enum SystemWait {
+    /// A service of the host has a rollout, a migration or a drain in progress.
+    #[error("{0} is changing, and services go before the system")]
+    ServicesFirst(ServiceName),
+    /// P1 of a service of the host.
+    #[error("max_unavailable of {service} is reached; out of service: {}", .out.iter().map(HostId::as_str).collect::<Vec<_>>().join(", "))]
+    ServiceCapacity {
+        /// The service.
+        service: ServiceName,
+        /// Its hosts that are out.
+        out: Vec<HostId>,
+    },
+    /// P17: the other voters that answer are no majority.
+    #[error("the cluster would lose its majority without {0}")]
+    VoterNeeded(HostId),
+    /// This host's system changes first.
+    #[error("{0} is changing its system")]
+    Changing(HostId),
+    /// A new host takes the completed system before its services start.
+    #[error("{0} is new, and takes the fleet's system first")]
+    SystemFirst(HostId),
+    /// The host is silent within the limits of its trial.
+    #[error("{0} is rebooting or unreachable during its system change")]
+    Away(HostId),
+}
+
+impl SystemWait {
+    pub(super) fn name(&self) -> &'static str {
+        match self {
+            Self::ServicesFirst(_) => "services_first",
+            Self::ServiceCapacity { .. } => "budget_spent",
+            Self::VoterNeeded(_) => "voter_needed",
+            Self::Changing(_) | Self::SystemFirst(_) | Self::Away(_) => "system_change",
+        }
+    }
+
+    pub(super) fn host(&self) -> Option<&HostId> {
+        match self {
+            Self::ServicesFirst(_) | Self::ServiceCapacity { .. } => None,
+            Self::VoterNeeded(host) | Self::Changing(host) | Self::SystemFirst(host) | Self::Away(host) => {
+                Some(host)
+            }
+        }
+    }
+
+    pub(super) fn ends_when(&self) -> Advice {
+        match self {
+            Self::ServicesFirst(service) => {
+                advice![format!("{service} has finished, or its rollout is paused")]
+            }
+            Self::ServiceCapacity { out, .. } => advice![
+                "a host is back in service, admitted or terminated; or exclude it: ",
+                Remedy::Exclude(out.first().cloned(), None)
+            ],
+            Self::VoterNeeded(_) => advice![
+                "another voter is reachable again. If it is permanently gone, remove it: ",
+                Remedy::Remove(None)
+            ],
+            Self::Changing(_) => advice![
+                "the host has kept the system or gone back; see its slot: ",
+                Remedy::ListLocks(ServiceName::system())
+            ],
+            Self::SystemFirst(host) => advice![
+                "it has that system; or start without it: ",
+                Remedy::Exclude(Some(host.clone()), Some(ServiceName::system()))
+            ],
+            Self::Away(_) => advice!["it is back, on the new system or the old one"],
+        }
+    }
+}

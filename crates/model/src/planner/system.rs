@@ -1,0 +1,168 @@
+//! Plans system changes around the hosts' services and the cluster's voters.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use super::{ServicePlanner, Why, budget::CapacityBudget, hold::SystemWait};
+use crate::{
+    HostId, Release, ServiceName,
+    fleet::{Halt, HostService, PartState, PhaseKind, Rollout, RolloutPhase, Step},
+    system::Verdict,
+};
+
+impl ServicePlanner<'_> {
+    pub(super) fn changes_system(&self, host: &HostId) -> bool {
+        self.fleet.hosts.get(host).is_some_and(|record| record.system_change().is_some())
+    }
+
+    /// For a service: whether the host's system is not changing; otherwise shows a hold.
+    pub(super) fn is_free_of_system(&mut self, rollout: Option<&Rollout>, host: &HostId) -> bool {
+        let is_free = self.name.is_system() || !self.changes_system(host);
+        if !is_free {
+            self.hold(rollout, Why::System { wait: SystemWait::Changing(host.clone()) });
+        }
+        is_free
+    }
+
+    /// For a service: whether the host is new and about to take the completed system. A host that cannot take it serves without it.
+    pub(super) fn awaits_system(&mut self, host: &HostId, here: &HostService) -> bool {
+        let Some((system, record)) =
+            self.fleet.services.get(&ServiceName::system()).zip(self.fleet.hosts.get(host))
+        else {
+            return false;
+        };
+        let Some((wanted, own)) = system.last_completed().zip(record.system()) else { return false };
+        let is_new = !self.name.is_system() && !here.counted && !own.counted;
+        let can_take = own.excluded.is_none()
+            && own.failed.is_none()
+            && !own.stage_trouble.contains_key(&wanted.id)
+            && system.active().is_none_or(|active| !active.has_host(host))
+            && self.check_host_slot(host).is_ok();
+        if is_new && can_take {
+            self.hold(None, Why::System { wait: SystemWait::SystemFirst(host.clone()) });
+        }
+        is_new && can_take
+    }
+
+    /// For `@system`: whether the host's services and the voters can spare it now; otherwise shows a hold.
+    pub(super) fn may_take_host(
+        &mut self,
+        rollout: Option<&Rollout>,
+        host: &HostId,
+        here: &HostService,
+    ) -> bool {
+        let to = rollout.map_or(self.service.last_completed(), |rollout| rollout.target.as_ref());
+        if !self.name.is_system() || here.keeps_system(to, rollout.is_some_and(|it| !it.has_canary())) {
+            return true;
+        }
+        // One grant for each plan, because the checks do not see earlier steps. The grant causes the next plan.
+        if self.steps.iter().any(|step| matches!(step, Step::Grant { .. } | Step::Converge { .. })) {
+            return false;
+        }
+        self.check_host_slot(host).map_err(|wait| self.hold(rollout, Why::System { wait })).is_ok()
+    }
+
+    fn check_host_slot(&self, host: &HostId) -> Result<(), SystemWait> {
+        let declared = self.fleet.hosts.get(host).into_iter().flat_map(|record| &record.services);
+        for (name, here) in declared.filter(|(name, _)| !name.is_system()) {
+            let Some(service) = self.fleet.services.get(name) else { continue };
+            let rolls = service.active().is_some_and(|it| {
+                it.has_host(host)
+                    && it.paused.is_none()
+                    && matches!(it.phase, RolloutPhase::Migrating | RolloutPhase::Rolling)
+            });
+            if rolls || here.is_busy(host, service) || here.awaits_drain(service) {
+                return Err(SystemWait::ServicesFirst(name.clone()));
+            }
+            let budget = CapacityBudget::new(self.fleet, name, service);
+            if here.change.is_none() && budget.check(here, service.policy.max_unavailable.get()).is_err() {
+                let out: Vec<HostId> = budget.out.into_iter().map(|(host, _)| host).collect();
+                return Err(match out.iter().find(|other| self.changes_system(other)) {
+                    Some(other) => SystemWait::Changing(other.clone()),
+                    None => SystemWait::ServiceCapacity { service: name.clone(), out },
+                });
+            }
+        }
+        self.check_voters(host)
+    }
+
+    /// P17: one voter at a time, and only if the others that answer are a majority. One or two voters can never spare one.
+    fn check_voters(&self, host: &HostId) -> Result<(), SystemWait> {
+        let voters = self.sightings.voters();
+        if !voters.contains(host) {
+            // The trial needs a leader, which a sole voter's change takes away.
+            let needed = voters.iter().find(|voter| voters.len() < 3 && self.changes_system(voter));
+            return needed.map_or(Ok(()), |voter| Err(SystemWait::Changing(voter.clone())));
+        }
+        let mut changing =
+            self.fleet.present().map(|(other, _)| other).filter(|other| self.changes_system(other));
+        let is_included =
+            |other: &HostId| self.fleet.hosts[other].system().is_some_and(|it| it.excluded.is_none());
+        if let Some(other) =
+            changing.find(|other| is_included(other) && (voters.len() < 3 || voters.contains(*other)))
+        {
+            return Err(SystemWait::Changing(other.clone()));
+        }
+        let answers = |other: &&HostId| {
+            *other != host
+                && self.sightings.heard(other)
+                && !self.is_silent(other)
+                && !self.changes_system(other)
+        };
+        if voters.len() < 3 || voters.len() < 2 * voters.iter().filter(answers).count() {
+            Ok(())
+        } else {
+            Err(SystemWait::VoterNeeded(host.clone()))
+        }
+    }
+
+    /// For a silent host with a begun system change: the time until it counts as lost.
+    pub(super) fn lost_in(&self, host: &HostId, here: &HostService) -> Option<Duration> {
+        here.change.as_ref().filter(|change| change.phase != PhaseKind::Granted && self.is_silent(host))?;
+        Some(here.system.as_ref()?.silence_limit.saturating_sub(self.sightings.quiet_for(host, self.now)))
+    }
+
+    /// P18: halts the rollout if a host has not come back from its trial. Returns whether it did.
+    pub(super) fn halt_if_lost(&mut self, rollout: &Rollout) -> bool {
+        if !self.name.is_system() || rollout.is_rollback() {
+            return false;
+        }
+        let is_lost = |(host, here): &(&HostId, &HostService)| {
+            rollout.has_host(host) && self.lost_in(host, here) == Some(Duration::ZERO)
+        };
+        let Some((host, _)) = self.fleet.declaring(self.name).find(is_lost) else { return false };
+        let reason = "it has not come back from its trial; reset the machine, or check its console".into();
+        self.steps.push(Step::Halt { rollout: rollout.id, why: Halt::Trial { host: host.clone(), reason } });
+        true
+    }
+
+    /// The halt for a system that one of `hosts` refuses, or that names none of them.
+    pub(super) fn wrong_system(&self, hosts: &[&HostId], target: &Release) -> Option<Halt> {
+        let verdict = |host: &HostId| self.here(host)?.verdict(target);
+        let names_none = hosts.iter().all(|host| verdict(host) == Some(&Verdict::Unnamed));
+        hosts.iter().find_map(|host| {
+            let reason = match verdict(host)? {
+                Verdict::Refused(reason) => reason.clone(),
+                _ if names_none => "the index has no entry for the system.name of any host".into(),
+                _ => return None,
+            };
+            Some(Halt::WrongSystem { host: (*host).clone(), reason })
+        })
+    }
+
+    /// Each system of an index has its own canary. Returns those of `hosts` that get the first unproven one.
+    pub(super) fn system_canaries<'h>(
+        &self,
+        rollout: &Rollout,
+        hosts: &[&'h HostId],
+    ) -> Option<Vec<&'h HostId>> {
+        let target = rollout.target.as_ref().filter(|_| self.name.is_system() && rollout.has_canary())?;
+        let system = |host: &HostId| match self.here(host)?.verdict(target)? {
+            Verdict::Ready { system } => Some(system),
+            _ => None,
+        };
+        let changed = rollout.parts.iter().filter(|(_, part)| part.state == PartState::Changed);
+        let proven: BTreeSet<&String> = changed.filter_map(|(host, _)| system(host)).collect();
+        let unproven = hosts.iter().filter_map(|host| system(host)).find(|it| !proven.contains(it))?;
+        Some(hosts.iter().copied().filter(|host| system(host) == Some(unproven)).collect())
+    }
+}

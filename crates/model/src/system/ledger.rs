@@ -1,0 +1,76 @@
+//! The durable state of a host's system machine. An older agent reads it after going back, so new fields need defaults.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::End;
+use crate::{Fence, Release, ReleaseId, ServiceName};
+
+/// Enough for several superseded pushes between two completed ones.
+const HISTORY_KEPT: usize = 8;
+
+/// The durable state of a host's system machine.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Ledger {
+    /// The last release that was kept.
+    pub current: Option<Release>,
+    /// This host's system in that release; `None` if the release does not name the host.
+    pub system: Option<String>,
+    /// The systems that the host had under earlier releases, or before any, oldest first.
+    pub history: Vec<(Option<ReleaseId>, String)>,
+    /// A failed release could not be undone.
+    pub damaged: bool,
+    /// The fleet level that the previous system's agent supports.
+    pub fallback_level: Option<u32>,
+    /// The change in progress.
+    pub change: Option<Change>,
+    /// The result of the last grant.
+    pub ended: Option<(Fence, End)>,
+}
+
+/// A system change in progress.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Change {
+    /// The grant.
+    pub fence: Fence,
+    /// The wanted release.
+    pub to: Option<Release>,
+    /// The services that were in service before. Only their failure counts against the system.
+    pub required: BTreeSet<ServiceName>,
+    /// The fleet level that the agent supported when the change began.
+    pub level: u32,
+    /// The result of the last attempt to confirm the new system.
+    pub witness: Option<Result<(), String>>,
+    /// The old system did not work either.
+    pub was_stuck: bool,
+}
+
+impl Ledger {
+    /// The newest grant that was acted on.
+    #[must_use]
+    pub fn fence(&self) -> Option<Fence> {
+        self.change.as_ref().map(|change| change.fence).or(self.ended.as_ref().map(|(fence, _)| *fence))
+    }
+
+    /// The systems that must stay on the host.
+    pub fn systems(&self) -> impl Iterator<Item = &String> {
+        self.history.iter().map(|(_, system)| system).chain(&self.system)
+    }
+
+    pub(super) fn system_under(&self, release: Option<&Release>) -> Option<&String> {
+        let id = release.map(|release| &release.id);
+        self.history.iter().find(|(other, _)| other.as_ref() == id).map(|(_, system)| system)
+    }
+
+    /// Records that the host has gone from the system `old` to `new`, for `release`.
+    pub(super) fn keep(&mut self, release: Option<Release>, old: Option<String>, new: Option<String>) {
+        let before = std::mem::replace(&mut self.current, release).map(|release| release.id);
+        self.history.retain(|(release, _)| *release != before);
+        self.history.extend(old.map(|old| (before, old)));
+        self.history.drain(..self.history.len().saturating_sub(HISTORY_KEPT));
+        self.damaged &= new.is_none();
+        self.system = new.filter(|_| self.current.is_some());
+    }
+}

@@ -1,0 +1,264 @@
+//! Follows the guard's record: suspends and resumes the services, calls witnesses, and judges the result.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use super::{Effect, Facts, Machine, reports::phase_of};
+use crate::{
+    Fence, ServiceName, Timestamp,
+    fleet::{Cause, Failure},
+    host::{Presence, ServiceStatus},
+    system::{
+        End,
+        ledger::Change,
+        trial::{Blame, Fault, Method, Outcome, Signal, Stage, Trial},
+    },
+};
+
+const WITNESS_RETRY: Duration = Duration::from_millis(500);
+const GUARD_RETRY: Duration = Duration::from_secs(5);
+
+/// The agent's work on one step of the guard. Nothing in it counts for another step.
+#[derive(Debug, Default)]
+pub(super) struct Step {
+    id: Option<(Fence, u32)>,
+    pub(super) since: Timestamp,
+    is_signalled: bool,
+    witness: Witness,
+    first_miss: Option<Timestamp>,
+    start_guard_at: Timestamp,
+    /// Why the host is not working after the guard has finished.
+    pub(super) stuck: Option<String>,
+}
+
+#[derive(Debug, Default)]
+enum Witness {
+    #[default]
+    NotAsked,
+    Asked,
+    Passed,
+    Missed(Timestamp, String),
+}
+
+/// `None` while the awaited condition is open.
+type Answer = Option<Result<(), Fault>>;
+
+impl Machine {
+    /// The result of [`Effect::Witness`].
+    pub fn witnessed(&mut self, fence: Fence, step: u32, result: Result<(), String>, now: Timestamp) {
+        if self.step.id == Some((fence, step)) {
+            self.step.witness = result.map_or_else(|why| Witness::Missed(now, why), |()| Witness::Passed);
+        }
+    }
+
+    pub(super) fn follow(&mut self, facts: &Facts<'_>) {
+        let Some(change) = self.ledger.change.clone() else { return };
+        let Some(trial) = facts.trial.filter(|trial| trial.fence == change.fence) else {
+            return self.end(change.fence, End::Abandoned("the agent restarted before the trial".into()));
+        };
+        if self.step.id != Some((trial.fence, trial.step)) {
+            self.step = Step { id: Some((trial.fence, trial.step)), since: facts.now, ..Step::default() };
+        }
+        self.suspended = Some((trial.fence, suspended(trial, facts)));
+        if let Some(outcome) = trial.outcome() {
+            return self.conclude(&change, trial, outcome, facts);
+        }
+        if !facts.guard_runs && self.step.start_guard_at <= facts.now {
+            self.step.start_guard_at = facts.now + GUARD_RETRY;
+            self.effects.push(Effect::StartGuard);
+        }
+        // A guard that starts later changes nothing, because it gets no signal.
+        if trial.stage == Stage::Created && trial.plan.limits.confirm <= facts.now.since(self.step.since) {
+            let reason =
+                "the guard did not start; see the agent's log and `journalctl -u deployinator-guard`";
+            return self.end(change.fence, End::Abandoned(reason.into()));
+        }
+        if trial.boot == facts.boot
+            && !self.step.is_signalled
+            && let Some(answer) = self.answer(&change, trial, facts)
+        {
+            self.step.is_signalled = true;
+            self.effects.push(Effect::Signal(Signal {
+                fence: trial.fence,
+                step: trial.step,
+                fault: answer.err(),
+            }));
+        }
+    }
+
+    fn answer(&mut self, change: &Change, trial: &Trial, facts: &Facts<'_>) -> Answer {
+        let is_back = trial.fault.is_some();
+        let is_asked_back = !is_back && facts.grant().is_some_and(|it| it.fence == trial.fence && it.revert);
+        match trial.stage {
+            Stage::Preparing | Stage::Confirming | Stage::Soaking if is_asked_back => {
+                Some(Err(Fault::new(Blame::Asked, "the rollout is being rolled back")))
+            }
+            Stage::Preparing if !trial.suspends_services() => Some(Ok(())),
+            Stage::Preparing | Stage::DrainingToReboot | Stage::DrainingToRevert => drained(trial, facts),
+            // The old system needs no leader: a lost majority must not make hosts reboot.
+            Stage::Confirming => {
+                (self.is_witnessed(trial, facts) && (is_back || facts.enrolled)).then_some(Ok(()))
+            }
+            Stage::Soaking => self.soaked(change, trial, facts),
+            _ => None,
+        }
+    }
+
+    fn soaked(&mut self, change: &Change, trial: &Trial, facts: &Facts<'_>) -> Answer {
+        if let Err(reason) = required_services(change, facts)? {
+            return Some(Err(Fault::new(Blame::Release, reason)));
+        }
+        let soak = facts.assigned()?.0.policy.soak;
+        if facts.now.since(self.step.since) < soak {
+            return None;
+        }
+        if let Witness::Missed(at, why) = &self.step.witness
+            && trial.plan.limits.confirm <= at.since(*self.step.first_miss.get_or_insert(*at))
+        {
+            return Some(Err(Fault::new(
+                Blame::Release,
+                format!("the host was not confirmed after its soak: {why}"),
+            )));
+        }
+        // Again, because a unit such as a firewall can take effect after the activation has returned.
+        self.is_witnessed(trial, facts).then_some(Ok(()))
+    }
+
+    /// Whether a witness has reached the host during this step; otherwise asks one.
+    fn is_witnessed(&mut self, trial: &Trial, facts: &Facts<'_>) -> bool {
+        let (result, asks) = match &self.step.witness {
+            Witness::NotAsked => (None, true),
+            Witness::Asked => (None, false),
+            Witness::Passed => (Some(Ok(())), false),
+            Witness::Missed(at, why) => (Some(Err(why.clone())), WITNESS_RETRY <= facts.now.since(*at)),
+        };
+        if asks {
+            self.step.witness = Witness::Asked;
+            self.effects.push(Effect::Witness(trial.fence, trial.step));
+        }
+        if let Some(change) = self.ledger.change.as_mut().filter(|_| trial.fault.is_none()) {
+            let unanswered = || Some(Err("no witness answered".into()));
+            change.witness = result.clone().or(change.witness.take()).or_else(unanswered);
+        }
+        result == Some(Ok(()))
+    }
+
+    /// Ends the change once the host works again, or once an operator has broken its slot.
+    fn conclude(&mut self, change: &Change, trial: &Trial, outcome: Outcome, facts: &Facts<'_>) {
+        let Some((stage, fault)) = &trial.fault else {
+            if trial.plan.method != Method::Reboot {
+                self.ledger.keep(change.to.clone(), trial.plan.old.clone(), Some(trial.plan.new.clone()));
+                self.ledger.fallback_level = Some(change.level);
+            }
+            return self.end(change.fence, End::Changed);
+        };
+        self.ledger.damaged |= trial.damage.is_some();
+        let reason = describe(change, trial, *stage, fault);
+        let is_broken = change.fence.revision <= facts.assignment.revision
+            && facts.grant().is_none_or(|it| it.fence != change.fence);
+        match self.recovery(change, trial, outcome, facts) {
+            _ if is_broken => (),
+            Some(Ok(())) => (),
+            Some(Err(problem)) => {
+                self.step.stuck = Some(format!("{reason}; afterwards, {problem}"));
+                self.ledger.change = Some(Change { was_stuck: true, ..change.clone() });
+                return;
+            }
+            None => return,
+        }
+        // The cluster may have had no leader.
+        let lacked_leader = *stage == Stage::Confirming && change.witness == Some(Ok(()));
+        let blames =
+            fault.blame == Blame::Release && outcome == Outcome::Back && !change.was_stuck && !lacked_leader;
+        let end = match outcome {
+            _ if fault.blame == Blame::Asked && trial.damage.is_none() => End::Reverted,
+            Outcome::Untouched => End::Abandoned(reason),
+            _ => End::Failed(Failure {
+                phase: phase_of(*stage),
+                cause: if blames { Cause::Release } else { Cause::Surroundings },
+                reason,
+                tail: fault.output.as_str().into(),
+            }),
+        };
+        self.end(change.fence, end);
+    }
+
+    /// Whether the host works after a failed trial; `None` while that is open.
+    fn recovery(
+        &mut self,
+        change: &Change,
+        trial: &Trial,
+        outcome: Outcome,
+        facts: &Facts<'_>,
+    ) -> Option<Result<(), String>> {
+        let miss = if let Witness::Missed(_, why) = &self.step.witness { Some(why.clone()) } else { None };
+        if outcome == Outcome::Unconfirmed && !self.is_witnessed(trial, facts) {
+            return miss.map(|why| Err(format!("the host is still not confirmed: {why}")));
+        }
+        if change.required.is_subset(&facts.serving()) {
+            return Some(Ok(()));
+        }
+        // Services that were not suspended get time to recover by themselves.
+        let is_overdue = trial.plan.limits.soak <= facts.now.since(self.step.since);
+        match required_services(change, facts) {
+            None if is_overdue => Some(Err("its services did not return in time".into())),
+            result => result.filter(|_| is_overdue || trial.progress.drained),
+        }
+    }
+}
+
+fn describe(change: &Change, trial: &Trial, stage: Stage, fault: &Fault) -> String {
+    let detail = match &change.witness {
+        _ if stage != Stage::Confirming || fault.blame != Blame::Release => String::new(),
+        Some(Err(why)) => format!(": {why}"),
+        Some(Ok(())) => ": the agent could not enrol with a leader".into(),
+        None => ": the agent did not start".into(),
+    };
+    let damage = trial.damage.as_ref().map(|why| format!("; the change was not undone: {why}"));
+    format!("{}{detail}{}", fault.reason, damage.unwrap_or_default())
+}
+
+/// The services that must be down. They resume in the order of their `after` keys.
+fn suspended(trial: &Trial, facts: &Facts<'_>) -> BTreeSet<ServiceName> {
+    let is_starting = |status: &ServiceStatus| {
+        matches!(status.presence, Presence::Unknown | Presence::Suspended | Presence::Changing)
+            && status.failure.is_none()
+    };
+    let waits = |name: &ServiceName, status: &ServiceStatus| {
+        let mut before = facts.after.get(name).into_iter().flatten().filter_map(|it| facts.services.get(it));
+        status.presence == Presence::Suspended && status.suspension.is_some() && before.any(is_starting)
+    };
+    let down =
+        facts.services.iter().filter(|(name, status)| trial.suspends_services() || waits(name, status));
+    down.map(|(name, _)| name.clone()).collect()
+}
+
+fn drained(trial: &Trial, facts: &Facts<'_>) -> Answer {
+    let mut answer = Ok(());
+    for (name, status) in facts.services {
+        match (status.presence, &status.failure) {
+            _ if status.suspension != Some(trial.fence) => return None,
+            (Presence::Suspended | Presence::Absent, _) => (),
+            (_, Some(why)) => {
+                answer = Err(Fault::new(Blame::Unknown, format!("{name} did not drain: {why}")));
+            }
+            (_, None) => return None,
+        }
+    }
+    Some(answer)
+}
+
+/// Whether the services that worked before the change work now; `None` while one is starting.
+fn required_services(change: &Change, facts: &Facts<'_>) -> Option<Result<(), String>> {
+    let mut answer = Some(Ok(()));
+    for name in &change.required {
+        match facts.services.get(name) {
+            None => return Some(Err(format!("service {name} is missing from the configuration"))),
+            Some(ServiceStatus { suspension: None, failure: Some(why), .. }) => {
+                return Some(Err(format!("service {name} failed: {why}")));
+            }
+            Some(ServiceStatus { suspension: None, presence: Presence::Serving, .. }) => (),
+            Some(_) => answer = None,
+        }
+    }
+    answer
+}

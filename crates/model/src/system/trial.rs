@@ -1,0 +1,247 @@
+//! The guard's record, and the agent's signal to the guard.
+//!
+//! The guard is the old system's program and the agent may be the new one's, so both formats are read across releases.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Fence, Policy, Timestamp, fleet::Assignment};
+
+/// The format of [`Trial`] and [`Signal`].
+pub const FORMAT: u32 = 1;
+/// The guard's extra time beyond the services' own deadlines, whose failures are more informative.
+const MARGIN: Duration = Duration::from_secs(10);
+
+/// How a trial changes the host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Method {
+    /// Activates a NixOS system without a reboot.
+    Switch,
+    /// Boots a NixOS system once.
+    TrialBoot,
+    /// Runs `bin/apply`, and reboots if that requires it.
+    Script,
+    /// Only reboots.
+    Reboot,
+}
+
+/// The time limits of a trial.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Limits {
+    /// For one run of `switch-to-configuration` or `bin/apply`.
+    pub activate: Duration,
+    /// From the agent's restart to the confirmation.
+    pub confirm: Duration,
+    /// For the shutdown, and from the boot to the confirmation.
+    pub boot: Duration,
+    /// For all services to drain and stop.
+    pub drain: Duration,
+    /// For all services to start, join and soak.
+    pub soak: Duration,
+}
+
+impl Limits {
+    /// Combines the host's limits with those of its services' policies.
+    #[must_use]
+    pub fn new(activate: Duration, confirm: Duration, boot: Duration, assigned: &Assignment) -> Self {
+        let services =
+            assigned.services.iter().filter(|(name, _)| !name.is_system()).map(|(_, it)| &it.policy);
+        let leave = |it: &Policy| it.deadlines.drain + it.settle + it.stop_grace;
+        // A sum, because `after` can make services start one by one.
+        let start: Duration = services.clone().map(|it| it.deadlines.healthy + it.deadlines.join).sum();
+        let soak: Duration = assigned.services.values().map(|it| it.policy.soak).sum();
+        let drain = services.map(leave).max().unwrap_or_default() + MARGIN;
+        Self { activate, confirm, boot, drain, soak: start + soak + confirm + MARGIN }
+    }
+
+    /// The time for an unreachable host to try the new system, go back, and reboot.
+    pub(super) fn silence(&self) -> Duration {
+        (self.activate + self.confirm + self.boot) * 2
+    }
+}
+
+/// The fixed part of a trial.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Plan {
+    /// How the host is changed.
+    pub method: Method,
+    /// The new system: a store path, or the id of a script release. Empty for a reboot.
+    pub new: String,
+    /// The system to go back to.
+    pub old: Option<String>,
+    /// Whether the services are drained even if there is no reboot.
+    pub drains: bool,
+    /// The time limits.
+    pub limits: Limits,
+}
+
+/// The step of a trial. With a [`Fault`], the steps apply to the old system.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Stage {
+    /// The guard has not started yet.
+    Created,
+    /// Waits for the agent's permission to begin, which follows the drain.
+    Preparing,
+    /// Activates a system.
+    Activating,
+    /// Selects the new system for the next boot only.
+    ArmingBoot,
+    /// Waits for the drain before a reboot.
+    DrainingToReboot,
+    /// Waits for the reboot.
+    Rebooting,
+    /// Restarts the agent.
+    RestartingAgent,
+    /// Waits for a witness.
+    Confirming,
+    /// Waits for the services to start and soak.
+    Soaking,
+    /// Makes the new system the boot default.
+    Committing,
+    /// Waits for the drain before going back.
+    DrainingToRevert,
+    /// Makes the old system the boot default, and clears the trial entry.
+    RestoringBoot,
+    /// The guard has finished.
+    Ended(Outcome),
+}
+
+/// The guard's result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Outcome {
+    /// The new system runs and is the boot default.
+    Kept,
+    /// Nothing was changed.
+    Untouched,
+    /// The guard went back, and a witness has reached the host.
+    Back,
+    /// The guard can do no more, and no witness has reached the host since the failure.
+    Unconfirmed,
+}
+
+/// The cause of a failed trial.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Blame {
+    /// The new system, provided that the old one works.
+    Release,
+    /// Something else, or it is not known.
+    Unknown,
+    /// The fleet asked the host to go back.
+    Asked,
+}
+
+/// Why a trial goes back.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fault {
+    /// The cause.
+    pub blame: Blame,
+    /// The failure, for people.
+    pub reason: String,
+    /// The end of the failed program's output.
+    pub output: String,
+}
+
+impl Fault {
+    /// A fault without output.
+    pub fn new(blame: Blame, reason: impl Into<String>) -> Self {
+        Self { blame, reason: reason.into(), output: String::new() }
+    }
+}
+
+/// The effects of a trial so far. Each is recorded before it can happen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Progress {
+    /// The services are to stay down.
+    pub drained: bool,
+    /// The new system may be active.
+    pub activated: bool,
+    /// The services were started on the new system.
+    pub served: bool,
+    /// The boot loader's configuration may have changed.
+    pub boot_changed: bool,
+    /// The new system may be the boot default.
+    pub committed: bool,
+    /// The way back has used its one reboot.
+    pub rebooted_back: bool,
+}
+
+/// The guard's record. The agent creates it; from then on, only the guard writes it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Trial {
+    /// See [`FORMAT`].
+    pub format: u32,
+    /// The grant.
+    pub fence: Fence,
+    /// The fixed part.
+    pub plan: Plan,
+    /// The current step.
+    pub stage: Stage,
+    /// Counts the steps, so that a signal applies to one step only.
+    pub step: u32,
+    /// The kernel's boot id when the step began.
+    pub boot: String,
+    /// The end of the step's wait, on that boot's clock.
+    pub deadline: Timestamp,
+    /// The effects so far.
+    pub progress: Progress,
+    /// Set once the trial goes back, with the stage that failed.
+    pub fault: Option<(Stage, Fault)>,
+    /// Why the old system could not be restored completely.
+    pub damage: Option<String>,
+}
+
+impl Trial {
+    /// A trial whose guard is about to be started.
+    #[must_use]
+    pub fn new(fence: Fence, plan: Plan, boot: String, now: Timestamp) -> Self {
+        let deadline = now + plan.limits.confirm;
+        let (stage, progress) = (Stage::Created, Progress::default());
+        Self {
+            format: FORMAT,
+            fence,
+            plan,
+            stage,
+            step: 0,
+            boot,
+            deadline,
+            progress,
+            fault: None,
+            damage: None,
+        }
+    }
+
+    /// The result, once the guard has finished.
+    #[must_use]
+    pub fn outcome(&self) -> Option<Outcome> {
+        if let Stage::Ended(outcome) = self.stage { Some(outcome) } else { None }
+    }
+
+    /// Whether the services must be drained and stopped.
+    #[must_use]
+    pub fn suspends_services(&self) -> bool {
+        match self.stage {
+            Stage::Preparing => {
+                self.plan.drains || matches!(self.plan.method, Method::TrialBoot | Method::Reboot)
+            }
+            Stage::DrainingToReboot | Stage::DrainingToRevert => true,
+            Stage::Ended(_) => false,
+            _ => self.progress.drained,
+        }
+    }
+}
+
+/// The agent's answer to one waiting step.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Signal {
+    /// The trial.
+    pub fence: Fence,
+    /// See [`Trial::step`].
+    pub step: u32,
+    /// `None` if the awaited condition holds.
+    pub fault: Option<Fault>,
+}
