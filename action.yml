@@ -22,7 +22,7 @@ inputs:
   release-sha256:
     description: The SHA-256 of an archive that does not have it in its name
   service:
-    description: The service, if the fleet has several. For a joint push, several in their order, separated by commas
+    description: The service, if the fleet has several, or "@system" (in quotes) for a system release. For a joint push, several in their order, separated by commas
   downtime:
     description: "`true` to stop all hosts before the migration"
   policy:

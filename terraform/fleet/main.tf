@@ -159,5 +159,6 @@ resource "aws_autoscaling_group" "fleet" {
     aws_iam_role_policy_attachment.more,
     aws_vpc_security_group_egress_rule.all,
     aws_vpc_security_group_ingress_rule.agents,
+    aws_vpc_security_group_ingress_rule.witnesses,
   ]
 }

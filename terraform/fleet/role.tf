@@ -8,7 +8,7 @@ locals {
   target_group_arns = distinct(flatten([for service in values(var.services) : service.target_group_arns]))
 
   # Only s3:// needs the role.
-  channels   = [for service in values(var.services) : service.channel if service.channel != null]
+  channels   = [for url in concat(values(var.services)[*].channel, var.system_releases[*].channel) : url if url != null]
   first_boot = var.nixos == null ? var.package.url : var.nixos.system
   s3_objects = [
     for url in concat([local.first_boot], local.channels) : split("?", trimprefix(url, "s3://"))[0] if startswith(url, "s3://")

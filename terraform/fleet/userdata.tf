@@ -54,14 +54,16 @@ locals {
     [store]
     ${join("\n", local.store)}
     EOT
-  ], local.access, [for lines in local.people : "${join("\n", lines)}\n"], [for service in var.services : "${trimspace(service.config)}\n"]))
+  ], local.access, [for lines in concat(local.people, local.system) : "${join("\n", lines)}\n"], [for service in var.services : "${trimspace(service.config)}\n"]))
+
+  files = { for file, text in {
+    (local.admin_ca_file)       = var.admin_ca
+    (local.system_signers_file) = local.system_signers
+  } : file => trimspace(text) if text != null }
 
   common = join("", [
     file("${path.module}/userdata/common.sh"),
-    var.admin_ca == null ? "" : templatefile("${path.module}/userdata/admin-ca.sh.tftpl", {
-      pem  = trimspace(var.admin_ca)
-      file = local.admin_ca_file
-    }),
+    length(local.files) == 0 ? "" : templatefile("${path.module}/userdata/files.sh.tftpl", { files = local.files }),
     var.nixos != null || length(local.users) == 0 ? "" : templatefile("${path.module}/userdata/accounts.sh.tftpl", {
       users     = join(" ", local.users)
       needs_nft = local.needs_nft

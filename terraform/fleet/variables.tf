@@ -35,7 +35,7 @@ variable "people" {
     aws      = optional(string)
     oidc     = optional(object({ issuer = string, claims = map(string) }))
   }))
-  description = "Users and CI jobs, each with a role (viewer, deployer, operator, admin) for all or some services. Each authenticates with `aws` (a user or role ARN, as printed by `aws sts get-caller-identity`), with `oidc` (a CI token), or, if neither is set, with a certificate from `admin_ca`."
+  description = "Users and CI jobs, each with a role (viewer, deployer, operator, admin) for all or some services. System releases need an admin, or `@system` in `services`. Each authenticates with `aws` (a user or role ARN, as printed by `aws sts get-caller-identity`), with `oidc` (a CI token), or, if neither is set, with a certificate from `admin_ca`."
 
   validation {
     condition     = anytrue([for person in var.people : person.role == "admin" && person.services == null])

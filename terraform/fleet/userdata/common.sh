@@ -3,10 +3,19 @@
 
 say() { echo "deployinator: $*" >&2; }
 
+# Exits once a system release is kept or on trial: any step could undo it.
+exit_if_released() {
+    { echo /var/lib/deployinator; sed -n "s/.*state_dir\"* *= *[\"']\([^\"']*\).*/\1/p" "$DESTDIR"/etc/deployinator/*.toml; } 2> /dev/null |
+        while read -r dir; do cat "$DESTDIR$dir/system/ledger.json"; done 2> /dev/null |
+        grep -Eq '"(current|change)": *[^n ]' || return 0
+    say "system releases manage this host; skipping the setup"
+    exit 0
+}
+
 # Repeats a step until it succeeds. The step says why it did not.
 persist() {
     pause=2
-    until "$@"; do
+    until exit_if_released && "$@"; do
         say "tries again in $pause s"
         sleep "$pause"
         [ "$pause" -ge 60 ] || pause=$((pause * 2))
@@ -92,6 +101,7 @@ fetch() {
 
 # Starts a run for these inputs, after any other run has ended.
 begin() {
+    exit_if_released
     finished=$DESTDIR/etc/deployinator/.userdata
     wanted=$(printf '%s\n' "$@" | sha256sum)
     mkdir -p "$(dirname "$finished")" && exec 9>> "$finished"
