@@ -1,4 +1,4 @@
-//! The keeper and the check responder as a small program: `deployinatord-keeper keeper|command|responder --dir DIR`.
+//! The keeper, the check responder and the guard as a small program: `deployinatord-keeper keeper|command|responder|guard --dir DIR`.
 //!
 //! It does what `deployinatord keeper` and `deployinatord responder` do, at a fraction of the size: several run on each host,
 //! and code that is not in the program takes no memory. Absent on purpose: help, and everything else that the agent can do.
@@ -17,6 +17,7 @@ fn main() -> ExitCode {
         Some("keeper") if option == "--dir" => exit_code(supervisor::keeper::run(Path::new(dir))),
         Some("responder") if option == "--dir" => exit_code(supervisor::responder::run(Path::new(dir))),
         Some("command") if option == "--dir" => exit_code(supervisor::keeper::command::run(Path::new(dir))),
+        Some("guard") if option == "--dir" => exit_code(supervisor::guard::run(Path::new(dir))),
         _ => usage(),
     }
 }

@@ -1,0 +1,215 @@
+//! Performs the guard's actions on the host.
+
+use std::{
+    fs::File,
+    io,
+    path::Path,
+    sync::mpsc,
+    thread,
+    time::{Duration, Instant},
+};
+
+use model::system::{
+    guard::{Action, ActionResult},
+    trial::{Blame, Fault, Method, Stage, Trial},
+};
+use rustix::{
+    process::{Pid, Signal, kill_process},
+    system::{RebootCommand, reboot},
+};
+
+use super::{
+    POLL_INTERVAL, boot, cannot,
+    job::{Exit, Job, is_alive},
+    log, log_failure, needs_reboot, nixos, switch,
+    tools::Tools,
+    units::AGENT_UNIT,
+};
+
+const STATE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const AGENT_STOP_TIMEOUT: Duration = Duration::from_secs(15);
+const REBOOT_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(15);
+
+pub(super) struct Actions<'a> {
+    dir: &'a Path,
+    tools: Tools,
+    /// An earlier guard may have begun this step.
+    first_step: u32,
+    /// The guard was started by a boot that may not have finished.
+    is_booting: bool,
+    last_reboot_request: Option<Instant>,
+}
+
+impl<'a> Actions<'a> {
+    pub(super) fn new(dir: &'a Path, trial: &Trial, boot: &str) -> Self {
+        let tools = Tools::new(trial.plan.old.as_deref().map(Path::new));
+        Self { dir, tools, first_step: trial.step, is_booting: trial.boot != boot, last_reboot_request: None }
+    }
+
+    /// Returns `None` while a reboot is pending.
+    pub(super) fn perform(&mut self, action: &Action, trial: &Trial, is_saved: bool) -> Option<ActionResult> {
+        self.wait_for_systemd(action, trial.plan.limits.boot);
+        let result = match action {
+            Action::Activate(release) if trial.plan.method == Method::Script => self.apply(release, trial),
+            Action::Activate(system) => {
+                // Only the first attempt can give up without having changed anything.
+                let retries = trial.fault.is_some() || trial.step == self.first_step;
+                switch::test(&self.tools, trial, system, retries)
+            }
+            Action::ArmBoot => boot::arm(&self.tools, trial),
+            Action::SetDefault(system) => boot::set_default(&self.tools, trial, system),
+            Action::RestartAgent => self.restart_agent(),
+            Action::Reboot { force } => {
+                self.reboot(trial, *force, is_saved);
+                return None;
+            }
+        };
+        Some(
+            result
+                .unwrap_or_else(|error| ActionResult::Failed(Fault::new(Blame::Unknown, error.to_string()))),
+        )
+    }
+
+    /// In early boot, `/boot`, D-Bus and the network are missing. During a shutdown, an action would be cut off.
+    fn wait_for_systemd(&mut self, action: &Action, limit: Duration) {
+        let needs_units = match action {
+            Action::Reboot { .. } => return,
+            Action::Activate(_) | Action::RestartAgent => std::mem::take(&mut self.is_booting),
+            Action::ArmBoot | Action::SetDefault(_) => false,
+        };
+        let is_ready =
+            || match self.tools.systemctl(&["show", "--property=SystemState", "--value"]).as_deref() {
+                Ok("initializing" | "stopping") => false,
+                Ok("starting") => !needs_units,
+                _ => true,
+            };
+        if !is_ready() {
+            log("waiting for the boot or shutdown to finish");
+            wait_until(limit, STATE_POLL_INTERVAL, is_ready);
+        }
+    }
+
+    fn apply(&self, id: &str, trial: &Trial) -> io::Result<ActionResult> {
+        let release = self.dir.join("releases").join(id);
+        let options: [&str; 3] = [
+            &format!("--working-directory={}", release.display()),
+            &format!("--setenv=DEPLOYINATOR_RELEASE={id}"),
+            &format!("--setenv=DEPLOYINATOR_ROLLBACK={}", u8::from(trial.fault.is_some())),
+        ];
+        let (program, limit) = (release.join("bin/apply"), trial.plan.limits.activate);
+        let finished =
+            Job { program: &program, arguments: &[], options: &options, limit }.run(&self.tools)?;
+        if finished.exit != Exit::Code(0) {
+            return Ok(ActionResult::Failed(finished.failure("bin/apply")));
+        }
+        // After a power cut, the record must not be ahead of the files that the script wrote.
+        File::open("/").and_then(|root| Ok(rustix::fs::syncfs(root)?)).map_err(cannot("flush", "/"))?;
+        Ok(if needs_reboot() { ActionResult::NeedsReboot } else { ActionResult::Done })
+    }
+
+    /// Does not wait for the new agent, whose unit may wait for a broken network. The confirmation has its own deadline.
+    fn restart_agent(&self) -> io::Result<ActionResult> {
+        let show = || self.tools.show(AGENT_UNIT, "LoadState,MainPID,NeedDaemonReload");
+        let mut unit = show()?;
+        if unit.get("NeedDaemonReload") == "yes" || unit.get("LoadState") != "loaded" {
+            log_failure(self.tools.systemctl(&["daemon-reload"]));
+            unit = show()?;
+        }
+        let restarted = match unit.get("LoadState") {
+            "loaded" => {
+                // This resets the start limit. It fails if systemd has unloaded the unit, which then has no limit to reset.
+                let _ = self.tools.run("systemctl", &["reset-failed", AGENT_UNIT]);
+                self.tools
+                    .systemctl(&["restart", "--no-block", AGENT_UNIT])
+                    .map_err(|error| error.to_string())
+            }
+            "not-found" => Err(format!("the system has no {AGENT_UNIT}")),
+            state => Err(format!("{AGENT_UNIT} cannot be started: its load state is {state}")),
+        };
+        if let Some(pid) = unit.main_pid() {
+            if restarted.is_err() {
+                send(pid, Signal::TERM);
+            }
+            await_exit(pid)?;
+        }
+        Ok(restarted.map_or_else(
+            |reason| ActionResult::Failed(Fault::new(Blame::Release, reason)),
+            |_| ActionResult::Done,
+        ))
+    }
+
+    fn reboot(&mut self, trial: &Trial, force: bool, is_saved: bool) {
+        if self.last_reboot_request.is_some_and(|last| last.elapsed() < REBOOT_RETRY_INTERVAL) {
+            return;
+        }
+        self.last_reboot_request = Some(Instant::now());
+        let returns_to_old = self.prepare_way_back(trial);
+        if !is_saved && !returns_to_old {
+            return log(
+                "not rebooting until the record is written, because the reboot could repeat for ever",
+            );
+        }
+        if force {
+            log("the shutdown has taken too long; forcing the reboot");
+            log_failure(force_reboot());
+        } else {
+            // Not `systemctl reboot`, which asks logind, obeys inhibitors, and may choose kexec or a soft reboot.
+            let arguments = ["start", "--no-block", "--job-mode=replace-irreversibly", "reboot.target"];
+            log_failure(self.tools.run("systemctl", &arguments));
+        }
+    }
+
+    /// Returns whether the reboot is known to lead from another NixOS system to the old one.
+    fn prepare_way_back(&self, trial: &Trial) -> bool {
+        let (Some((failed, _)), Some(old), Method::Switch | Method::TrialBoot) =
+            (&trial.fault, &trial.plan.old, trial.plan.method)
+        else {
+            return false;
+        };
+        log_failure(boot::disarm(&self.tools, trial, old)) == Some(ActionResult::Done)
+            && *failed != Stage::Committing
+            && nixos::running().as_ref() != Some(old)
+    }
+}
+
+/// The previous agent must be gone, or it could confirm a system on which no agent starts.
+fn await_exit(pid: u32) -> io::Result<()> {
+    let exits = || wait_until(AGENT_STOP_TIMEOUT, POLL_INTERVAL, || !is_alive(pid));
+    if !exits() {
+        log(format_args!("killing the previous agent, pid {pid}"));
+        send(pid, Signal::KILL);
+        if !exits() {
+            return Err(io::Error::other(format!("the previous agent, pid {pid}, cannot be killed")));
+        }
+    }
+    Ok(())
+}
+
+fn send(pid: u32, signal: Signal) {
+    if let Some(pid) = Pid::from_raw(pid.cast_signed()) {
+        let _ = kill_process(pid, signal);
+    }
+}
+
+/// Reboots without systemd. A file system that hangs only delays it.
+fn force_reboot() -> io::Result<()> {
+    let (done, synced) = mpsc::channel();
+    log_failure(thread::Builder::new().spawn(move || {
+        rustix::fs::sync();
+        done.send(())
+    }));
+    let _ = synced.recv_timeout(SYNC_TIMEOUT);
+    reboot(RebootCommand::Restart).map_err(|error| io::Error::other(format!("cannot reboot: {error}")))
+}
+
+fn wait_until(limit: Duration, interval: Duration, condition: impl Fn() -> bool) -> bool {
+    let started = Instant::now();
+    while !condition() {
+        if limit <= started.elapsed() {
+            return false;
+        }
+        thread::sleep(interval);
+    }
+    true
+}

@@ -1,0 +1,160 @@
+//! The boot default and the trial boot of a NixOS host.
+
+mod grub;
+mod systemd_boot;
+
+use std::{fs::File, io, path::Path};
+
+use model::system::{guard::ActionResult, trial::Trial};
+
+use super::{cannot, files, log, nixos, profile, switch, tools::Tools};
+
+/// The file systems that a boot reads.
+const BOOT_DIRS: [&str; 4] = ["/nix/store", "/boot", "/boot/efi", "/efi"];
+
+/// An entry of a boot menu.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Entry {
+    /// The name by which the boot loader selects it.
+    id: String,
+    /// The kernel parameter `init`, which identifies the system.
+    init: Option<String>,
+    /// The kernel and the initrds, as the boot loader names them.
+    files: Vec<String>,
+}
+
+impl Entry {
+    fn read_parameters<'a>(&mut self, mut parameters: impl Iterator<Item = &'a str>) {
+        if let Some(init) = parameters.find_map(|word| word.strip_prefix("init=")) {
+            self.init = Some(init.into());
+        }
+    }
+
+    fn boots(&self, system: &Path) -> bool {
+        let init = system.join("init");
+        self.init.as_ref().is_some_and(|own| Path::new(own) == init || nixos::resolve(&init) == self.init)
+    }
+}
+
+enum Loader {
+    Grub,
+    /// With the mount point of its entries.
+    SystemdBoot(String),
+}
+
+impl Loader {
+    /// With any other boot loader, GRUB's menu is empty or out of date.
+    fn detect(tools: &Tools) -> io::Result<Self> {
+        if systemd_boot::is_active() {
+            return tools.run("bootctl", &["--print-boot-path"]).map(Self::SystemdBoot);
+        }
+        Ok(Self::Grub)
+    }
+
+    fn entry(&self, system: impl AsRef<Path>) -> io::Result<Option<Entry>> {
+        let entries = match self {
+            Self::Grub => grub::entries()?,
+            Self::SystemdBoot(root) => systemd_boot::entries(Path::new(root))?,
+        };
+        Ok(entries.into_iter().find(|entry| entry.boots(system.as_ref())))
+    }
+
+    fn has_file(&self, file: &str) -> bool {
+        match self {
+            Self::Grub => grub::has_file(file),
+            Self::SystemdBoot(root) => Path::new(root).join(file.trim_start_matches('/')).is_file(),
+        }
+    }
+}
+
+/// Checks that the boot loader can boot a system once, and then return to `old`.
+///
+/// # Errors
+/// The reason why it cannot.
+pub fn check_trial_boot(old: &Path) -> Result<(), String> {
+    check(old).map_err(|error| error.to_string())
+}
+
+fn check(old: &Path) -> io::Result<()> {
+    let loader = Loader::detect(&Tools::new(Some(old)))?;
+    // A system that was only activated has no entry yet.
+    let default = nixos::boot_default().map(|system| loader.entry(system)).transpose()?.flatten();
+    if default.is_none() && loader.entry(old)?.is_none() {
+        return Err(io::Error::other(
+            "a trial boot needs GRUB or systemd-boot, and neither has an entry for this host's system",
+        ));
+    }
+    match loader {
+        Loader::Grub => grub::check_writable(),
+        Loader::SystemdBoot(_) => systemd_boot::check_writable(),
+    }
+}
+
+/// Makes the old system the default, and selects the new one for the next boot.
+pub(super) fn arm(tools: &Tools, trial: &Trial) -> io::Result<ActionResult> {
+    let new = &trial.plan.new;
+    let old = trial.plan.old.as_ref().ok_or_else(|| io::Error::other("there is no system to go back to"))?;
+    profile::set(tools, profile::SYSTEM, old)?;
+    profile::set(tools, profile::TRIAL, new)?;
+    match install(tools, trial, old)? {
+        ActionResult::Done => (),
+        failure => return Ok(failure),
+    }
+    let loader = Loader::detect(tools)?;
+    let lacks_variables = matches!(loader, Loader::SystemdBoot(_)) && systemd_boot::check_writable().is_err();
+    // `check_trial_boot` refuses such a host, so it has set `system.unguarded_boot`.
+    if lacks_variables || loader.entry(old)?.is_none() {
+        log("the boot loader has no one-time entry, so the new system becomes the default for its trial");
+        return set_default(tools, trial, new);
+    }
+    let entry = loader
+        .entry(new)?
+        .ok_or_else(|| io::Error::other(format!("the boot menu has no entry for {new}")))?;
+    // A boot loader that misses a file waits at its menu for ever.
+    if let Some(file) = entry.files.iter().find(|file| !loader.has_file(file)) {
+        return Err(io::Error::other(format!("the boot entry of {new} needs {file}, which does not exist")));
+    }
+    log(format_args!("selecting \"{}\" for the next boot", entry.id));
+    select_once(tools, Some(&entry.id))?;
+    Ok(ActionResult::Done)
+}
+
+/// Makes a system the default, and removes the trial's entry.
+pub(super) fn set_default(tools: &Tools, trial: &Trial, system: &str) -> io::Result<ActionResult> {
+    select_once(tools, None)?;
+    if trial.fault.is_some() {
+        profile::restore(tools, system, &trial.plan.new)?;
+    } else {
+        profile::set(tools, profile::SYSTEM, system)?;
+    }
+    profile::remove_trial()?;
+    install(tools, trial, system)
+}
+
+/// Makes the next boot start `old`, also where the boot loader does not return to it by itself.
+pub(super) fn disarm(tools: &Tools, trial: &Trial, old: &str) -> io::Result<ActionResult> {
+    if nixos::boot_default().as_deref() != Some(old) {
+        return set_default(tools, trial, old);
+    }
+    select_once(tools, None).map(|()| ActionResult::Done)
+}
+
+fn select_once(tools: &Tools, id: Option<&str>) -> io::Result<()> {
+    if systemd_boot::is_active() { systemd_boot::select_once(tools, id) } else { grub::select_once(id) }
+}
+
+fn install(tools: &Tools, trial: &Trial, default: &str) -> io::Result<ActionResult> {
+    // Nix does not flush what it has fetched, and the menu must not reach the disk before the system does.
+    sync()?;
+    let result = switch::boot(tools, trial, default)?;
+    sync()?;
+    Ok(result)
+}
+
+/// Not `sync(2)`, which hangs on an unreachable network file system.
+fn sync() -> io::Result<()> {
+    BOOT_DIRS.into_iter().try_for_each(|dir| {
+        let synced = File::open(dir).and_then(|dir| Ok(rustix::fs::syncfs(dir)?));
+        files::optional(synced).map(drop).map_err(cannot("flush", dir))
+    })
+}

@@ -1,0 +1,125 @@
+//! GRUB's menu and its one-time entry.
+//!
+//! The environment block is edited here, because NixOS does not install `grub-editenv` with `device = "nodev"`, as is usual with EFI.
+
+use std::{fs, io, path::Path};
+
+use super::Entry;
+use crate::guard::{cannot, files};
+
+const DIR: &str = "/boot/grub";
+const MENU: &str = "/boot/grub/grub.cfg";
+const ENVIRONMENT: &str = "/boot/grub/grubenv";
+const SIGNATURE: &str = "# GRUB Environment Block\n";
+const BLOCK_BYTES: usize = 1024;
+const NEXT_ENTRY: &str = "next_entry";
+const MOUNTS: &str = "/proc/self/mountinfo";
+
+/// The entries that can be selected for one boot.
+pub(super) fn entries() -> io::Result<Vec<Entry>> {
+    let menu = files::optional(fs::read(MENU)).map_err(cannot("read", MENU))?.unwrap_or_default();
+    let menu = String::from_utf8_lossy(&menu);
+    Ok(if menu.contains(NEXT_ENTRY) { parse_menu(&menu) } else { Vec::new() })
+}
+
+/// Entries are named by their titles, because a user's conditional entries shift the numbers.
+fn parse_menu(menu: &str) -> Vec<Entry> {
+    let (mut entries, mut entry) = (Vec::new(), Entry::default());
+    // The open blocks. A function has no title.
+    let mut titles: Vec<Option<String>> = Vec::new();
+    for line in menu.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
+        let (command, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
+        let mut words = rest.split_whitespace();
+        match command {
+            "menuentry" | "submenu" if line.ends_with('{') => titles.push(title(rest.trim_start())),
+            _ if line.ends_with('{') => titles.push(None),
+            "linux" | "multiboot" | "module" => {
+                entry.files.extend(words.next().map(String::from));
+                entry.read_parameters(words);
+            }
+            "initrd" => entry.files.extend(words.map(String::from)),
+            "}" => {
+                entry.id =
+                    titles.iter().flatten().map(|it| it.replace('>', ">>")).collect::<Vec<_>>().join(">");
+                entries.extend(Some(std::mem::take(&mut entry)).filter(|entry| entry.init.is_some()));
+                titles.pop();
+            }
+            _ => (),
+        }
+    }
+    entries
+}
+
+fn title(arguments: &str) -> Option<String> {
+    match arguments.chars().next()? {
+        quote @ ('"' | '\'') => arguments.split(quote).nth(1),
+        _ => arguments.split_whitespace().next(),
+    }
+    .map(String::from)
+}
+
+/// GRUB's paths start at a partition or subvolume, so any tail of one may be the path below `/boot` or the store.
+pub(super) fn has_file(file: &str) -> bool {
+    let mut tails = file.match_indices('/').map(|(start, _)| &file[start..]);
+    tails.any(|tail| ["/boot", "/nix/store"].iter().any(|root| Path::new(&format!("{root}{tail}")).is_file()))
+}
+
+/// Sets or clears the entry for the next boot.
+pub(super) fn select_once(id: Option<&str>) -> io::Result<()> {
+    write_next_entry(Path::new(ENVIRONMENT), id).map_err(cannot("write", ENVIRONMENT))
+}
+
+fn write_next_entry(path: &Path, id: Option<&str>) -> io::Result<()> {
+    let block = files::optional(fs::read(path))?.unwrap_or_default();
+    let text = String::from_utf8_lossy(&block);
+    // GRUB ignores a block without the signature.
+    let variables = text.strip_prefix(SIGNATURE).unwrap_or_default().trim_end_matches('#');
+    let key = format!("{NEXT_ENTRY}=");
+    let (selected, others): (Vec<_>, Vec<_>) = variables.lines().partition(|line| line.starts_with(&key));
+    if id.is_none() && selected.iter().all(|line| *line == key) {
+        return Ok(());
+    }
+    let selection = id.map(|id| format!("{key}{}", id.replace('\\', "\\\\")));
+    let lines = others.into_iter().chain(selection.as_deref()).flat_map(|line| [line, "\n"]);
+    let mut content = [SIGNATURE].into_iter().chain(lines).collect::<String>().into_bytes();
+    let size = block.len().max(BLOCK_BYTES);
+    if size < content.len() {
+        return Err(io::Error::other("it is full; remove variables with `grub-editenv - unset NAME`"));
+    }
+    content.resize(size, b'#');
+    // In place if possible: GRUB does not replay a file system's journal, and the disk may be full.
+    if block.is_empty() {
+        durable::replace(path, &content, durable::PUBLIC)
+    } else {
+        files::overwrite(path, &content)
+    }
+}
+
+/// GRUB clears the entry by writing to raw sectors, which it refuses where they have checksums, mirrors or a mapping.
+pub(super) fn check_writable() -> io::Result<()> {
+    let dir = fs::canonicalize(DIR).map_err(cannot("find", DIR))?;
+    let mounts = fs::read(MOUNTS).map_err(cannot("read", MOUNTS))?;
+    match obstacle(&String::from_utf8_lossy(&mounts), &dir, Path::new("/sys/dev/block")) {
+        Some(storage) => Err(io::Error::other(format!(
+            "GRUB cannot clear a one-time entry, because {DIR} is on {storage}"
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn obstacle<'a>(mounts: &'a str, dir: &Path, devices: &Path) -> Option<&'a str> {
+    let mounts = mounts.lines().filter_map(|line| {
+        let mut fields = line.split(' ');
+        Some((fields.nth(2)?, fields.nth(1)?, fields.skip_while(|field| *field != "-").nth(1)?))
+    });
+    // Of several mounts at one point, the last is visible.
+    let (device, _, kind) =
+        mounts.filter(|(_, point, _)| dir.starts_with(point)).max_by_key(|(_, point, _)| point.len())?;
+    let has = |name: &str| devices.join(device).join(name).exists();
+    match kind {
+        "zfs" | "btrfs" | "bcachefs" | "f2fs" => Some(kind),
+        _ if has("dm") => Some("LVM or an encrypted volume"),
+        _ if has("md") || has("../md") => Some("RAID"),
+        _ => None,
+    }
+}

@@ -1,0 +1,71 @@
+//! systemd-boot's entries and its one-time entry.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use rustix::fs::{Access, access};
+
+use super::Entry;
+use crate::guard::{cannot, files, tools::Tools};
+
+const VARIABLES: &str = "/sys/firmware/efi/efivars";
+/// The vendor of the variables of systemd's Boot Loader Interface.
+const VENDOR: &str = "4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
+
+fn variable(name: &str) -> PathBuf {
+    Path::new(VARIABLES).join(format!("{name}-{VENDOR}"))
+}
+
+/// Whether systemd-boot has booted this host. Files in `/boot` may be left from another boot loader.
+pub(super) fn is_active() -> bool {
+    fs::read(variable("LoaderInfo")).is_ok_and(|info| names_systemd_boot(&info))
+}
+
+/// A variable has four bytes of attributes, then UTF-16. Other boot loaders set this one too.
+fn names_systemd_boot(info: &[u8]) -> bool {
+    let name: Vec<u8> = "systemd-boot".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    info.get(4..).is_some_and(|text| text.starts_with(&name))
+}
+
+pub(super) fn check_writable() -> io::Result<()> {
+    access(VARIABLES, Access::WRITE_OK)
+        .map_err(|error| cannot("store a one-time boot entry in", VARIABLES)(error.into()))
+}
+
+pub(super) fn entries(root: &Path) -> io::Result<Vec<Entry>> {
+    let (dir, mut entries) = (root.join("loader/entries"), Vec::new());
+    for file in files::optional(fs::read_dir(&dir)).map_err(cannot("list", &dir))?.into_iter().flatten() {
+        let file = file.map_err(cannot("list", &dir))?;
+        if let Some(stem) = file.file_name().to_string_lossy().strip_suffix(".conf") {
+            let text = fs::read(file.path()).map_err(cannot("read", file.path()))?;
+            entries.push(parse_entry(stem, &String::from_utf8_lossy(&text)));
+        }
+    }
+    Ok(entries)
+}
+
+fn parse_entry(stem: &str, text: &str) -> Entry {
+    // The boot counter `+LEFT-DONE` is not part of the id.
+    let counted =
+        stem.rsplit_once('+').filter(|(_, counter)| counter.split('-').all(|it| it.parse::<u32>().is_ok()));
+    let mut entry =
+        Entry { id: format!("{}.conf", counted.map_or(stem, |(name, _)| name)), ..Entry::default() };
+    for mut words in text.lines().map(str::split_whitespace) {
+        match words.next() {
+            Some("linux" | "initrd" | "devicetree") => entry.files.extend(words.map(String::from)),
+            Some("options") => entry.read_parameters(words),
+            _ => (),
+        }
+    }
+    entry
+}
+
+/// Sets or clears the entry for the next boot.
+pub(super) fn select_once(tools: &Tools, id: Option<&str>) -> io::Result<()> {
+    if id.is_some() || variable("LoaderEntryOneShot").exists() {
+        tools.run("bootctl", &["set-oneshot", id.unwrap_or_default()])?;
+    }
+    Ok(())
+}

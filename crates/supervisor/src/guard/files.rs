@@ -1,0 +1,122 @@
+//! The record, the signal and the lock.
+
+use std::{
+    fs::{self, File, OpenOptions, TryLockError},
+    io::{self, ErrorKind, Write as _},
+    os::unix::fs::OpenOptionsExt as _,
+    path::Path,
+};
+
+use model::system::trial::{FORMAT, Signal, Trial};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+
+use super::cannot;
+
+const RECORD: &str = "trial.json";
+/// Reserves the space for the next record, in case the disk fills up.
+const SPARE: &str = "trial.spare";
+const SIGNAL: &str = "signal.json";
+const LOCK: &str = "guard.lock";
+/// Records are padded with spaces, so that each fits into the blocks of an earlier one.
+const RECORD_BYTES: usize = 16 * 1024;
+
+/// Reads the record of the current or last trial.
+///
+/// # Errors
+/// The record is unreadable, damaged, or of a newer format.
+pub fn read_trial(dir: &Path) -> io::Result<Option<Trial>> {
+    let path = dir.join(RECORD);
+    let read = || optional(fs::read(&path))?.map(|bytes| parse(&bytes)).transpose();
+    // On a full disk, the file that a slow reader has opened can be reused for a later record.
+    read().or_else(|_| read()).map_err(cannot("read", &path))
+}
+
+fn parse(bytes: &[u8]) -> io::Result<Trial> {
+    let trial: Trial = serde_json::from_slice(bytes)?;
+    if FORMAT < trial.format {
+        let reason = format!("its format {} needs a newer deployinatord", trial.format);
+        return Err(io::Error::new(ErrorKind::InvalidData, reason));
+    }
+    Ok(trial)
+}
+
+/// Writes the first record of a trial.
+pub(super) fn create_record(dir: &Path, trial: &Trial) -> io::Result<()> {
+    remove(&dir.join(SIGNAL))?;
+    let content = padded(trial)?;
+    replace(&dir.join(SPARE), &content, durable::PRIVATE)?;
+    replace(&dir.join(RECORD), &content, durable::PRIVATE)
+}
+
+/// Replaces the record. This works on a full disk too, unless the file system copies on write.
+pub(super) fn write_trial(dir: &Path, trial: &Trial) -> io::Result<()> {
+    let content = padded(trial)?;
+    replace(&dir.join(RECORD), &content, durable::PRIVATE)
+        .or_else(|error| write_through_spare(dir, &content).map_err(|_| error))
+}
+
+fn write_through_spare(dir: &Path, content: &[u8]) -> io::Result<()> {
+    let spare = dir.join(SPARE);
+    overwrite(&spare, content)?;
+    renameat_with(CWD, &spare, CWD, dir.join(RECORD), RenameFlags::EXCHANGE)?;
+    durable::sync_parent(&spare)
+}
+
+fn padded(trial: &Trial) -> io::Result<Vec<u8>> {
+    let mut content = serde_json::to_vec(trial)?;
+    content.resize(content.len().max(RECORD_BYTES), b' ');
+    Ok(content)
+}
+
+/// Answers the step on which the guard waits.
+///
+/// # Errors
+/// The file cannot be written.
+pub fn write_signal(dir: &Path, signal: &Signal) -> io::Result<()> {
+    replace(&dir.join(SIGNAL), &serde_json::to_vec(signal)?, durable::PRIVATE)
+}
+
+/// An unreadable signal counts as none, so the step ends at its deadline.
+pub(super) fn read_signal(dir: &Path) -> Option<Signal> {
+    serde_json::from_slice(&fs::read(dir.join(SIGNAL)).ok()?).ok()
+}
+
+/// Opens the lock file; for reading if it exists, because the disk may be read-only.
+pub(super) fn open_lock(dir: &Path) -> io::Result<File> {
+    let path = dir.join(LOCK);
+    File::open(&path)
+        .or_else(|_| OpenOptions::new().append(true).create(true).mode(durable::PRIVATE).open(&path))
+        .map_err(cannot("open", &path))
+}
+
+/// Whether a guard holds the lock. A starting guard waits for the lock, so this test cannot make it fail.
+#[must_use]
+pub fn is_running(dir: &Path) -> bool {
+    File::open(dir.join(LOCK))
+        .is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
+}
+
+pub(super) fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+    durable::replace(path, content, mode).map_err(cannot("write", path))
+}
+
+/// Writes into the blocks that a file already has.
+pub(super) fn overwrite(path: &Path, content: &[u8]) -> io::Result<()> {
+    let mut file = OpenOptions::new().write(true).open(path)?;
+    file.write_all(content)?;
+    file.set_len(content.len() as u64)?;
+    file.sync_all()
+}
+
+/// Removes a file if it exists.
+pub(super) fn remove(path: &Path) -> io::Result<()> {
+    optional(fs::remove_file(path)).map(drop).map_err(cannot("remove", path))
+}
+
+/// Turns "not found" into `None`.
+pub(super) fn optional<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}

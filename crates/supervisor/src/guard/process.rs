@@ -1,0 +1,109 @@
+//! The guard's main loop.
+//!
+//! The record is on disk before each action. If it cannot be written, the guard takes no further step towards the new system. It goes
+//! back from memory, and keeps trying to write.
+
+use std::{io, path::Path, thread, time::Duration};
+
+use model::system::{
+    guard::{ActionResult, Facts, Guard},
+    trial::{Blame, Fault, Signal, Stage, Trial},
+};
+
+use super::{POLL_INTERVAL, actions::Actions, boot_id, cannot, files, log, log_failure, nixos, now, units};
+
+const WRITE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs the trial in `dir` to its end. If another guard is running, waits for it and takes over.
+///
+/// # Errors
+/// The record cannot be read. The caller must exit with 1, for which systemd neither restarts the guard nor reboots.
+pub fn run(dir: &Path) -> io::Result<()> {
+    let dir = &std::path::absolute(dir).map_err(cannot("find", dir))?;
+    let lock = files::open_lock(dir)?;
+    lock.lock().map_err(cannot("lock", dir))?;
+    if let Some(trial) = files::read_trial(dir)?.filter(|trial| trial.outcome().is_none()) {
+        follow(dir, trial, &boot_id()?);
+    }
+    log_failure(units::uninstall(dir));
+    Ok(())
+}
+
+fn follow(dir: &Path, trial: Trial, boot: &str) {
+    let Trial { plan, step, stage, .. } = &trial;
+    let old = plan.old.as_deref().unwrap_or_default();
+    log(format_args!("starting at step {step}, {stage:?}: {:?} from {old:?} to {:?}", plan.method, plan.new));
+    let mut actions = Actions::new(dir, &trial, boot);
+    let mut record = Record { dir, guard: Guard::new(trial), is_saved: true };
+    let mut result = None;
+    loop {
+        let (running, signal) = (nixos::running(), files::read_signal(dir));
+        record.advance(
+            &Facts { now: now(), boot, running: running.as_deref(), signal: signal.as_ref() },
+            result,
+        );
+        let Record { guard, is_saved, .. } = &record;
+        if *is_saved && guard.trial().outcome().is_some() {
+            return;
+        }
+        result = guard.action(now()).and_then(|action| actions.perform(&action, guard.trial(), *is_saved));
+        match &result {
+            Some(ActionResult::Failed(fault)) => log(&fault.reason),
+            Some(_) => (),
+            None => thread::sleep(if *is_saved { POLL_INTERVAL } else { WRITE_RETRY_INTERVAL }),
+        }
+    }
+}
+
+/// The guard's state machine with its file.
+struct Record<'a> {
+    dir: &'a Path,
+    guard: Guard,
+    is_saved: bool,
+}
+
+impl Record<'_> {
+    fn advance(&mut self, facts: &Facts<'_>, result: Option<ActionResult>) {
+        let before = self.guard.trial().clone();
+        if !self.is_saved && before.stage == Stage::Confirming {
+            // The agent cannot confirm a step that it has not seen, so the time for it starts with the write.
+            let deadline = before.deadline.max(facts.now + before.plan.limits.confirm);
+            self.guard = Guard::new(Trial { deadline, ..before.clone() });
+        }
+        let has_changed = self.guard.advance(facts, result);
+        if self.is_saved && !has_changed {
+            return;
+        }
+        let written = files::write_trial(self.dir, self.guard.trial());
+        self.is_saved = written.is_ok();
+        if !has_changed {
+            return;
+        }
+        let was_forward = before.fault.is_none();
+        if let Err(error) = written {
+            log(&error);
+            if self.guard.trial().fault.is_none() && self.guard.trial().outcome().is_none() {
+                self.guard = abort(before, facts, &Fault::new(Blame::Unknown, error.to_string()));
+            }
+        }
+        let Trial { step, stage, fault, .. } = self.guard.trial();
+        if let Some((_, fault)) = fault.as_ref().filter(|_| was_forward) {
+            log(format_args!("going back: {}", fault.reason));
+        }
+        log(format_args!("step {step}: {stage:?}"));
+    }
+}
+
+/// Fails the current step of `trial`, or the first one after it that can fail.
+fn abort(trial: Trial, facts: &Facts<'_>, fault: &Fault) -> Guard {
+    let mut guard = Guard::new(trial);
+    loop {
+        let signal =
+            Signal { fence: guard.trial().fence, step: guard.trial().step, fault: Some(fault.clone()) };
+        let result = guard.action(facts.now).map(|_| ActionResult::Failed(fault.clone()));
+        if !guard.advance(&Facts { signal: Some(&signal), ..*facts }, result) || guard.trial().fault.is_some()
+        {
+            return guard;
+        }
+    }
+}

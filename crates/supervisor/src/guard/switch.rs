@@ -1,0 +1,138 @@
+//! Runs `switch-to-configuration`, and interprets its exit code.
+
+use std::{
+    collections::BTreeSet,
+    fs, io,
+    path::Path,
+    thread,
+    time::{Duration, Instant},
+};
+
+use model::{
+    Fence,
+    system::{guard::ActionResult, trial::Trial},
+};
+
+use super::{
+    files,
+    job::{self, Exit, Finished, Job},
+    log, log_failure,
+    tools::Tools,
+};
+
+const ACTIVATION_FAILED: i32 = 2;
+/// It replaces [`ACTIVATION_FAILED`] if both apply.
+const UNITS_FAILED: i32 = 4;
+/// `EAGAIN`, from the lock.
+const BUSY: i32 = 11;
+const INCOMPATIBLE_INIT: i32 = 100;
+const BUSY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const SCRIPT_FAILURE: &str = "the activation script failed";
+
+/// Activates a system without changing the boot loader.
+pub(super) fn test(tools: &Tools, trial: &Trial, system: &str, retries: bool) -> io::Result<ActionResult> {
+    let failed_before = failed_before(tools, trial)?;
+    let finished = run(tools, trial, system, "test", retries)?;
+    let is_unrelated = |unit: &str| failed_before.contains(unit) || is_transient(tools, unit);
+    Ok(judge(&finished, is_unrelated))
+}
+
+/// Rewrites the boot loader's entries, with this system as the default.
+pub(super) fn boot(tools: &Tools, trial: &Trial, system: &str) -> io::Result<ActionResult> {
+    let finished = run(tools, trial, system, "boot", true)?;
+    Ok(match finished.exit {
+        Exit::Code(0) => ActionResult::Done,
+        Exit::Code(BUSY) => ActionResult::Busy,
+        _ => ActionResult::Failed(finished.failure("the boot loader step `switch-to-configuration boot`")),
+    })
+}
+
+fn run(tools: &Tools, trial: &Trial, system: &str, verb: &str, retries: bool) -> io::Result<Finished> {
+    let program = Path::new(system).join("bin/switch-to-configuration");
+    let job = Job { program: &program, arguments: &[verb], options: &[], limit: trial.plan.limits.activate };
+    let started = Instant::now();
+    loop {
+        let finished = job.run(tools)?;
+        if finished.exit != Exit::Code(BUSY) || !retries || job.limit <= started.elapsed() {
+            return Ok(finished);
+        }
+        thread::sleep(BUSY_RETRY_INTERVAL);
+    }
+}
+
+fn judge(finished: &Finished, is_unrelated: impl Fn(&str) -> bool) -> ActionResult {
+    let failed = |cause: &str| {
+        let mut fault = finished.failure("`switch-to-configuration test`");
+        if !cause.is_empty() {
+            fault.reason = format!("{}: {cause}", fault.reason);
+        }
+        ActionResult::Failed(fault)
+    };
+    let has_line = |start: &str| finished.output.lines().any(|line| line.starts_with(start));
+    match finished.exit {
+        Exit::Code(0) => ActionResult::Done,
+        Exit::Code(BUSY) => ActionResult::Busy,
+        Exit::Code(ACTIVATION_FAILED) => failed(SCRIPT_FAILURE),
+        Exit::Code(INCOMPATIBLE_INIT) => failed("the system's init needs a reboot"),
+        // Not by line: the script's last output may lack its line break.
+        Exit::Code(UNITS_FAILED) if finished.output.contains("Failed to run activate script") => {
+            failed(SCRIPT_FAILURE)
+        }
+        Exit::Code(UNITS_FAILED) => {
+            let named: BTreeSet<&str> = finished.output.lines().flat_map(failed_units).collect();
+            let (ignored, units): (Vec<_>, Vec<_>) = named.into_iter().partition(|unit| is_unrelated(unit));
+            if !units.is_empty() {
+                return failed(&format!("{} failed", units.join(", ")));
+            }
+            // A user's activation fails if that user logs out during the switch.
+            if ignored.is_empty() && !has_line("warning: user activation for ") {
+                return failed("");
+            }
+            log(format_args!(
+                "ignoring user sessions, and units that are transient or had failed before: {ignored:?}"
+            ));
+            ActionResult::Done
+        }
+        _ => failed(""),
+    }
+}
+
+/// The system units that a line of output reports as failed.
+fn failed_units(line: &str) -> Vec<&str> {
+    if let Some(list) = line.strip_prefix("warning: the following units failed: ") {
+        return list.split(',').map(str::trim).collect();
+    }
+    match line.split(' ').collect::<Vec<_>>()[..] {
+        ["Failed", "to", "start" | "stop" | "restart" | "reload", unit, ..] if unit.contains('.') => {
+            vec![unit.trim_end_matches(':')]
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// A transient unit may have been unloaded since it failed.
+fn is_transient(tools: &Tools, unit: &str) -> bool {
+    tools
+        .show(unit, "Transient,LoadState")
+        .is_ok_and(|unit| unit.get("Transient") == "yes" || unit.get("LoadState") == "not-found")
+}
+
+/// The units that were failing before the trial. They are saved, or a repeated activation would excuse those that the first one broke.
+fn failed_before(tools: &Tools, trial: &Trial) -> io::Result<BTreeSet<String>> {
+    let path = job::runtime_file("failed-units.json")?;
+    let saved: Option<(Fence, _)> =
+        fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    if let Some((_, units)) = saved.filter(|(fence, _)| *fence == trial.fence) {
+        return Ok(units);
+    }
+    let list = tools.systemctl(&[
+        "list-units",
+        "--state=failed,auto-restart",
+        "--plain",
+        "--no-legend",
+        "--full",
+    ])?;
+    let units = list.lines().filter_map(|line| line.split_whitespace().next()).map(String::from).collect();
+    log_failure(files::replace(&path, &serde_json::to_vec(&(trial.fence, &units))?, durable::PRIVATE));
+    Ok(units)
+}

@@ -1,0 +1,164 @@
+//! Installs, starts and removes the guard.
+
+use std::{
+    fs, io,
+    os::unix::fs::symlink,
+    path::{self, Path, PathBuf},
+    thread,
+    time::{Duration, Instant},
+};
+
+use model::system::{Kind, trial::Trial};
+
+use super::{POLL_INTERVAL, cannot, files, tools::Tools};
+
+pub(super) const AGENT_UNIT: &str = "deployinatord.service";
+const GUARD_UNIT: &str = "deployinator-guard.service";
+const RESUME_UNIT: &str = "deployinator-guard-resume.service";
+const UNIT_DIR: &str = "/etc/systemd/system";
+const RESUME_TARGETS: [&str; 2] = ["sysinit.target", "emergency.target"];
+const PROGRAM: &str = "guard";
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The unit runs in emergency mode, and during a shutdown, which it may have to force.
+const UNIT_PROPERTIES: [&str; 3] =
+    ["Description=Deployinator system guard", "DefaultDependencies=no", "IgnoreOnIsolate=yes"];
+/// Exit code 1 means an unreadable record, which neither a restart nor a reboot would fix.
+const SERVICE_PROPERTIES: [&str; 5] = [
+    "Restart=on-failure",
+    "RestartPreventExitStatus=1",
+    "RestartForceExitStatus=SIGTERM SIGINT SIGHUP",
+    "OOMScoreAdjust=-1000",
+    "SyslogIdentifier=deployinator-guard",
+];
+/// Not `FailureAction`: systemd 252 performs that at the first failure, despite `Restart`.
+const START_LIMIT: [&str; 4] =
+    ["RestartSec=200ms", "StartLimitIntervalSec=10", "StartLimitBurst=5", "StartLimitAction=reboot"];
+
+/// Checks that a guard can change this host and restart this process.
+///
+/// # Errors
+/// The reason why it cannot, with the way out.
+pub fn check_host() -> Result<(), String> {
+    if !rustix::process::geteuid().is_root() {
+        return Err("system releases need root; run the agent as root, or remove [system]".into());
+    }
+    if !Path::new("/run/systemd/system").is_dir() {
+        return Err("system releases need a host that was booted with systemd; remove [system]".into());
+    }
+    let unit = Tools::new(None).show(AGENT_UNIT, "MainPID").map_err(|error| error.to_string())?;
+    if unit.main_pid() != Some(std::process::id()) {
+        return Err(format!(
+            "the agent is not the main process of {AGENT_UNIT}, so a system release cannot restart it; \
+             start it with `systemctl start deployinatord`"
+        ));
+    }
+    Ok(())
+}
+
+/// Stops any guard, installs `program` as the next one, and writes the first record.
+///
+/// # Errors
+/// The previous guard does not stop, or a file cannot be written.
+pub fn create_trial(dir: &Path, trial: &Trial, kind: Kind, program: &Path) -> io::Result<()> {
+    fs::create_dir_all(dir).and_then(|()| durable::sync_parent(dir)).map_err(cannot("create", dir))?;
+    Tools::new(None).remove_units("deployinator-guard*.service")?;
+    let (lock, started) = (files::open_lock(dir)?, Instant::now());
+    while let Err(error) = lock.try_lock() {
+        if LOCK_TIMEOUT < started.elapsed() {
+            return Err(cannot("stop the guard that runs outside systemd in", dir)(error.into()));
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+    let installed = dir.join(PROGRAM);
+    match kind {
+        Kind::Nixos => link(&fs::canonicalize(program).map_err(cannot("find", program))?, &installed)?,
+        Kind::Script => {
+            // A copy, because `bin/apply` may replace or remove the program.
+            files::replace(&installed, &fs::read(program).map_err(cannot("read", program))?, 0o700)?;
+            install_resume_unit(&absolute(dir)?)?;
+        }
+    }
+    files::create_record(dir, trial)
+}
+
+/// Starts the guard in a transient unit, which `switch-to-configuration` leaves alone. Does nothing if that unit is running.
+///
+/// # Errors
+/// systemd does not start the unit.
+pub fn start(dir: &Path) -> io::Result<()> {
+    let (tools, dir) = (Tools::new(None), absolute(dir)?);
+    if matches!(tools.show(GUARD_UNIT, "ActiveState")?.get("ActiveState"), "active" | "activating") {
+        return Ok(());
+    }
+    let (program, dir) = (format!("{dir}/{PROGRAM}"), dir.replace('$', "$$"));
+    let properties = UNIT_PROPERTIES.into_iter().chain(SERVICE_PROPERTIES).chain(START_LIMIT);
+    // A program that cannot run here would reach the start limit, and reboot a host that is not drained.
+    let mut trial_run = std::process::Command::new(&program);
+    let status = trial_run.arg("--help").output().map_err(cannot("run", &program))?.status;
+    if status.code().is_none_or(|code| 126 <= code) {
+        return Err(io::Error::other(format!("cannot run {program}: {status}")));
+    }
+    let mut arguments = vec!["--quiet", "--collect", "--unit", GUARD_UNIT];
+    arguments.extend(properties.flat_map(|property| ["--property", property]));
+    arguments.extend(["--", &program, "guard", "--dir", &dir]);
+    tools.run("systemd-run", &arguments).map(drop)
+}
+
+/// Removes the guard's program, and the resume unit if it was written for this directory.
+pub(super) fn uninstall(dir: &Path) -> io::Result<()> {
+    let (unit, header) = (Path::new(UNIT_DIR).join(RESUME_UNIT), header(&absolute(dir)?));
+    if fs::read_to_string(&unit).is_ok_and(|text| text.starts_with(&header)) {
+        for target in RESUME_TARGETS {
+            files::remove(&wants(target).join(RESUME_UNIT))?;
+        }
+        files::remove(&unit)?;
+    }
+    files::remove(&dir.join(PROGRAM))
+}
+
+/// No `daemon-reload` follows: the unit is only needed after a boot.
+fn install_resume_unit(dir: &str) -> io::Result<()> {
+    let unit = Path::new(UNIT_DIR).join(RESUME_UNIT);
+    for wants in RESUME_TARGETS.map(wants) {
+        fs::create_dir_all(&wants).map_err(cannot("create", &wants))?;
+        link(&unit, &wants.join(RESUME_UNIT))?;
+    }
+    files::replace(&unit, resume_unit(dir).as_bytes(), durable::PUBLIC)
+}
+
+/// It has no `StartLimitAction`: these hosts always boot the same system, so the reboots would never end.
+fn resume_unit(dir: &str) -> String {
+    let plain = dir.replace('%', "%%");
+    let quoted = plain.replace('\\', "\\\\").replace('"', "\\\"");
+    format!(
+        "{header}[Unit]\n{unit}\n\
+         After=systemd-remount-fs.service\n\
+         RequiresMountsFor=\"{quoted}\"\n\
+         ConditionPathExists={plain}/{PROGRAM}\n\
+         StartLimitIntervalSec=0\n\n\
+         [Service]\n{service}\n\
+         RestartSec=1\n\
+         ExecStart=\":{quoted}/{PROGRAM}\" guard --dir \"{quoted}\"\n",
+        header = header(dir),
+        unit = UNIT_PROPERTIES.join("\n"),
+        service = SERVICE_PROPERTIES.join("\n"),
+    )
+}
+
+fn header(dir: &str) -> String {
+    format!("# Written by deployinatord for the trial in {dir}, and removed when it ends.\n")
+}
+
+fn wants(target: &str) -> PathBuf {
+    Path::new(UNIT_DIR).join(format!("{target}.wants"))
+}
+
+fn link(target: &Path, path: &Path) -> io::Result<()> {
+    files::remove(path)?;
+    symlink(target, path).and_then(|()| durable::sync_parent(path)).map_err(cannot("create", path))
+}
+
+fn absolute(dir: &Path) -> io::Result<String> {
+    Ok(path::absolute(dir).map_err(cannot("find", dir))?.to_string_lossy().into_owned())
+}
