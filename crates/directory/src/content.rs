@@ -6,6 +6,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use ports::store::Target;
+
 /// One file, directory or link below the release's root.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Entry {
@@ -51,11 +53,32 @@ pub(crate) fn bytes(entries: &[Entry]) -> u64 {
 }
 
 /// Whether a release of these entries migrates, or why it is not a release.
-pub(crate) fn migrates(entries: &[Entry]) -> Result<bool, String> {
-    if !program(entries, "bin/serve")? {
-        return Err("has no bin/serve; a release is a directory with an executable file bin/serve".into());
+pub(crate) fn migrates(entries: &[Entry], target: Target) -> Result<bool, String> {
+    if program(entries, entry_point(target))? {
+        return Ok(target == Target::Service && program(entries, "bin/migrate")?);
     }
-    program(entries, "bin/migrate")
+    let has = |path: &str| entries.iter().any(|entry| entry.path == Path::new(path));
+    let problem = match target {
+        Target::Service if has("bin/apply") => {
+            "has no bin/serve, but bin/apply: it is a system release, for `deployinator system push`"
+        }
+        Target::Service => "has no bin/serve; a release is a directory with an executable file bin/serve",
+        Target::System if has("bin/serve") => {
+            "has no bin/apply, but bin/serve: it is a service's release, for `deployinator push`"
+        }
+        Target::System => {
+            "has no bin/apply; a script release is a directory with an executable file bin/apply"
+        }
+    };
+    Err(problem.into())
+}
+
+/// The program that every release must have.
+pub(crate) fn entry_point(target: Target) -> &'static str {
+    match target {
+        Target::Service => "bin/serve",
+        Target::System => "bin/apply",
+    }
 }
 
 /// Whether the program is there; it is a problem if it is there and cannot be run.
@@ -86,7 +109,7 @@ mod tests {
     }
 
     fn with(more: Entry) -> Result<bool, String> {
-        migrates(&[file("bin/serve", true), more])
+        migrates(&[file("bin/serve", true), more], Target::Service)
     }
 
     #[test]
@@ -99,7 +122,7 @@ mod tests {
             (vec![link("bin/serve", "run")], "bin/serve is a symbolic link"),
             (vec![link("bin", "sbin"), file("sbin/serve", true)], "has no bin/serve"),
         ] {
-            let found = migrates(&entries).expect_err(problem);
+            let found = migrates(&entries, Target::Service).expect_err(problem);
             assert!(found.starts_with(problem), "{found}, and not {problem}");
         }
     }

@@ -41,7 +41,7 @@ use std::{
 use model::{Release, ReleaseId, ServiceName};
 use ports::{
     Fault, FaultKind, ReleaseStore,
-    store::{NotARelease, Progress},
+    store::{NotARelease, Progress, Target},
 };
 
 pub use archive::{Archive, Archives, LocalRelease, Packed, pack};
@@ -73,9 +73,26 @@ impl Store {
     /// # Errors
     /// As [`Self::open`].
     pub fn with_limits(folder: PathBuf, keep_releases: usize, limits: Limits) -> Result<Self, Fault> {
+        Self::open_shelf(folder, keep_releases, limits, Target::Service)
+    }
+
+    /// Opens a store of system releases, which have `bin/apply`. Only the agent can read them, because they may hold its configuration.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn for_system(folder: PathBuf, keep_releases: usize) -> Result<Self, Fault> {
+        Self::open_shelf(folder, keep_releases, Limits::default(), Target::System)
+    }
+
+    fn open_shelf(
+        folder: PathBuf,
+        keep_releases: usize,
+        limits: Limits,
+        target: Target,
+    ) -> Result<Self, Fault> {
         let attempted = format!("open the releases in {}", folder.display());
-        let shelf =
-            Shelf::open(folder, keep_releases, limits).map_err(|trouble| trouble.into_fault(&attempted))?;
+        let shelf = Shelf::open(folder, keep_releases, limits, target)
+            .map_err(|trouble| trouble.into_fault(&attempted))?;
         Ok(Self { shelf: Arc::new(shelf), changing: Arc::default() })
     }
 
@@ -116,7 +133,10 @@ impl Store {
     /// # Errors
     /// It has one.
     pub fn check_migrates(&self, release: &Release) -> Result<(), Fault> {
-        if release.migrates || !self.shelf.place(&release.id).join("bin/migrate").exists() {
+        if release.migrates
+            || self.shelf.target == Target::System
+            || !self.shelf.place(&release.id).join("bin/migrate").exists()
+        {
             return Ok(());
         }
         let why = "it has a bin/migrate, but was pushed as a release without one";
@@ -153,11 +173,11 @@ async fn blocking<T: Send + 'static>(
 #[ports::async_trait]
 impl ReleaseStore for Store {
     async fn resolve(&self, source: &str) -> Result<Release, NotARelease> {
-        let next = "push a directory that every host can read, with an executable bin/serve";
+        let program = content::entry_point(self.shelf.target);
         let invalid = |problem: String| NotARelease::Invalid {
             source_name: source.to_owned(),
             problem,
-            next: next.to_owned(),
+            next: format!("push a directory that every host can read, with an executable {program}"),
         };
         if !Path::new(source).is_absolute() {
             return Err(invalid("must be the absolute path of a directory".into()));

@@ -7,6 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use ports::store::Target;
 use rustix::{fs::OFlags, io::Errno};
 use sha2::{Digest, Sha256};
 
@@ -21,18 +22,29 @@ use crate::{
 const BUFFER_BYTES: usize = 128 * 1024;
 
 /// What the release in `root` consists of, and whether it migrates; or what is wrong with it.
-pub(crate) fn release(root: &Path, limits: &Limits) -> Result<(Vec<Entry>, bool), Trouble> {
+pub(crate) fn release(root: &Path, limits: &Limits, target: Target) -> Result<(Vec<Entry>, bool), Trouble> {
+    // Its links into the Nix store would give a less useful error.
+    if root.join("bin/switch-to-configuration").exists() && !root.join(content::entry_point(target)).exists()
+    {
+        let problem =
+            "is a NixOS system, for `deployinator system push` to hosts with system.kind = \"nixos\"";
+        return Err(Trouble::Unfit(problem.into()));
+    }
     let entries = scan(root, limits)?;
     links::check(root, &entries).map_err(Trouble::Unfit)?;
-    let migrates = content::migrates(&entries).map_err(Trouble::Unfit)?;
+    let migrates = content::migrates(&entries, target).map_err(Trouble::Unfit)?;
     Ok((entries, migrates))
 }
 
 /// The same of a release for other hosts: what links of it lead to is there, and need not be here.
-pub(crate) fn release_for_others(root: &Path, limits: &Limits) -> Result<Vec<Entry>, Trouble> {
+pub(crate) fn release_for_others(
+    root: &Path,
+    limits: &Limits,
+    target: Target,
+) -> Result<Vec<Entry>, Trouble> {
     let entries = scan(root, limits)?;
     links::check_for_others(root, &entries).map_err(Trouble::Unfit)?;
-    content::migrates(&entries).map_err(Trouble::Unfit)?;
+    content::migrates(&entries, target).map_err(Trouble::Unfit)?;
     Ok(entries)
 }
 

@@ -8,12 +8,14 @@ use std::{
     collections::BTreeSet,
     fs,
     io::ErrorKind,
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     sync::{Mutex, MutexGuard, PoisonError},
     time::{SystemTime, UNIX_EPOCH},
 };
 
 use model::{ReleaseId, ServiceName};
+use ports::store::Target;
 
 use crate::{
     capabilities,
@@ -37,6 +39,7 @@ pub(crate) struct Shelf {
     folder: PathBuf,
     keep: usize,
     pub(crate) limits: Limits,
+    pub(crate) target: Target,
     order: Order,
     pub(crate) originals: Originals,
     /// What stands here and was found to be changed: it counts as not staged, until it is staged again.
@@ -48,8 +51,17 @@ pub(crate) struct Shelf {
 }
 
 impl Shelf {
-    pub(crate) fn open(folder: PathBuf, keep: usize, limits: Limits) -> Result<Self, Trouble> {
+    pub(crate) fn open(
+        folder: PathBuf,
+        keep: usize,
+        limits: Limits,
+        target: Target,
+    ) -> Result<Self, Trouble> {
         fs::create_dir_all(&folder).map_err(Trouble::io("create", &folder))?;
+        if target == Target::System {
+            let private = fs::Permissions::from_mode(0o700);
+            fs::set_permissions(&folder, private).map_err(Trouble::io("restrict access to", &folder))?;
+        }
         for found in fs::read_dir(&folder).map_err(Trouble::io("list", &folder))? {
             let found = found.map_err(Trouble::io("list", &folder))?;
             if found.file_name().as_encoded_bytes().starts_with(UNFINISHED.as_bytes()) {
@@ -59,17 +71,17 @@ impl Shelf {
         let originals = Originals::open(&folder)?;
         let (changed, worn, mending) = Default::default();
         let order = Order(folder.clone());
-        Ok(Self { folder, keep, limits, order, originals, changed, worn, mending })
+        Ok(Self { folder, keep, limits, target, order, originals, changed, worn, mending })
     }
 
     /// Which release `source` holds.
     pub(crate) fn resolve(&self, source: &Path) -> Result<(ReleaseId, Summary), Trouble> {
         let (entries, migrates) = self.look_at_source(source)?;
-        Ok((read::list(source, &entries)?.id(), Summary::read(source, migrates)))
+        Ok((read::list(source, &entries)?.id(), Summary::read(source, migrates, self.target)))
     }
 
     fn look_at_source(&self, source: &Path) -> Result<(Vec<Entry>, bool), Trouble> {
-        let (entries, migrates) = read::release(source, &self.limits)?;
+        let (entries, migrates) = read::release(source, &self.limits, self.target)?;
         capabilities::check(source, &entries)?;
         Ok((entries, migrates))
     }

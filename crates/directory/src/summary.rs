@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use model::{Release, ReleaseId, Schema};
-use ports::store::NotARelease;
+use ports::store::{NotARelease, Target};
 
 #[derive(Debug, Clone)]
 pub(crate) struct Summary {
@@ -13,8 +13,9 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    pub(crate) fn read(root: &Path, migrates: bool) -> Self {
-        Self { migrates, schema: manifest::schema_of(root, None) }
+    pub(crate) fn read(root: &Path, migrates: bool, target: Target) -> Self {
+        let schema = if target == Target::System { Ok(None) } else { manifest::schema_of(root, None) };
+        Self { migrates, schema }
     }
 
     pub(crate) fn release(&self, id: ReleaseId, source: &str) -> Result<Release, NotARelease> {

@@ -4,13 +4,15 @@ use std::{fs, io::Read as _, path::Path, sync::atomic::Ordering, time::Duration}
 
 use manifest::Manifest;
 use model::Release;
+use ports::store::Target;
 use serde_json::Value;
 use tokio::task::spawn_blocking;
 
 use crate::{
-    Inner,
+    Index, Inner,
     caches::{QUESTION, unreadable},
     command::Ask,
+    content,
     listing::{self, Place, Programs},
     path::StorePath,
     trouble::Trouble,
@@ -34,7 +36,11 @@ struct Cached<'a> {
 
 impl Cached<'_> {
     fn unfit(&self, problem: String) -> Trouble {
-        Trouble::Unfit { path: self.path.as_str().to_owned(), problem }
+        let path = self.path.to_string();
+        match self.store.options.target {
+            Target::Service => Trouble::Unfit { path, problem },
+            Target::System => Trouble::NotASystem { path, problem },
+        }
     }
 
     /// Finds an entry of the release's root, following links.
@@ -76,10 +82,24 @@ fn downloading<const N: usize>(args: [&str; N]) -> Ask {
 
 impl Inner {
     pub(crate) async fn cached_release(&self, cache: &str, path: &StorePath) -> Result<Release, Trouble> {
+        let target = self.options.target;
+        if Index::is_named(&path.release()) {
+            if target == Target::Service {
+                return Err(Trouble::OtherTarget { path: path.to_string(), actual: Target::System });
+            }
+            let json =
+                self.nix.answer(downloading(["store", "cat", "--store", cache, path.as_str()])).await?;
+            return Index::parse(path, json.as_bytes()).map(|_| content::system(path));
+        }
         let listing = self.listing(cache, &Place::new(path, "bin")).await?;
         let cached = Cached { store: self, cache, path, listing };
         let problem = match cached.find("bin").await? {
-            (_, Programs::Here { serve: true, migrate, contract }) => {
+            (place, Programs::Here { serve, migrate, contract, switch }) => {
+                let problem = |program: &str| format!("there is no executable {place}/{program}");
+                content::check_target(path, target, serve, switch, problem)?;
+                if target == Target::System {
+                    return Ok(content::system(path));
+                }
                 let schema = cached.manifest().await?.release_schema(contract);
                 return Ok(Release {
                     id: path.release(),
@@ -88,7 +108,6 @@ impl Inner {
                     schema,
                 });
             }
-            (place, Programs::Here { .. }) => format!("there is no executable {place}/serve"),
             (place, Programs::Missing) => format!("there is no {place}"),
             (place, _) => format!("{place} is not a directory"),
         };

@@ -3,27 +3,56 @@
 use std::{fs, io::ErrorKind, os::unix::fs::PermissionsExt as _, path::Path};
 
 use model::Release;
+use ports::store::Target;
 
-use crate::{path::StorePath, trouble::Trouble};
+use crate::{Index, path::StorePath, trouble::Trouble};
+
+/// The program in `bin` that every NixOS system has.
+pub(crate) const SWITCH: &str = "switch-to-configuration";
 
 /// Reads a release from the local store.
-pub(crate) fn release(path: &StorePath) -> Result<Release, Trouble> {
-    let (migrates, root) = (migrates(path)?, path.to_path());
+pub(crate) fn release(path: &StorePath, target: Target) -> Result<Release, Trouble> {
+    let (migrates, root) = (migrates(path, target)?, path.to_path());
+    if target == Target::System {
+        return Ok(system(path));
+    }
     let schema = manifest::schema_of(&root, root.parent()).map_err(Trouble::Manifest)?;
     Ok(Release { id: path.release(), source: path.to_string(), migrates, schema })
 }
 
-/// Whether it brings `bin/migrate`.
+pub(crate) fn system(path: &StorePath) -> Release {
+    Release { id: path.release(), source: path.to_string(), migrates: false, schema: None }
+}
+
+/// Whether it is a service's release with `bin/migrate`.
 ///
 /// # Errors
-/// It has no `bin/serve`, or cannot be read.
-pub(crate) fn migrates(path: &StorePath) -> Result<bool, Trouble> {
-    let unfit = |problem: String| Trouble::Unfit { path: path.as_str().to_owned(), problem };
-    let (serve, migrate) = (path.to_path().join("bin/serve"), path.to_path().join("bin/migrate"));
-    if !can_start(&serve)? {
-        return Err(unfit("it has no executable bin/serve".into()));
+/// It is not a release for `target`, or cannot be read.
+pub(crate) fn migrates(path: &StorePath, target: Target) -> Result<bool, Trouble> {
+    let has = |program: &str| can_start(&path.to_path().join("bin").join(program));
+    let is_system = Index::read(path)?.is_some() || has(SWITCH)?;
+    let problem = |program: &str| format!("it has no executable bin/{program}");
+    check_target(path, target, has("serve")?, is_system, problem)?;
+    Ok(target == Target::Service && has("migrate")?)
+}
+
+/// Fails unless the release suits `target`. `problem` describes the lack of a program.
+pub(crate) fn check_target(
+    path: &StorePath,
+    target: Target,
+    is_service: bool,
+    is_system: bool,
+    problem: impl Fn(&str) -> String,
+) -> Result<(), Trouble> {
+    let path = path.to_string();
+    match target {
+        Target::Service if is_service => Ok(()),
+        Target::System if is_system => Ok(()),
+        _ if is_service => Err(Trouble::OtherTarget { path, actual: Target::Service }),
+        _ if is_system => Err(Trouble::OtherTarget { path, actual: Target::System }),
+        Target::Service => Err(Trouble::Unfit { path, problem: problem("serve") }),
+        Target::System => Err(Trouble::NotASystem { path, problem: problem(SWITCH) }),
     }
-    can_start(&migrate)
 }
 
 fn can_start(program: &Path) -> Result<bool, Trouble> {

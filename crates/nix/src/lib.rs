@@ -31,6 +31,7 @@ mod command;
 mod content;
 mod damage;
 mod hashes;
+mod index;
 mod info;
 mod listing;
 mod parcel;
@@ -40,6 +41,7 @@ mod roots;
 mod staging;
 #[cfg(test)]
 mod standin;
+mod system;
 mod trouble;
 mod words;
 
@@ -53,12 +55,14 @@ use std::{
 use model::{Release, ReleaseId};
 use ports::{
     Fault, FaultKind, ReleaseStore,
-    store::{NotARelease, Progress},
+    store::{NotARelease, Progress, Target},
 };
 use tokio::{sync::Mutex, time::timeout};
 
 pub use command::obstacle;
+pub use index::{Index, Member};
 pub use parcel::LocalClosure;
+pub use system::system_release;
 
 use crate::{
     command::{Ask, Nix},
@@ -96,6 +100,8 @@ pub struct Options {
     pub nix_bin: Option<PathBuf>,
     /// Bytes that must stay free in the store once a release is staged.
     pub reserve_bytes: u64,
+    /// What the releases are for. A system release is a NixOS system, or an [`Index`].
+    pub target: Target,
 }
 
 impl Options {
@@ -111,6 +117,7 @@ impl Options {
             trusted_public_keys: None,
             nix_bin: None,
             reserve_bytes: 64 << 20,
+            target: Target::Service,
         }
     }
 }
@@ -130,6 +137,9 @@ struct Inner {
     turn: Mutex<()>,
     /// How many listings were fetched: each into a folder of its own.
     listings: AtomicU64,
+    /// Separate from `turn`, so that a trial does not wait for the download of a later release.
+    pinning: Mutex<()>,
+    imports: system::Imports,
 }
 
 impl Store {
@@ -146,9 +156,8 @@ impl Store {
         };
         let roots = open().map_err(|trouble| trouble.into_fault(&attempted))?;
         let nix = Nix::new(options.clone());
-        Ok(Self {
-            inner: Arc::new(Inner { options, nix, roots, turn: Mutex::new(()), listings: AtomicU64::new(0) }),
-        })
+        let (turn, listings, pinning, imports) = Default::default();
+        Ok(Self { inner: Arc::new(Inner { options, nix, roots, turn, listings, pinning, imports }) })
     }
 }
 
@@ -156,7 +165,7 @@ impl Inner {
     /// Reads a release from the local store, or else from a cache.
     async fn release(&self, path: &StorePath) -> Result<Release, Trouble> {
         if self.is_valid(path).await? {
-            return content::release(path);
+            return content::release(path, self.options.target);
         }
         let _turn = self.turn.lock().await;
         let settings = self.settings().await?;

@@ -24,6 +24,8 @@ pub(crate) enum Programs {
         migrate: bool,
         /// The same of `bin/contract`.
         contract: bool,
+        /// The same of `bin/switch-to-configuration`.
+        switch: bool,
     },
     /// `bin` is a link.
     Elsewhere(String),
@@ -48,6 +50,7 @@ fn programs(bin: &Value) -> Result<Programs, String> {
                 serve: can_start("serve"),
                 migrate: can_start("migrate"),
                 contract: can_start("contract"),
+                switch: can_start(crate::content::SWITCH),
             })
         }
         "symlink" => match bin.get("target").and_then(Value::as_str) {

@@ -47,7 +47,7 @@ impl Inner {
         let closure = self.closure(std::slice::from_ref(&path)).await?;
         let old: Vec<String> = closure.into_iter().filter(|path| !fetched.contains(path.as_str())).collect();
         self.mend(&old, None).await?;
-        let migrates = content::migrates(&path)?;
+        let migrates = content::migrates(&path, self.options.target)?;
         if migrates != release.migrates {
             return Err(Trouble::OtherStory { path: path.as_str().to_owned(), migrates });
         }
@@ -251,9 +251,7 @@ impl Inner {
     pub(crate) async fn collect(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, Trouble> {
         let _turn = self.turn.lock().await;
         let order = self.roots.order()?;
-        let count = order.len().saturating_sub(self.options.keep_releases);
-        let removed: Vec<ReleaseId> =
-            order.iter().filter(|id| !keep.contains(id)).take(count).cloned().collect();
+        let removed = self.surplus(&order, keep);
         if removed.is_empty() {
             return Ok(removed);
         }
@@ -276,6 +274,24 @@ impl Inner {
             }
         }
         Ok(removed)
+    }
+
+    /// The releases to remove. The members of an index do not count towards the limit: they stay and go with it.
+    fn surplus(&self, order: &[ReleaseId], keep: &BTreeSet<ReleaseId>) -> Vec<ReleaseId> {
+        let members_without = |removed: &[ReleaseId]| -> BTreeSet<ReleaseId> {
+            let left = order.iter().chain(keep).filter(|id| !removed.contains(id));
+            left.flat_map(|id| self.members(id)).collect()
+        };
+        let members = members_without(&[]);
+        let kept_members = keep.iter().flat_map(|id| self.members(id));
+        let waiting = self.imports.waiting(&kept_members.chain(keep.iter().cloned()).collect());
+        let counted = order.iter().filter(|id| !members.contains(id) && !waiting.contains(id));
+        let count = counted.clone().count().saturating_sub(self.options.keep_releases);
+        let mut removed: Vec<ReleaseId> =
+            counted.filter(|id| !keep.contains(id)).take(count).cloned().collect();
+        let orphans = &(&members - &members_without(&removed)) - &(keep | &waiting);
+        removed.extend(orphans.into_iter().filter(|id| order.contains(id)));
+        removed
     }
 
     /// What the former need and none of the latter.

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ports::{Fault, FaultKind};
+use ports::{Fault, FaultKind, store::Target};
 
 use crate::{command::Failed, words};
 
@@ -26,6 +26,15 @@ pub(crate) enum Trouble {
     /// It is a store path, but no release.
     #[error("{path} is not a release: {problem}")]
     Unfit { path: String, problem: String },
+    /// It was pushed to `@system`, but is neither a NixOS system nor an index.
+    #[error("{path} is not a system release: {problem}")]
+    NotASystem { path: String, problem: String },
+    /// It is for a service and was pushed to the system, or the reverse.
+    #[error("{path} is {}", match .actual {
+        Target::Service => "a service's release, not a system: it has bin/serve, and no bin/switch-to-configuration",
+        Target::System => "a system release, not a service's: it has no bin/serve",
+    })]
+    OtherTarget { path: String, actual: Target },
     /// Its `deployinator.toml` is unusable.
     #[error("{}: {}", manifest::FILE, .0.problem)]
     Manifest(manifest::Error),
@@ -160,6 +169,8 @@ impl Trouble {
             },
             Self::NotAPath(_)
             | Self::Unfit { .. }
+            | Self::NotASystem { .. }
+            | Self::OtherTarget { .. }
             | Self::Manifest(_)
             | Self::OtherStory { .. }
             | Self::NoCaches { .. }
@@ -179,6 +190,13 @@ impl Trouble {
         match self {
             Self::NotAPath(_) => Some("push a store path, or a link to one such as ./result"),
             Self::Unfit { .. } => Some("push a store path with an executable bin/serve"),
+            Self::NotASystem { .. } => Some(
+                "push a NixOS configuration's system.build.toplevel, or an index from `deployinator system pack`",
+            ),
+            Self::OtherTarget { actual: Target::Service, .. } => Some("push it with `deployinator push`"),
+            Self::OtherTarget { actual: Target::System, .. } => {
+                Some("push it with `deployinator system push`")
+            }
             Self::Manifest(error) => Some(error.next),
             Self::NotInCache { .. } => {
                 Some("publish it, such as with `nix copy --to CACHE PATH`, and push it again")

@@ -3,12 +3,29 @@
 use std::{collections::BTreeSet, fmt, path::PathBuf, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use model::{Release, ReleaseId, StageProgress};
+use model::{Release, ReleaseId, ServiceName, StageProgress};
 
 use crate::Fault;
 
 pub mod contract;
 pub mod fake;
+
+/// What a store's releases are for. This decides which program they must have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Target {
+    /// A service.
+    Service,
+    /// The host's system. Such a release has neither a migration nor a schema.
+    System,
+}
+
+impl Target {
+    /// The target of releases that are pushed to this name.
+    #[must_use]
+    pub fn of(name: &ServiceName) -> Self {
+        if name.is_system() { Self::System } else { Self::Service }
+    }
+}
 
 /// Why the source of a push could not be resolved to a release. Nothing was changed.
 #[derive(Debug, thiserror::Error)]

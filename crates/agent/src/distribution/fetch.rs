@@ -12,7 +12,7 @@ use ports::{
     Fault, FaultKind, ReleaseStore as _,
     fault::Chain,
     parcels::PeerSource,
-    store::{NotARelease, Progress},
+    store::{NotARelease, Progress, Target},
 };
 use tokio::time::sleep;
 use tonic::Code;
@@ -37,8 +37,8 @@ pub(super) const LINGER: Duration = Duration::from_secs(30);
 const MAX_IMPORTS: usize = 2;
 const MAX_REMEMBERED: usize = 64;
 
-/// For each release, the error of the last fetch. Its lock is held during a fetch.
-pub(super) type Fetches = Mutex<HashMap<ReleaseId, Arc<tokio::sync::Mutex<String>>>>;
+/// For each store and release, the error of the last fetch. Its lock is held during a fetch.
+pub(super) type Fetches = Mutex<HashMap<(Target, ReleaseId), Arc<tokio::sync::Mutex<String>>>>;
 
 type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -55,7 +55,7 @@ impl PeerSource for Distribution {
             if MAX_REMEMBERED <= fetches.len() {
                 fetches.retain(|_, slot| 1 < Arc::strong_count(slot));
             }
-            fetches.entry(release.id.clone()).or_default().clone()
+            fetches.entry((Target::of(service), release.id.clone())).or_default().clone()
         };
         let was_running = slot.try_lock().is_err();
         let mut last_error = slot.lock().await;
@@ -73,15 +73,20 @@ impl PeerSource for Distribution {
 }
 
 impl Distribution {
-    /// The state of this host's copy of a release.
-    pub(super) async fn copy(&self, release: &ReleaseId) -> HostCopy {
-        let present = self.context.store.staged().await.is_ok_and(|staged| staged.contains(release));
-        let slot = lock(&self.fetches).get(release).cloned().unwrap_or_default();
+    /// The state of this host's copy of a release. A copy of an index includes this host's member.
+    pub(super) async fn copy(&self, service: &ServiceName, release: &ReleaseId) -> HostCopy {
+        let staged = async { self.context.store.of(service)?.staged().await }.await.unwrap_or_default();
+        let member = self.own_member(service, release).filter(|_| staged.contains(release));
+        let key = (Target::of(service), member.as_ref().map_or(release, |member| &member.id).clone());
+        let present = staged.contains(&key.1);
+        let slot = lock(&self.fetches).get(&key).cloned().unwrap_or_default();
         let error = slot.try_lock().ok().map(|error| error.clone());
+        // A member may be coming from a cache. If that fails, other hosts are asked, which leaves an error.
+        let awaits_member = member.is_some() && !present && error.as_deref() == Some("");
         HostCopy {
             host: self.link.host().to_string(),
             present,
-            receiving: error.is_none(),
+            receiving: error.is_none() || awaits_member,
             error: error.unwrap_or_default(),
         }
     }
@@ -92,7 +97,7 @@ impl Distribution {
         release: &Release,
         progress: &Progress,
     ) -> Result<(), AnyError> {
-        let (store, id) = (self.context.store.parcels(), &release.id);
+        let (store, id) = (self.context.store.of(service)?.parcels(), &release.id);
         // Staging moves the files that this host may still be packing.
         let own = self.own_parcel(service, id).await;
         if own.is_some() && store.is_available(id, &release.source).await {

@@ -4,6 +4,8 @@
 //! [`tracker`]. The service's hosts [`download`] its pieces along two trees, and pass each piece on as it arrives. A host that comes
 //! later asks any host that has the release to export it.
 //!
+//! The members of a system index travel like releases of their own.
+//!
 //! Nothing here is replicated, or survives the agent. The stores verify every release, so a faulty peer can only delay it.
 
 mod download;
@@ -23,7 +25,8 @@ use std::{
 };
 
 use api::v1::transfer_client::TransferClient;
-use model::{ReleaseId, ServiceName};
+use host::store::HostStore;
+use model::{Release, ReleaseId, ServiceName};
 use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status, transport::Channel};
@@ -99,6 +102,19 @@ impl Distribution {
         let answer = timeout(limit, attempts).await;
         let answer = answer.map_err(|_| Status::unavailable(format!("ask the leader: {last_error}")))??;
         serde_json::from_slice(&answer).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    /// The store for releases of a service, or of the system.
+    fn store(&self, service: &ServiceName) -> Result<&HostStore, Status> {
+        let no_system = |_| Status::not_found(format!("{} was started without [system]", self.link.host()));
+        self.context.store.of(service).map_err(no_system)
+    }
+
+    /// This host's system in `release`, if that is an index that it has.
+    fn own_member(&self, service: &ServiceName, release: &ReleaseId) -> Option<Release> {
+        self.store(service)
+            .ok()?
+            .member(release, &self.context.configuration.settings().system.as_ref()?.name)
     }
 
     /// A client on a new connection, so that no other message queues behind a transfer.

@@ -40,7 +40,7 @@ pub(super) enum Content {
 impl Distribution {
     /// Offers an archive that this agent has just resolved. Returns false if other hosts will read the source themselves.
     pub(crate) async fn share_archive(self: &Arc<Self>, service: &ServiceName, release: &Release) -> bool {
-        if !Archive::is_named(&release.source) {
+        if !Archive::is_named(&release.source) || self.store(service).is_err() {
             return false;
         }
         let Ok(info) = self.describe(service, OFFER_TIMEOUT).await else { return false };
@@ -80,7 +80,7 @@ impl Distribution {
         let this = self.clone();
         self.context.tasks.spawn("release seed", async move {
             let parcel = tokio::select! {
-                parcel = this.pack(&key.1, content) => parcel,
+                parcel = this.pack(&key, content) => parcel,
                 never = this.offer_while_packing(&service, &release) => match never {},
             };
             match parcel {
@@ -95,12 +95,12 @@ impl Distribution {
         });
     }
 
-    async fn pack(&self, release: &ReleaseId, content: Content) -> io::Result<Arc<Parcel>> {
+    async fn pack(&self, (service, release): &Key, content: Content) -> io::Result<Arc<Parcel>> {
         let spool = match content {
             Content::Uploaded(spool) => spool,
             Content::Export(base) => {
-                let (spool, store) =
-                    (Spool::create(self.context.state.path(), 0)?, self.context.store.parcels());
+                let spool = Spool::create(self.context.state.path(), 0)?;
+                let store = self.context.store.of(service).map_err(io::Error::other)?.parcels();
                 store
                     .export(release, Extent::Since(base), Box::new(spool.at(0)))
                     .await

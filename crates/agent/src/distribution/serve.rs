@@ -96,12 +96,14 @@ impl Distribution {
         release: ReleaseId,
         receiver: &HostId,
     ) -> Result<Chunks, Status> {
-        let store = self.context.store.clone();
+        let store = self.store(service)?.clone();
         if !store.staged().await.is_ok_and(|staged| staged.contains(&release)) {
             return Err(Status::not_found("it does not have the release"));
         }
         let info = self.describe(service, LEADER_TIMEOUT).await?;
-        if !info.hosts.iter().any(|peer| peer.host == *receiver) || !info.pushed.contains_key(&release) {
+        let is_pushed =
+            info.pushed.keys().any(|pushed| *pushed == release || store.is_member(pushed, &release));
+        if !info.hosts.iter().any(|peer| peer.host == *receiver) || !is_pushed {
             let text = format!("{receiver} does not run {service}, or {release} is not a release of it");
             return Err(Status::permission_denied(text));
         }

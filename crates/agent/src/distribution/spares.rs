@@ -40,13 +40,22 @@ pub(crate) async fn run(
 
 impl Distribution {
     async fn copy_spare(&self, service: &ServiceName, release: &Release) -> Result<(), Fault> {
-        let (store, settings) = (&self.context.store, self.context.configuration.settings());
-        let is_allowed = sources::check(&settings, service, &release.source, false).is_ok();
-        if !is_allowed || store.staged().await?.contains(&release.id) {
+        if sources::check(&self.context.configuration.settings(), service, &release.source, false).is_err() {
+            return Ok(());
+        }
+        self.copy_unless_cached(service, release).await?;
+        let Some(member) = self.own_member(service, &release.id) else { return Ok(()) };
+        self.copy_unless_cached(service, &member).await
+    }
+
+    async fn copy_unless_cached(&self, service: &ServiceName, release: &Release) -> Result<(), Fault> {
+        let (store, settings) = (self.context.store.of(service)?, self.context.configuration.settings());
+        if store.staged().await?.contains(&release.id) {
             return Ok(());
         }
         // Closures are large, so one that is in a cache stays there until it is needed.
-        let may_be_cached = matches!(settings.store, Store::Nix(_)) && !release.is_uploaded();
+        let kind = settings.release_rules(service).map_or(&settings.store, |rules| rules.store);
+        let may_be_cached = matches!(kind, Store::Nix(_)) && !release.is_uploaded();
         if may_be_cached && store.parcels().is_available(&release.id, &release.source).await {
             return Ok(());
         }

@@ -45,12 +45,14 @@ impl Distribution {
     pub(crate) async fn check(&self, request: &CheckRequest) -> Result<HostCopy, Status> {
         let (service, release) = parse_key(&request.service, &request.release)?;
         if request.source.is_empty() {
-            return Ok(self.copy(&release).await);
+            return Ok(self.copy(&service, &release).await);
         }
         let is_allowed =
             sources::check(&self.context.configuration.settings(), &service, &request.source, false).is_ok();
-        let present =
-            is_allowed && self.context.store.parcels().is_available(&release, &request.source).await;
+        let present = match self.store(&service) {
+            Ok(store) if is_allowed => store.parcels().is_available(&release, &request.source).await,
+            _ => false,
+        };
         Ok(HostCopy { host: self.link.host().to_string(), present, ..Default::default() })
     }
 }

@@ -67,13 +67,13 @@ impl Distribution {
     /// Why this host takes no uploads for a service, if so.
     fn upload_obstacle(&self, (service, release): &Key) -> Option<String> {
         let settings = self.context.configuration.settings();
-        if !settings.services.contains_key(service) {
+        if settings.release_rules(service).is_none() {
             return Some(format!("{} does not run {service}", self.link.host()));
         }
         let allowed = sources::check(&settings, service, &release.upload_source(), true);
         allowed
             .is_err()
-            .then(|| format!("service.{service}.sources does not list \"{}\"", config::UPLOAD_SOURCE))
+            .then(|| format!("{} does not list \"{}\"", sources::key(service), config::UPLOAD_SOURCE))
     }
 
     /// Determines the parts of a release that this host lacks.
@@ -92,9 +92,12 @@ impl Distribution {
             is_content_addressed: one.content_addressed,
         });
         let missing =
-            self.context.store.parcels().missing(&release, &bases, &closure.collect::<Vec<_>>()).await;
+            self.store(&service)?.parcels().missing(&release, &bases, &closure.collect::<Vec<_>>()).await;
         let plan = PlanUploadResponse { host: self.link.host().to_string(), ..Default::default() };
         Ok(match missing.map_err(|error| refusals::not_a_release(&error))? {
+            None if service.is_system() => {
+                unsupported("the hosts' system.kind is for another kind of release")
+            }
             None => unsupported("the hosts' store.kind is for another kind of release"),
             Some(Missing::Files(None)) => plan,
             Some(Missing::Files(Some(base))) => {
@@ -202,7 +205,7 @@ impl Distribution {
             .await
             .map_err(|status| self.host_failure(status.message()))?;
         let bases: Vec<ReleaseId> = info.pushed.into_keys().collect();
-        let imported = self.context.store.parcels().import(release, &bases, Box::new(spool.at(0))).await;
+        let imported = self.store(service)?.parcels().import(release, &bases, Box::new(spool.at(0))).await;
         let imported = imported.map_err(|error| match error {
             NotARelease::Invalid { .. } => refusals::not_a_release(&error),
             NotARelease::Fault(fault) => self.host_failure(&Chain(&fault).to_string()),

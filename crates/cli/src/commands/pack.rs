@@ -18,7 +18,7 @@ use crate::{
 
 pub(super) fn pack(context: &mut Context, args: &Pack) -> Result<u8, Failure> {
     let unread = |error: io::Error| {
-        let next = "name a directory with an executable bin/serve";
+        let next = "name a directory with an executable bin/serve, or bin/apply for a system";
         Failure::new(Exit::Rejected, format!("pack {}: {error}", args.dir.display()), Some(next))
     };
     let root = args.dir.canonicalize().map_err(unread)?;

@@ -27,7 +27,8 @@ fn warning(root: &Path) -> Option<String> {
     let mut found = Vec::new();
     search(root, Path::new(""), &mut found);
     // Those that the release's own programs mention matter most.
-    let entry_points = ["bin/serve", "bin/migrate"].map(|name| head(&root.join(name)).unwrap_or_default());
+    let entry_points =
+        ["bin/serve", "bin/migrate", "bin/apply"].map(|name| head(&root.join(name)).unwrap_or_default());
     let is_used = |script: &Path| {
         script.starts_with("bin") || entry_points.iter().any(|text| text.contains(&*script.to_string_lossy()))
     };

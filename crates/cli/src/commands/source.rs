@@ -33,7 +33,7 @@ pub(super) fn of(argument: &Path, sha256: Option<&str>) -> Result<String, Failur
         return Err(Failure::new(Exit::Usage, text, Some("omit it, or push an archive's address")));
     }
     let failed = |why: String| {
-        let next = "push a directory with an executable bin/serve, an archive of one, an executable, or a Nix store path";
+        let next = "push a directory with an executable bin/serve (bin/apply for a system), an archive of one, an executable, or a Nix store path";
         Failure::new(Exit::Rejected, format!("push {}: {why}", argument.display()), Some(next))
     };
     if input::is_standard(argument) {
@@ -48,7 +48,7 @@ pub(super) fn of(argument: &Path, sha256: Option<&str>) -> Result<String, Failur
 
 /// The agents' working directory is not ours, and our links are not theirs. A store path need not be on this machine, and is not followed: it
 /// is what it is.
-fn absolute(argument: &Path) -> Result<PathBuf, String> {
+pub(super) fn absolute(argument: &Path) -> Result<PathBuf, String> {
     let mut path = argument.to_owned();
     for _ in 0..LINKS {
         if is_store_path(&path) {

@@ -10,7 +10,10 @@ use std::{
 };
 
 use model::{ReleaseId, StageProgress};
-use ports::{Fault, store::NotARelease};
+use ports::{
+    Fault,
+    store::{NotARelease, Target},
+};
 use sha2::{Digest as _, Sha256};
 use tar::{Builder, EntryType, Header};
 use zstd::Encoder;
@@ -52,7 +55,7 @@ pub fn pack(root: &Path, to: impl Write, hears: impl FnMut(StageProgress)) -> Re
         Trouble::Unfit(problem) => NotARelease::Invalid {
             source_name: root.display().to_string(),
             problem,
-            next: "pack a directory with an executable bin/serve".to_owned(),
+            next: "pack a directory with an executable bin/serve, or bin/apply for a system".to_owned(),
         },
         trouble => Fault::new(trouble.kind(), format!("pack {}", root.display()), trouble).into(),
     })
@@ -60,7 +63,9 @@ pub fn pack(root: &Path, to: impl Write, hears: impl FnMut(StageProgress)) -> Re
 
 fn packed(root: &Path, to: impl Write, mut hears: impl FnMut(StageProgress)) -> Result<Packed, Trouble> {
     let unwritten = |error| Trouble::io("write", "the archive")(error);
-    let entries = read::release_for_others(root, &Limits::default())?;
+    let has = |target| root.join(content::entry_point(target)).symlink_metadata().is_ok();
+    let target = if has(Target::System) && !has(Target::Service) { Target::System } else { Target::Service };
+    let entries = read::release_for_others(root, &Limits::default(), target)?;
     let way_out = "which an archive does not keep; remove them (setcap -r), or push the directory itself";
     capabilities::none(root, &entries, way_out)?;
     let mut encoder = Encoder::new(Hashing::new(to), LEVEL).map_err(unwritten)?;

@@ -145,8 +145,13 @@ async fn fetched(
     let length = download.length();
     let (into, arriving) = mpsc::channel(QUEUE);
     let unpacking = spawn_blocking(move || {
-        let (listing, migrates) = unpack(Some(&shelf), arriving, length, &folder.0)?;
-        Ok::<_, Trouble>(Fetched { summary: Summary::read(&folder.0, migrates), folder, listing, bytes: 0 })
+        let (listing, migrates) = unpack(Some(&shelf), shelf.target, arriving, length, &folder.0)?;
+        Ok::<_, Trouble>(Fetched {
+            summary: Summary::read(&folder.0, migrates, shelf.target),
+            folder,
+            listing,
+            bytes: 0,
+        })
     });
     let hears = |read| drop(state.send_replace(State::Begun(so_far(read, length))));
     let fed = download.feed(into, hears).await;

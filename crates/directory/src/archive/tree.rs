@@ -12,6 +12,7 @@ use std::{
     thread::JoinHandle,
 };
 
+use ports::store::Target;
 use sha2::{Digest as _, Sha256};
 
 use crate::{
@@ -38,6 +39,10 @@ pub(super) trait Bounds {
     fn problem(&self, entries: usize, bytes: u64, name_bytes: u64) -> Option<String>;
     /// The store that receives the tree. `None` on a client, which unpacks a release only to upload it.
     fn shelf(&self) -> Option<&Shelf>;
+    /// What the release is for.
+    fn target(&self) -> Target {
+        self.shelf().map_or(Target::Service, |shelf| shelf.target)
+    }
     /// Whether the disk has room for so many more bytes.
     fn check_room(&self, bytes: u64) -> Result<(), Trouble> {
         self.shelf().map_or(Ok(()), |shelf| shelf.make_room(0, bytes))
@@ -213,7 +218,7 @@ impl<'a> Tree<'a> {
         let entries: Vec<Entry> = found.into_iter().map(|(entry, _)| entry).collect();
         let check_links = if self.bounds.shelf().is_some() { links::check } else { links::check_for_others };
         check_links(self.root, &entries).map_err(Trouble::Unfit)?;
-        let migrates = content::migrates(&entries).map_err(Trouble::Unfit)?;
+        let migrates = content::migrates(&entries, self.bounds.target()).map_err(Trouble::Unfit)?;
         for listed in listing.0.iter().rev().filter(|listed| listed.mark == Mark::Directory) {
             write::close(&self.root.join(&listed.path), listed.mode())?;
         }

@@ -7,7 +7,7 @@ use std::{
     rc::Rc,
 };
 
-use ports::origin::Bytes;
+use ports::{origin::Bytes, store::Target};
 use tokio::sync::mpsc::Receiver;
 
 use super::{
@@ -34,13 +34,14 @@ pub(super) const ALL_NAMES_BYTES: u64 = 24 << 20;
 /// Unpacks what arrives, of `length` bytes if that is known, to the new folder `to`. Says what it is, and whether it migrates.
 pub(super) fn unpack(
     shelf: Option<&Shelf>,
+    target: Target,
     arriving: Receiver<Bytes>,
     length: Option<u64>,
     to: &Path,
 ) -> Result<(Listing, bool), Trouble> {
     let arrived = Rc::new(Cell::new(0));
     let content = format::detect(Arriving::new(arriving, arrived.clone())).map_err(|error| broken(&error))?;
-    let bounds = Archived { shelf, length, arrived };
+    let bounds = Archived { shelf, target, length, arrived };
     let unpacked = if let Content::Tar { bytes: Some(bytes), .. } = content { bytes } else { 0 };
     if let Some(problem) = bounds.limits().problem(0, unpacked) {
         return Err(Trouble::Unfit(problem));
@@ -49,6 +50,12 @@ pub(super) fn unpack(
     let mut tree = Tree::new(to, &bounds)?;
     match content {
         Content::Tar { stream, .. } => untar(&mut tree, stream)?,
+        // It may be a service's program, which must not run as root by mistake.
+        Content::Executable(_) if target == Target::System => {
+            return Err(Trouble::Unfit(
+                "a single executable is not a system release: put it into a directory as bin/apply".into(),
+            ));
+        }
         Content::Executable(program) => tree.file(Path::new("bin/serve"), 0o755, None, program).map(drop)?,
     }
     tree.end()
@@ -127,6 +134,7 @@ fn has_lost_holes(entry: &mut tar::Entry<'_, impl Read>) -> bool {
 /// How much may come out of an archive.
 struct Archived<'a> {
     shelf: Option<&'a Shelf>,
+    target: Target,
     length: Option<u64>,
     arrived: Rc<Cell<u64>>,
 }
@@ -138,6 +146,10 @@ impl Archived<'_> {
 }
 
 impl Bounds for Archived<'_> {
+    fn target(&self) -> Target {
+        self.target
+    }
+
     fn problem(&self, entries: usize, bytes: u64, name_bytes: u64) -> Option<String> {
         let packed = self.length.unwrap_or(self.arrived.get());
         let most = packed.saturating_mul(MOST_TIMES).max(HARMLESS_BYTES);

@@ -31,9 +31,10 @@ AAAge7nWZM/DQSRh1YFDVALrXx3GDK8TD/HI4nNmxATkh+E=
 -----END SSH SIGNATURE-----
 ";
 
-pub(crate) fn warnings(settings: &Settings, service: &ServiceName) -> Vec<String> {
-    let Some(rule) = settings.services.get(service).and_then(|configured| configured.signatures.as_ref())
-    else {
+/// The problems with the signature rule of a service, or of `@system`.
+#[must_use]
+pub fn warnings(settings: &Settings, service: &ServiceName) -> Vec<String> {
+    let Some(rule) = settings.release_rules(service).and_then(|rules| rules.signatures) else {
         return Vec::new();
     };
     let mut found = match read_signers(&rule.signers) {

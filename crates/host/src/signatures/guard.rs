@@ -61,9 +61,19 @@ impl Guard {
         ledger: &Ledger,
         assignments: watch::Receiver<Arc<Assignment>>,
     ) -> Result<Option<Self>, FileError> {
+        Self::with_history(settings, service, dir, ledger.ran().cloned().collect(), assignments)
+    }
+
+    /// Like [`Self::open`], with the releases that have run on this host.
+    pub(crate) fn with_history(
+        settings: &Settings,
+        service: &ServiceName,
+        dir: &Path,
+        ran: BTreeSet<ReleaseId>,
+        assignments: watch::Receiver<Arc<Assignment>>,
+    ) -> Result<Option<Self>, FileError> {
         let file = dir.join(FILE);
-        let Some(rule) = settings.services.get(service).and_then(|configured| configured.signatures.clone())
-        else {
+        let Some(rule) = settings.release_rules(service).and_then(|rules| rules.signatures.cloned()) else {
             // Without the file, releases that run from now on are accepted when the setting is enabled again.
             if let Err(error) = fs::remove_file(&file)
                 && error.kind() != ErrorKind::NotFound
@@ -76,7 +86,6 @@ impl Guard {
             Some(admitted) => admitted,
             // The ledger is trusted only this once: later, a forged grant could put any release into it.
             None => {
-                let ran: BTreeSet<ReleaseId> = ledger.ran().cloned().collect();
                 let ran: Vec<_> = ran
                     .into_iter()
                     .map(|release| Admitted { release, content: None, people: Vec::new() })
@@ -97,7 +106,7 @@ impl Guard {
     }
 
     /// The staged releases that may run. Also brings the list up to date with the store.
-    pub(super) async fn admitted(&self, store: &impl ReleaseStore) -> Result<BTreeSet<ReleaseId>, Fault> {
+    pub(crate) async fn admitted(&self, store: &impl ReleaseStore) -> Result<BTreeSet<ReleaseId>, Fault> {
         let mut admitted = self.admitted.lock().await;
         let staged = store.staged().await?;
         let mut kept = Vec::new();
@@ -116,7 +125,7 @@ impl Guard {
     }
 
     /// Succeeds if the release may run with this content.
-    pub(super) async fn admit(&self, release: &ReleaseId, content: String) -> Result<(), Fault> {
+    pub(crate) async fn admit(&self, release: &ReleaseId, content: String) -> Result<(), Fault> {
         let mut admitted = self.admitted.lock().await;
         let is_match = |one: &Admitted| {
             one.release == *release && one.content.as_ref().is_none_or(|known| *known == content)

@@ -20,8 +20,7 @@ use ports::{
     store::{NotARelease, Progress},
 };
 
-pub(crate) use self::config_check::warnings;
-pub use self::guard::Guard;
+pub use self::{config_check::warnings, guard::Guard};
 
 /// A store that enforces one service's signature rule.
 pub(crate) struct Guarded<R> {

@@ -1,7 +1,9 @@
-//! The configured release store, and each service's view of it.
+//! The configured release stores, and each service's view of them.
 
+mod lookup;
 mod peers;
 pub mod sources;
+mod system;
 
 use std::{
     collections::BTreeSet,
@@ -15,10 +17,18 @@ use model::{Release, ReleaseId, ServiceName, StageProgress, fleet::Assignment, h
 use ports::{
     Fault, FaultKind, Origin, Parcels, ReleaseStore,
     parcels::PeerSource,
-    store::{NotARelease, Progress},
+    store::{NotARelease, Progress, Target},
 };
 use supervisor::account;
 use tokio::sync::watch;
+
+use self::lookup::Lookup;
+pub use self::system::SystemStore;
+
+/// The system's directory in the state directory.
+const SYSTEM_DIR: &str = "system";
+/// Where a leader without `[system]` unpacks the archives of a system channel.
+const LOOKUPS_DIR: &str = "system-lookups";
 
 /// The configured store, optionally bound to the service that uses it.
 #[derive(Clone)]
@@ -26,6 +36,9 @@ pub struct HostStore {
     kind: Kind,
     state_dir: PathBuf,
     user: Option<User>,
+    /// The store of system releases, if this is the services' store on a host with `[system]`.
+    system: Option<Arc<Self>>,
+    lookup: Arc<Lookup>,
 }
 
 #[derive(Clone)]
@@ -82,7 +95,8 @@ impl User {
 }
 
 impl HostStore {
-    /// Opens the configured store, with release directories in `releases` or Nix GC roots in `nix`.
+    /// Opens the configured store, with release directories in `releases` or Nix GC roots in `nix`. With `[system]`, also opens the
+    /// system's store: see [`Self::of`].
     ///
     /// # Errors
     /// The store's directories are unusable.
@@ -92,14 +106,74 @@ impl HostStore {
         nix: &Path,
         origin: Arc<dyn Origin>,
     ) -> Result<Self, Fault> {
-        let kind = match &settings.store {
-            Store::Directory { keep_releases } => {
-                let directories = directory::Store::open(releases, *keep_releases);
-                directories.map(|store| Kind::Directory(directory::Archives::new(store, origin)))
-            }
-            Store::Nix(settings) => nixstore::Store::open(options(settings, nix)).map(Kind::Nix),
+        let state_dir = &settings.agent.state_dir;
+        let lookup = Arc::new(Lookup::new(state_dir.join(LOOKUPS_DIR), origin));
+        let open = |store: &Store, target: Target, releases: PathBuf, nix: &Path| {
+            let kind = match store {
+                Store::Directory { keep_releases } => {
+                    let store = match target {
+                        Target::Service => directory::Store::open(releases, *keep_releases),
+                        Target::System => directory::Store::for_system(releases, *keep_releases),
+                    };
+                    Kind::Directory(directory::Archives::new(store?, lookup.origin.clone()))
+                }
+                Store::Nix(settings) => Kind::Nix(nixstore::Store::open(options(settings, target, nix))?),
+            };
+            Ok::<_, Fault>(Self {
+                kind,
+                state_dir: state_dir.clone(),
+                user: None,
+                system: None,
+                lookup: lookup.clone(),
+            })
         };
-        Ok(Self { kind: kind?, state_dir: settings.agent.state_dir.clone(), user: None })
+        let mut store = open(&settings.store, Target::Service, releases, nix)?;
+        if let Some(system) = &settings.system {
+            let dir = state_dir.join(SYSTEM_DIR);
+            store.system =
+                Some(open(&system.store, Target::System, dir.join("releases"), &dir.join("nix"))?.into());
+        }
+        Ok(store)
+    }
+
+    /// The store for releases of a service, or of `@system`.
+    ///
+    /// # Errors
+    /// The name is `@system`, and the agent was started without `[system]`.
+    pub fn of(&self, name: &ServiceName) -> Result<&Self, Fault> {
+        let store = if name.is_system() { self.system.as_deref() } else { Some(self) };
+        let why = "this agent was started without [system]";
+        store.ok_or_else(|| Fault::new(FaultKind::Permanent, "use the store of system releases", why))
+    }
+
+    /// The digest that people sign, for a release in either store.
+    ///
+    /// # Errors
+    /// It is a store path that this host does not have.
+    pub async fn content_to_sign(&self, release: &ReleaseId) -> Result<String, Fault> {
+        if release.as_str().starts_with("dir-") {
+            return Ok(release.to_string());
+        }
+        let with_nix = self.system.as_deref().into_iter().chain([self]).find(|store| store.nix().is_some());
+        let no_nix =
+            || Fault::new(FaultKind::Permanent, format!("read {release}"), "this host takes no store paths");
+        with_nix.ok_or_else(no_nix)?.content(release).await
+    }
+
+    /// The system `name` in an index, if this host has the index.
+    #[must_use]
+    pub fn member(&self, index: &ReleaseId, name: &str) -> Option<Release> {
+        nixstore::system_release(&self.nix()?.index(index).ok()??.systems.get(name)?.path)
+    }
+
+    /// Whether `index` is an index on this host that names `release`.
+    #[must_use]
+    pub fn is_member(&self, index: &ReleaseId, release: &ReleaseId) -> bool {
+        self.nix().is_some_and(|store| store.members(index).contains(release))
+    }
+
+    fn nix(&self) -> Option<&nixstore::Store> {
+        if let Kind::Nix(store) = &self.kind { Some(store) } else { None }
     }
 
     fn port(&self) -> &dyn ReleaseStore {
@@ -143,13 +217,14 @@ impl HostStore {
     }
 }
 
-fn options(settings: &NixStore, dir: &Path) -> nixstore::Options {
+fn options(settings: &NixStore, target: Target, dir: &Path) -> nixstore::Options {
     nixstore::Options {
         store_dir: settings.store_dir.clone(),
         keep_releases: settings.keep_releases,
         substituters: settings.substituters.clone(),
         trusted_public_keys: settings.trusted_public_keys.clone(),
         nix_bin: settings.nix_bin.clone(),
+        target,
         ..nixstore::Options::of(dir)
     }
 }

@@ -25,16 +25,26 @@ pub fn check(
         let problem = "it is a staged release, which may belong to another service".to_owned();
         return refused(problem, "push the original, or an earlier release of this service by its id".into());
     }
-    let allowed = settings.services.get(service).map_or(&[][..], |configured| &configured.sources);
+    let is_within =
+        |dir: &&str| resolve_links(source).starts_with(resolve_links(settings.agent.state_dir.join(dir)));
+    if !service.is_system() && [super::SYSTEM_DIR, super::LOOKUPS_DIR].iter().any(is_within) {
+        let problem = "it belongs to a system release, which only root may read".to_owned();
+        return refused(problem, "push a release of this service".into());
+    }
+    let allowed = settings.release_rules(service).map_or(&[][..], |rules| rules.sources);
     match outside(allowed, service, source) {
         Some(problem) => refused(
             problem,
-            format!(
-                "push from there, or add the location or \"upload\" to service.{service}.sources on the hosts"
-            ),
+            format!("push from there, or add the location or \"upload\" to {} on the hosts", key(service)),
         ),
         None => Ok(()),
     }
+}
+
+/// The configuration key that lists the sources.
+#[must_use]
+pub fn key(service: &ServiceName) -> String {
+    if service.is_system() { "system.sources".to_owned() } else { format!("service.{service}.sources") }
 }
 
 /// Why a source is not allowed, if it is not.
@@ -50,7 +60,7 @@ pub(crate) fn outside(allowed: &[String], service: &ServiceName, source: &str) -
         path.starts_with(resolve_links(prefix)) && !path.components().any(|part| part == Component::ParentDir)
     };
     let is_allowed = allowed.is_empty() || allowed.iter().any(contains);
-    (!is_allowed).then(|| format!("it is outside service.{service}.sources ({})", allowed.join(", ")))
+    (!is_allowed).then(|| format!("it is outside {} ({})", key(service), allowed.join(", ")))
 }
 
 /// Resolves symlinks in the part of the path that exists.

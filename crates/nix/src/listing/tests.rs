@@ -18,7 +18,7 @@ fn place(text: &str) -> Place {
 #[test]
 fn programs_are_read_from_what_is_said_of_bin() {
     let read = |json: &str| programs(&serde_json::from_str(json).unwrap());
-    let here = |serve, migrate| Ok(Programs::Here { serve, migrate, contract: false });
+    let here = |serve, migrate| Ok(Programs::Here { serve, migrate, contract: false, switch: false });
     assert_eq!(read(&directory(&format!("\"serve\":{RUN},\"migrate\":{RUN}"))), here(true, true));
     assert_eq!(read(&directory(&format!("\"serve\":{RUN}"))), here(true, false));
     let link = r#""serve":{"type":"symlink","target":"../libexec/x"}"#;
@@ -37,7 +37,7 @@ fn one_place_is_read_from_the_listing_of_a_whole_path() {
     let bin = directory(&format!("\"serve\":{RUN}"));
     let lib = directory(&format!("\"bin\":{bin},\"other\":{RUN}"));
     let whole = format!(r#"{{"root":{},"version":1}}"#, directory(&format!("\"bin\":{bin},\"lib\":{lib}")));
-    let here = Ok(Programs::Here { serve: true, migrate: false, contract: false });
+    let here = Ok(Programs::Here { serve: true, migrate: false, contract: false, switch: false });
     assert_eq!(programs_at(&place("bin"), &whole), here);
     assert_eq!(programs_at(&place("lib/../lib/./bin"), &whole), here);
     assert_eq!(programs_at(&place("lib/other"), &whole), Ok(Programs::Nowhere));

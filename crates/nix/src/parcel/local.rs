@@ -7,7 +7,7 @@ use ports::{Fault, parcels::ClosurePath, store::Progress};
 
 use super::format::PathInfo;
 use crate::{
-    Options, READ_ALL,
+    Index, Options, READ_ALL,
     command::{Ask, Nix},
     path::StorePath,
     trouble::Trouble,
@@ -44,6 +44,14 @@ impl LocalClosure {
     #[must_use]
     pub fn id(&self) -> ReleaseId {
         self.root.release()
+    }
+
+    /// The content of the path, if it is an index.
+    ///
+    /// # Errors
+    /// It is an invalid index.
+    pub fn index(&self) -> Result<Option<Index>, Fault> {
+        Index::read(&self.root).map_err(|trouble| trouble.into_fault("read the index"))
     }
 
     /// All paths of the closure.

@@ -13,7 +13,7 @@ use ports::{
     Fault, Parcels,
     fault::Chain,
     parcels::{ClosurePath, Extent, Imported, Missing},
-    store::{NotARelease, Progress},
+    store::{NotARelease, Progress, Target},
 };
 
 use super::{
@@ -35,7 +35,7 @@ use crate::{
 const INCOMING: &str = "incoming";
 
 impl Inner {
-    fn path_of(&self, release: &ReleaseId) -> Result<StorePath, Trouble> {
+    pub(crate) fn path_of(&self, release: &ReleaseId) -> Result<StorePath, Trouble> {
         StorePath::of(&self.options.store_dir, release).map_err(Trouble::NotAPath)
     }
 
@@ -104,7 +104,11 @@ impl Inner {
         let imported = async { self.substitute(&root, &blocking(unpack).await?, &folder).await }.await;
         // The next import removes anything that is left.
         let _ = tokio::fs::remove_dir_all(&folder).await;
-        imported.and_then(|()| content::migrates(&root)).map(|_| root)
+        imported.and_then(|()| content::migrates(&root, self.options.target))?;
+        if self.options.target == Target::System {
+            self.keep_import(&root).await?;
+        }
+        Ok(root)
     }
 
     fn unpack(
@@ -173,8 +177,10 @@ impl Inner {
     ) -> Result<(), Trouble> {
         let mut paths = self.nix.closure_info(&self.path_of(release)?).await?;
         if let Extent::Since(base) = extent {
-            let in_base = self.closure_of(base.as_slice()).await.unwrap_or_default();
-            paths.retain(|info| !in_base.contains(&info.path));
+            if let Some(base) = base {
+                let in_base = self.paths_of_base(&base).await.unwrap_or_default();
+                paths.retain(|info| !in_base.contains(&info.path));
+            }
             // Nix asks caches only about paths that a store lacks, so the question is put to an empty store.
             let empty = self.options.cache_dir.join("empty").display().to_string();
             let mut args = vec!["--store", &empty, "--option", "gc-reserved-space", "0"];
@@ -248,7 +254,8 @@ impl Parcels for Store {
         parcel: Box<dyn Read + Send>,
     ) -> Result<Imported, NotARelease> {
         let path = self.inner.import(release, parcel).await.map_err(|trouble| refusal(release, trouble))?;
-        let uploaded = content::release(&path).map_err(|trouble| refusal(release, trouble));
+        let uploaded =
+            content::release(&path, self.inner.options.target).map_err(|trouble| refusal(release, trouble));
         let release = uploaded.map(|it| Release { source: release.upload_source(), ..it });
         // This store may have paths that other hosts lack.
         Ok(Imported { release, suits_other_hosts: false })

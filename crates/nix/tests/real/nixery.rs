@@ -54,14 +54,13 @@ pub(crate) struct Nixery {
 /// What is in a store is read-only, and is not removed then but by root; a disk that was mounted there is in the way as well.
 impl Drop for Nixery {
     fn drop(&mut self) {
-        let nix = self.path("nix");
-        let quiet = |program: &str, option: &str| {
+        let quiet = |program: &str, option: &str, path: &Path| {
             let mut command = Command::new(program);
-            command.args(option.split(' ')).arg(&nix).stdout(Stdio::null()).stderr(Stdio::null());
+            command.args(option.split(' ')).arg(path).stdout(Stdio::null()).stderr(Stdio::null());
             let _ = command.status();
         };
-        quiet("umount", "--lazy");
-        quiet("chmod", "-R u+w");
+        quiet("umount", "--lazy", &self.path("nix"));
+        quiet("chmod", "-R u+w", self.dir.path());
     }
 }
 

@@ -17,12 +17,14 @@ use super::{
     refusals,
 };
 use crate::context::Membership;
-use host::store::sources;
+use host::store::{HostStore, sources};
 
 /// How long to wait for an archive before reporting progress to the caller.
 const FETCH_WAIT: Duration = Duration::from_secs(1);
 /// A caller polls its fetch every second. The polls get one audit line per interval.
 const AUDIT_INTERVAL: Duration = Duration::from_secs(60);
+/// How many other hosts a refusal suggests.
+const HOSTS_NAMED: usize = 3;
 
 /// The recently audited pairs of caller and source.
 #[derive(Debug, Clone, Default)]
@@ -65,7 +67,10 @@ impl Dispatcher {
             }
             return self.resolve_upload(&push.service, id).await;
         }
-        self.context().store.resolve(&push.source).await.map_err(|error| refusals::not_a_release(&error))
+        self.store_for(&push.service)?
+            .resolve(&push.source)
+            .await
+            .map_err(|error| refusals::not_a_release(&error))
     }
 
     /// Fetches an archive, and reports the progress.
@@ -78,7 +83,7 @@ impl Dispatcher {
         incoming.audit.set_source(&push.source);
         check_declared(&*self.membership()?, &push)?;
         self.check_source(&incoming, &push)?;
-        let progress = self.context().store.prepare(&push.source, FETCH_WAIT).await;
+        let progress = self.store_for(&push.service)?.prepare(&push.source, FETCH_WAIT).await;
         let progress = progress.map_err(|error| refusals::not_a_release(&error))?;
         match progress {
             Some(_) if self.fetches.is_new(incoming.caller.to_string(), push.source) => {
@@ -90,6 +95,28 @@ impl Dispatcher {
         let fetched =
             progress.map(|progress| v1::Fetched { bytes_done: progress.bytes_done, bytes: progress.bytes });
         Ok(v1::FetchResponse { fetched })
+    }
+
+    /// The store that resolves a service's sources. An agent without `[system]` has none for the system, and names hosts that do.
+    fn store_for(&self, service: &ServiceName) -> Result<&HostStore, Status> {
+        if let Ok(store) = self.context().store.of(service) {
+            return Ok(store);
+        }
+        let fleet = self.membership()?.link.node().state().borrow().clone();
+        let hosts = fleet
+            .declaring(service)
+            .filter_map(|(host, _)| Some(format!("{host} ({})", fleet.hosts.get(host)?.address)));
+        let hosts: Vec<String> = hosts.take(HOSTS_NAMED).collect();
+        let next = if hosts.is_empty() {
+            "add [system] to the hosts' configuration, and restart their agents".to_owned()
+        } else {
+            format!("push with --agent through a host that has it: {}", hosts.join(", "))
+        };
+        let text = format!(
+            "{} cannot read a system release, because it has no [system]",
+            self.context().settings.agent.host
+        );
+        Err(refusal::rejected(text, Some(&next)))
     }
 
     pub(super) fn check_source<M>(&self, incoming: &Incoming<M>, push: &Push) -> Result<(), Status> {

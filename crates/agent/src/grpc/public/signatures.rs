@@ -7,7 +7,7 @@ use model::{
     fleet::{Act, Request},
     signature::Statement,
 };
-use ports::{ReleaseStore as _, fault::Chain};
+use ports::fault::Chain;
 use tonic::Status;
 
 use super::dispatch::Dispatcher;
@@ -23,7 +23,7 @@ impl Dispatcher {
             .map_err(|error| refusal::rejected(error.to_string(), None))?;
         let content = match request.content {
             Some(content) => content,
-            None => self.context().store.content(&release).await.map_err(|fault| {
+            None => self.context().store.content_to_sign(&release).await.map_err(|fault| {
                 let next =
                     "pass the digest with --content, or use an agent whose host has fetched the release";
                 refusal::rejected(format!("{}: {}", settings.agent.host, Chain(&fault)), Some(next))
@@ -38,7 +38,7 @@ impl Dispatcher {
             return Ok(());
         };
         let settings = self.context().configuration.settings();
-        let Some(rule) = settings.services.get(service).and_then(|config| config.signatures.as_ref()) else {
+        let Some(rule) = settings.release_rules(service).and_then(|rules| rules.signatures) else {
             return Ok(());
         };
         let statement = Statement {
@@ -47,7 +47,8 @@ impl Dispatcher {
             release: release.clone(),
             content: signature.content.clone(),
         };
-        let (host, dir) = (&settings.agent.host, self.context().state.service_path(service));
+        let (host, state) = (&settings.agent.host, &self.context().state);
+        let dir = if service.is_system() { state.path().to_owned() } else { state.service_path(service) };
         match keygen::verify(&rule.signers, &dir, &statement, &signature.armored).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(why)) => {

@@ -60,7 +60,7 @@ impl Dispatcher {
         if is_here && have_source(&distribution.survey(&hosts, &check, SOURCE_SURVEY_TIMEOUT).await) {
             return in_place(true);
         }
-        if self.context().configuration.settings().services.contains_key(&push.service) {
+        if self.context().configuration.settings().release_rules(&push.service).is_some() {
             return distribution.plan_upload(incoming.message).await;
         }
         let mut plan = Ok(unsupported(format!("no reachable host runs {}", push.service)));

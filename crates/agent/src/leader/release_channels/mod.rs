@@ -147,7 +147,7 @@ fn channels<'a>(fleet: &'a Fleet, service: &'a ServiceName) -> BTreeMap<Option<&
 
 /// The poll interval from this host's configuration if it declares the same channel, or else the default.
 fn poll_interval(settings: &Settings, service: &ServiceName, url: &str) -> Duration {
-    let own = settings.services.get(service).and_then(|service| service.channel.as_ref());
+    let own = settings.release_rules(service).and_then(|rules| rules.channel);
     own.filter(|own| own.url.to_string() == url).map_or(DEFAULTS.channel_poll, |own| own.poll)
 }
 

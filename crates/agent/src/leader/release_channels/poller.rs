@@ -9,7 +9,7 @@ use model::{
     output::redact,
 };
 use ports::{
-    Channel, Fault, ReleaseStore as _,
+    Channel, Fault,
     channel::{Address, Poll},
     fault::Chain,
     store::NotARelease,
@@ -179,13 +179,13 @@ impl ChannelPoller {
     async fn resolve_pointer(&mut self, pointer: Pointer) -> Found {
         let Pointer { source, provenance } = pointer;
         let allowed = sources::check(&self.context.configuration.settings(), &self.service, &source, true);
-        let prepared = async {
+        let found = async {
             allowed?;
-            self.context.store.prepare(&source, FETCH_TIMEOUT).await
+            self.context.store.look_up(&self.service, &source, FETCH_TIMEOUT).await
         };
-        let resolved = match prepared.await {
-            Ok(None) => self.context.store.resolve(&source).await,
-            Ok(Some(_)) => {
+        let resolved = match found.await {
+            Ok(Some(release)) => Ok(release),
+            Ok(None) => {
                 self.retry.0 = None;
                 let reason = format!(
                     "{source} is being fetched and will be pushed afterwards; see the leader's log for errors"

@@ -7,7 +7,11 @@ use std::{
 };
 
 use model::{ReleaseId, StageProgress};
-use ports::{origin::Bytes, parcels::Base, store::NotARelease};
+use ports::{
+    origin::Bytes,
+    parcels::Base,
+    store::{NotARelease, Target},
+};
 use tokio::sync::mpsc;
 
 use super::{
@@ -41,14 +45,15 @@ impl LocalRelease {
     /// It is not a release, or cannot be read.
     pub fn open(
         path: &Path,
+        target: Target,
         scratch: &Path,
         mut progress: impl FnMut(StageProgress),
     ) -> Result<Self, NotARelease> {
         let name = path.display().to_string();
         let unpacked = path.is_file().then(|| Folder(scratch.join("release")));
         let (root, listing) = match &unpacked {
-            Some(Folder(root)) => (root.clone(), unpack_file(path, root, &mut progress)),
-            None => (path.to_owned(), list_directory(path, &mut progress)),
+            Some(Folder(root)) => (root.clone(), unpack_file(path, target, root, &mut progress)),
+            None => (path.to_owned(), list_directory(path, target, &mut progress)),
         };
         let listing = listing.map_err(|trouble| refusal("read", &name, trouble))?;
         Ok(Self { name, contents: Contents { root, listing, originals: None }, _unpacked: unpacked })
@@ -81,8 +86,12 @@ impl LocalRelease {
     }
 }
 
-fn list_directory(root: &Path, progress: &mut dyn FnMut(StageProgress)) -> Result<Listing, Trouble> {
-    let entries = read::release_for_others(root, &Limits::default())?;
+fn list_directory(
+    root: &Path,
+    target: Target,
+    progress: &mut dyn FnMut(StageProgress),
+) -> Result<Listing, Trouble> {
+    let entries = read::release_for_others(root, &Limits::default(), target)?;
     let mut so_far = StageProgress { bytes: content::bytes(&entries), ..StageProgress::default() };
     read::list_counting(root, &entries, |bytes| {
         so_far.bytes_done += bytes;
@@ -90,13 +99,18 @@ fn list_directory(root: &Path, progress: &mut dyn FnMut(StageProgress)) -> Resul
     })
 }
 
-fn unpack_file(path: &Path, to: &Path, progress: &mut dyn FnMut(StageProgress)) -> Result<Listing, Trouble> {
+fn unpack_file(
+    path: &Path,
+    target: Target,
+    to: &Path,
+    progress: &mut dyn FnMut(StageProgress),
+) -> Result<Listing, Trouble> {
     capabilities::refuse(path, Path::new("bin/serve"), CAPABILITIES_ADVICE)?;
     let (file, before) = read::open(path)?;
     let (sender, receiver) = mpsc::channel(4);
     let length = before.len();
     let (fed, unpacked) = std::thread::scope(|scope| {
-        let unpacking = scope.spawn(|| unpack(None, receiver, Some(length), to));
+        let unpacking = scope.spawn(|| unpack(None, target, receiver, Some(length), to));
         let fed = feed(&file, length, &sender, progress);
         drop(sender);
         (fed, unpacking.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))

@@ -41,7 +41,9 @@ fn base_of(listing: &Listing) -> Base {
 /// Separates errors in the release from failures of this machine.
 fn refusal(verb: &str, name: &str, trouble: Trouble) -> NotARelease {
     let next = match trouble {
-        Trouble::Unfit(_) => "correct the release and push it again; it must have an executable bin/serve",
+        Trouble::Unfit(_) => {
+            "correct the release and push it again; it must have an executable bin/serve, or bin/apply for a system"
+        }
         Trouble::Changing(_) => "push again when nothing is writing to the release",
         _ => return trouble.into_fault(&format!("{verb} {name}")).into(),
     };

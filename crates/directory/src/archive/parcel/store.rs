@@ -58,7 +58,12 @@ impl Parcels for Archives {
             if listing.id() != id {
                 return Err(Trouble::Unfit("the received files do not match the release id".into()));
             }
-            Ok(Fetched { summary: Summary::read(&folder.0, migrates), folder, listing, bytes: 0 })
+            Ok(Fetched {
+                summary: Summary::read(&folder.0, migrates, shelf.target),
+                folder,
+                listing,
+                bytes: 0,
+            })
         };
         let fetched = blocking("unpack the release", move || Ok(unpack())).await?;
         let fetched = fetched.map_err(|trouble| refusal("unpack", release.as_str(), trouble))?;

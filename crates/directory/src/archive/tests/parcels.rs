@@ -10,7 +10,7 @@ use ports::{
 use super::*;
 
 fn open(path: &Path) -> LocalRelease {
-    LocalRelease::open(path, path.parent().unwrap(), drop).unwrap()
+    LocalRelease::open(path, ports::store::Target::Service, path.parent().unwrap(), drop).unwrap()
 }
 
 /// The parcel, and the number of files in it.
@@ -91,7 +91,13 @@ fn file_capabilities_fail_the_upload() {
         return eprintln!("skipped: setting file capabilities needs root");
     }
     let in_directory = open(&root).write_parcel(None, Vec::new(), drop).err();
-    let alone = LocalRelease::open(&root.join("bin/serve"), client.folder.path(), drop).err();
+    let alone = LocalRelease::open(
+        &root.join("bin/serve"),
+        ports::store::Target::Service,
+        client.folder.path(),
+        drop,
+    )
+    .err();
     for error in [in_directory, alone] {
         assert!(error.unwrap().to_string().contains("bin/serve has file capabilities"));
     }

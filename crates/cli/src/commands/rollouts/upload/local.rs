@@ -1,6 +1,7 @@
 //! The release on this machine: files, or a Nix closure.
 
 use std::{
+    collections::BTreeMap,
     fs::File,
     io,
     path::{Path, PathBuf},
@@ -14,7 +15,7 @@ use nixstore::LocalClosure;
 use ports::{
     fault::Chain,
     parcels::Base,
-    store::{NotARelease, Progress},
+    store::{NotARelease, Progress, Target},
 };
 use tempfile::TempDir;
 use tokio::task::spawn_blocking;
@@ -34,7 +35,7 @@ enum Kind {
 }
 
 impl Local {
-    pub(super) async fn open(source: &str, nix_key: Option<&Path>) -> Result<Self, Failure> {
+    pub(super) async fn open(source: &str, target: Target, nix_key: Option<&Path>) -> Result<Self, Failure> {
         let scratch = TempDir::with_prefix("deployinator-").map_err(scratch_failure)?;
         if is_store_path(Path::new(source)) {
             let closure = LocalClosure::open(source, nix_key, scratch.path()).await.map_err(|fault| {
@@ -45,8 +46,23 @@ impl Local {
         }
         let (path, dir, progress) = (PathBuf::from(source), scratch.path().to_owned(), meter("read"));
         let release =
-            blocking(move || LocalRelease::open(&path, &dir, |so_far| progress.report(so_far))).await?;
+            blocking(move || LocalRelease::open(&path, target, &dir, |so_far| progress.report(so_far)))
+                .await?;
         Ok(Self { id: release.id(), kind: Kind::Files(release.into()), scratch })
+    }
+
+    /// The members of an index that are on this machine, as names by store path. The others may be in a cache.
+    pub(super) fn members(&self) -> Result<BTreeMap<String, String>, Failure> {
+        let Kind::Closure(closure) = &self.kind else { return Ok(BTreeMap::new()) };
+        let index = closure.index().map_err(|fault| {
+            Failure::new(
+                Exit::Rejected,
+                Chain(&fault).to_string(),
+                Some("create it with `deployinator system pack`"),
+            )
+        })?;
+        let members = index.unwrap_or_default().systems.into_iter().map(|(name, member)| (member.path, name));
+        Ok(members.filter(|(path, _)| Path::new(path).exists()).collect())
     }
 
     pub(super) fn closure(&self) -> Vec<v1::ClosurePath> {

@@ -9,6 +9,7 @@ use std::{path::Path, sync::Arc};
 use api::{Client, Exit, v1};
 use directory::Archive;
 use model::{ReleaseId, ServiceName};
+use ports::store::Target;
 
 use self::{local::Local, send::SendError};
 use crate::{args::Push, commands::source::is_store_path, failure::Failure, render};
@@ -32,6 +33,8 @@ pub(super) struct Upload {
     service: ServiceName,
     source: String,
     local: Arc<Local>,
+    /// The systems of an index, with their names.
+    members: Vec<(String, Self)>,
     /// Upload even if the hosts have the source.
     force: bool,
     /// One line for the user about the last upload.
@@ -53,7 +56,7 @@ pub(super) async fn deliver(
     if args.no_upload || Archive::is_named(source) {
         return Ok(Delivery::InPlace);
     }
-    let local = match Local::open(source, args.nix_key.as_deref()).await {
+    let local = match Local::open(source, Target::of(&services[0]), args.nix_key.as_deref()).await {
         Ok(local) => Arc::new(local),
         Err(failure) if args.nix_key.is_some() => return Err(failure),
         // A store path need not exist on this machine.
@@ -74,15 +77,18 @@ pub(super) async fn deliver(
             };
         }
     };
-    let upload = |service: &ServiceName| Upload {
-        client: client.clone(),
-        service: service.clone(),
-        source: source.into(),
-        local: local.clone(),
-        force: false,
-        summary: String::new(),
-    };
-    run_all(services.iter().map(upload).collect(), local.id.clone()).await
+    let mut uploads = Vec::new();
+    for service in services {
+        let mut upload = Upload::new(client, service, source.into(), local.clone());
+        if service.is_system() {
+            for (path, name) in local.members()? {
+                let member = Local::open(&path, Target::System, args.nix_key.as_deref()).await?;
+                upload.members.push((name, Upload::new(client, service, path, member.into())));
+            }
+        }
+        uploads.push(upload);
+    }
+    run_all(uploads, local.id.clone()).await
 }
 
 /// A push has one source, so if any of its services needs an upload, all do.
@@ -143,13 +149,35 @@ impl Delivery {
 }
 
 impl Upload {
+    fn new(client: &Client, service: &ServiceName, source: String, local: Arc<Local>) -> Self {
+        let (client, service) = (client.clone(), service.clone());
+        Self { client, service, source, local, members: Vec::new(), force: false, summary: String::new() }
+    }
+
     /// The source for the push.
     pub(super) fn pushed_source(&self) -> String {
         self.local.id.upload_source()
     }
 
-    /// Returns the plan that it has followed.
+    /// Uploads the members, and then the release. Returns the release's plan.
     async fn run(&mut self) -> Result<v1::PlanUploadResponse, Failure> {
+        let mut summaries = Vec::new();
+        for (name, member) in &mut self.members {
+            if !member.run_alone().await?.in_place {
+                summaries.push(format!("{name}: {}; ", member.summary));
+                // The index then counts as an upload, so that the push waits for copies and hosts keep spares.
+                self.force = true;
+            }
+        }
+        let plan = self.run_alone().await?;
+        if !summaries.is_empty() {
+            self.summary = format!("{}index: {}", summaries.concat(), self.summary);
+        }
+        Ok(plan)
+    }
+
+    /// Returns the plan that it has followed.
+    async fn run_alone(&mut self) -> Result<v1::PlanUploadResponse, Failure> {
         let (service, release) = (self.service.to_string(), self.local.id.to_string());
         let request = v1::PlanUploadRequest {
             service,

@@ -1,0 +1,54 @@
+//! Resolves the release that a channel names. The leader does this, even if its own host takes no system releases.
+
+use std::{path::PathBuf, sync::Arc, time::Duration};
+
+use directory::Archives;
+use model::{Release, ServiceName};
+use ports::{Fault, Origin, ReleaseStore, store::NotARelease};
+use tokio::sync::OnceCell;
+
+use super::HostStore;
+
+/// A store of script releases that is created on first use, and stages nothing.
+pub(super) struct Lookup {
+    dir: PathBuf,
+    pub(super) origin: Arc<dyn Origin>,
+    store: OnceCell<Archives>,
+}
+
+impl Lookup {
+    pub(super) fn new(dir: PathBuf, origin: Arc<dyn Origin>) -> Self {
+        Self { dir, origin, store: OnceCell::new() }
+    }
+
+    async fn store(&self) -> Result<&Archives, Fault> {
+        let open = || async {
+            Ok(Archives::new(directory::Store::for_system(self.dir.clone(), 0)?, self.origin.clone()))
+        };
+        self.store.get_or_try_init(open).await
+    }
+}
+
+impl HostStore {
+    /// Resolves a source for any service. Returns `None` if an archive is still being fetched after `patience`.
+    ///
+    /// # Errors
+    /// As [`ReleaseStore::resolve`].
+    pub async fn look_up(
+        &self,
+        service: &ServiceName,
+        source: &str,
+        patience: Duration,
+    ) -> Result<Option<Release>, NotARelease> {
+        let store: &dyn ReleaseStore = match (self.of(service), nixstore::system_release(source)) {
+            (Ok(store), _) => store,
+            // This host may have no Nix. The hosts that stage the path check it.
+            (Err(_), Some(release)) => return Ok(Some(release)),
+            (Err(_), None) => self.lookup.store().await?,
+        };
+        match store.prepare(source, patience).await? {
+            Some(_) => Ok(None),
+            None => store.resolve(source).await.map(Some),
+        }
+    }
+}

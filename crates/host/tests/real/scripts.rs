@@ -1,0 +1,114 @@
+//! Script releases.
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, File},
+    io::Cursor,
+    os::unix::fs::PermissionsExt as _,
+    path::Path,
+    time::Duration,
+};
+
+use directory::LocalRelease;
+use host::store::sources;
+use model::{ServiceName, system::ledger::Ledger};
+use ports::{
+    ReleaseStore as _,
+    store::{Progress, Target},
+};
+
+use crate::{
+    nixery::{Nixery, text},
+    site::{Site, assert_fails, signature_rule},
+};
+
+const SCRIPT: &str = "system.kind = 'script'";
+
+fn release(nixery: &Nixery, name: &str, programs: &[&str]) -> String {
+    let root = nixery.path(name);
+    fs::create_dir_all(root.join("bin")).unwrap();
+    for program in programs {
+        let script = format!("#!/bin/sh\n# {name}\n");
+        durable::replace(&root.join("bin").join(program), script.as_bytes(), 0o755).unwrap();
+    }
+    text(&root).to_owned()
+}
+
+#[tokio::test]
+async fn a_script_release_is_private_never_migrates_and_is_repaired() {
+    let nixery = Nixery::new();
+    let (site, source) = (Site::new(&nixery, SCRIPT), release(&nixery, "one", &["apply", "migrate"]));
+    fs::write(nixery.path("one/deployinator.toml"), "not a manifest").unwrap();
+    let release = site.resolve(&source).await;
+    assert!(!release.migrates && release.schema.is_none());
+    let root = site.system().root(&site.stage(&release).await.unwrap().unwrap());
+    assert_eq!(fs::metadata(root.parent().unwrap()).unwrap().permissions().mode() & 0o777, 0o700);
+    assert_fails(sources::check(&site.settings, &"web".parse().unwrap(), text(&root), false), "only root");
+
+    let apply = root.join("bin/apply");
+    nixery.run("chmod", &["-R", "u+w", text(&root)]);
+    fs::write(&apply, "changed").unwrap();
+    site.system().verify(&release).await.unwrap();
+    assert_eq!(fs::read_to_string(apply).unwrap(), "#!/bin/sh\n# one\n");
+}
+
+#[tokio::test]
+async fn packed_releases_are_uploaded_only_to_their_own_kind_of_store() {
+    let nixery = Nixery::new();
+    let (site, archive) = (Site::new(&nixery, SCRIPT), nixery.path("one.tar.zst"));
+    let (system, service) = (release(&nixery, "one", &["apply"]), release(&nixery, "web", &["serve"]));
+    directory::pack(Path::new(&system), File::create(&archive).unwrap(), drop).unwrap();
+    let upload = async |path: &Path, target| {
+        let (local, mut parcel) = (LocalRelease::open(path, target, &nixery.path("home"), drop)?, Vec::new());
+        local.write_parcel(None, &mut parcel, drop)?;
+        site.store().parcels().import(&local.id(), &[], Box::new(Cursor::new(parcel))).await?.release
+    };
+    let uploaded = upload(&archive, Target::System).await.unwrap();
+    assert_eq!(site.stage(&uploaded).await.unwrap().unwrap(), site.resolve(&system).await.id.as_str());
+    assert_fails(upload(&archive, Target::Service).await, "for `deployinator system push`");
+    assert_fails(upload(Path::new(&service), Target::Service).await, "for `deployinator push`");
+    assert_fails(upload(&nixery.path("web/bin/serve"), Target::System).await, "a single executable");
+    assert_fails(site.store().resolve(&service).await, "for `deployinator push`");
+}
+
+#[tokio::test]
+async fn new_rules_apply_only_to_releases_that_have_not_run() {
+    let nixery = Nixery::new();
+    let site = Site::new(&nixery, SCRIPT);
+    let (old, other) = (release(&nixery, "old", &["apply"]), release(&nixery, "other", &["apply"]));
+    let (old, other) = (site.resolve(&old).await, site.resolve(&other).await);
+    for release in [&old, &other] {
+        site.stage(release).await.unwrap();
+    }
+    let rules = format!("{SCRIPT}\nsystem.sources = ['upload']\n{}", signature_rule(&nixery));
+    let ledger = Ledger { current: Some(old.clone()), ..Ledger::default() };
+    let store = Site::new(&nixery, &rules).open(&ledger, None);
+    store.stage(&old, &Progress::ignored()).await.unwrap();
+    assert_fails(store.stage(&other, &Progress::ignored()).await, "outside system.sources");
+    assert_fails(store.verify(&other).await, "0 of 1 people signed");
+}
+
+#[tokio::test]
+async fn collection_keeps_the_named_releases_and_systems() {
+    let nixery = Nixery::new();
+    let (site, mut ids) = (Site::new(&nixery, SCRIPT), Vec::new());
+    for name in ["a", "b", "c"] {
+        let release = site.resolve(&release(&nixery, name, &["apply"])).await;
+        site.stage(&release).await.unwrap();
+        ids.push(release.id);
+    }
+    site.system().collect(&[ids[0].clone()].into(), &[ids[1].to_string()].into()).await.unwrap();
+    assert_eq!(site.store().staged().await.unwrap(), ids.into_iter().take(2).collect::<BTreeSet<_>>());
+}
+
+#[tokio::test]
+async fn a_leader_without_a_system_resolves_both_kinds_for_a_channel() {
+    let nixery = Nixery::new();
+    let (site, system) = (Site::new(&nixery, ""), ServiceName::system());
+    let path = "/nix/store/mxgjd2a4zyan9szh09sv6kyxp21zyv6h-nixos-system";
+    for (source, id) in [(&*release(&nixery, "one", &["apply"]), "dir-"), (path, "mxgj")] {
+        let found = site.stores.look_up(&system, source, Duration::ZERO).await.unwrap().unwrap();
+        assert!(found.id.as_str().starts_with(id) && found.source == source, "{found:?}");
+    }
+    assert!(!nixery.path("state/system").exists());
+}

@@ -1,0 +1,111 @@
+//! One host's stores.
+
+use std::{fmt::Debug, fs, sync::Arc};
+
+use config::Settings;
+use host::store::{HostStore, SystemStore};
+use model::{
+    Policy, Release, ServiceName,
+    fleet::{Assignment, Availability},
+    signature::{NAMESPACE, Signature},
+    system::ledger::Ledger,
+};
+use ports::{
+    Fault, FaultKind, Origin, ReleaseStore as _,
+    channel::Address,
+    fault::Chain,
+    origin::{Opened, Resume},
+    parcels::PeerSource,
+    store::Progress,
+};
+use tokio::sync::watch;
+
+use crate::nixery::{Nixery, text};
+
+struct NoServers;
+
+#[ports::async_trait]
+impl Origin for NoServers {
+    async fn open(&self, address: &Address, _: Option<&Resume>) -> Result<Opened, Fault> {
+        Err(Fault::new(FaultKind::Permanent, format!("read {address}"), "this test has no server"))
+    }
+}
+
+pub(crate) struct Site {
+    pub(crate) settings: Settings,
+    pub(crate) stores: HostStore,
+    assignment: watch::Sender<Arc<Assignment>>,
+}
+
+impl Site {
+    /// A host whose services use Nix, with `more` settings.
+    pub(crate) fn new(nixery: &Nixery, more: &str) -> Self {
+        let state = nixery.path("state");
+        let (dir, cache, key) = (nixery.store_dir(), nixery.cache(), &nixery.key);
+        let own = format!(
+            "agent.state_dir = {state:?}\ncluster.name = 'prod'\n{more}\n[store]\nkind = 'nix'\nkeep_releases = 2\n\
+             store_dir = {dir:?}\nsubstituters = [{cache:?}]\ntrusted_public_keys = [{key:?}]"
+        );
+        let files = [("1.toml".to_owned(), config::EXAMPLE.to_owned()), ("2.toml".to_owned(), own)];
+        let settings = config::parse("test", &files).unwrap();
+        let stores =
+            HostStore::open(&settings, state.join("releases"), &state.join("nix"), Arc::new(NoServers))
+                .unwrap();
+        Self { settings, stores, assignment: watch::Sender::default() }
+    }
+
+    pub(crate) fn store(&self) -> &HostStore {
+        self.stores.of(&ServiceName::system()).unwrap()
+    }
+
+    pub(crate) fn open(&self, ledger: &Ledger, peers: Option<Arc<dyn PeerSource>>) -> SystemStore {
+        SystemStore::open(&self.stores, &self.settings, ledger, self.assignment.subscribe(), peers).unwrap()
+    }
+
+    pub(crate) fn system(&self) -> SystemStore {
+        self.open(&Ledger::default(), None)
+    }
+
+    pub(crate) async fn resolve(&self, source: &str) -> Release {
+        self.store().resolve(source).await.unwrap()
+    }
+
+    pub(crate) async fn stage(&self, release: &Release) -> Result<Option<String>, Fault> {
+        self.system().stage(release, &Progress::ignored()).await
+    }
+
+    /// Signs a statement about `service` with the key of [`signature_rule`], and hands it in for the system.
+    pub(crate) async fn sign(&self, nixery: &Nixery, service: &str, release: &Release) {
+        let (id, file) = (release.id.as_str(), nixery.path(service));
+        let content = self.stores.content_to_sign(&release.id).await.unwrap();
+        fs::write(&file, format!("cluster prod\nservice {service}\nrelease {id}\ncontent {content}\n"))
+            .unwrap();
+        nixery.run(
+            "ssh-keygen",
+            &["-Y", "sign", "-n", NAMESPACE, "-f", text(&nixery.path("ann")), text(&file)],
+        );
+        let signature =
+            Signature { content, armored: fs::read_to_string(file.with_extension("sig")).unwrap().into() };
+        let assigned = serde_json::json!({
+            "stage": [], "keep": [], "staged": [], "availability": Availability::In, "policy": Policy::default(),
+            "signatures": { id: [signature] },
+        });
+        let services = [(ServiceName::system(), serde_json::from_value(assigned).unwrap())].into();
+        self.assignment.send_replace(Arc::new(Assignment { services, ..Assignment::default() }));
+    }
+}
+
+/// Creates a key, and returns the setting that requires its signature.
+pub(crate) fn signature_rule(nixery: &Nixery) -> String {
+    let signers = nixery.path("signers");
+    nixery.run("ssh-keygen", &["-t", "ed25519", "-N", "", "-f", text(&nixery.path("ann"))]);
+    let line = format!("ann {}", fs::read_to_string(nixery.path("ann.pub")).unwrap());
+    durable::replace(&signers, line.as_bytes(), durable::PUBLIC).unwrap();
+    format!("system.signatures = {{ people = 1, signers = {signers:?} }}")
+}
+
+#[track_caller]
+pub(crate) fn assert_fails(result: Result<impl Debug, impl std::error::Error + 'static>, words: &str) {
+    let error = Chain(&result.unwrap_err()).to_string();
+    assert!(error.contains(words), "{error}");
+}

@@ -1,0 +1,127 @@
+//! Keeps NixOS systems that are not releases of their own: the members of indexes, and the systems that a host may go back to.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::File,
+    path::Path,
+    sync::{Mutex, PoisonError},
+    time::{Duration, Instant},
+};
+
+use model::{Release, ReleaseId};
+use ports::Fault;
+
+use crate::{
+    Index, Inner, LOCAL, Store, command::Ask, content, parcel::blocking, path::StorePath, roots::Roots,
+    trouble::Trouble,
+};
+
+/// How long an imported system waits for the index that names it.
+const IMPORT_GRACE: Duration = Duration::from_secs(6 * 3600);
+
+/// The times of recent imports.
+#[derive(Debug, Default)]
+pub(crate) struct Imports(Mutex<BTreeMap<ReleaseId, Instant>>);
+
+impl Imports {
+    fn add(&self, release: ReleaseId) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(release, Instant::now());
+    }
+
+    /// The imports that may still be waiting for an index. Forgets those that are `claimed`.
+    pub(crate) fn waiting(&self, claimed: &BTreeSet<ReleaseId>) -> BTreeSet<ReleaseId> {
+        let mut imports = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        imports.retain(|release, at| at.elapsed() < IMPORT_GRACE && !claimed.contains(release));
+        imports.keys().cloned().collect()
+    }
+}
+
+/// The system release at a store path, judged by its name alone. Staging checks its content.
+#[must_use]
+pub fn system_release(path: &str) -> Option<Release> {
+    let store_dir = Path::new(path).parent().filter(|dir| dir.is_absolute())?;
+    StorePath::parse(store_dir, path).ok().as_ref().map(content::system)
+}
+
+impl Inner {
+    pub(crate) fn members(&self, release: &ReleaseId) -> Vec<ReleaseId> {
+        let index = self.path_of(release).and_then(|path| Index::read(&path)).ok().flatten();
+        let members = index.unwrap_or_default().systems.into_values();
+        members.filter_map(|member| Some(system_release(&member.path)?.id)).collect()
+    }
+
+    /// Stages an imported system at once. It may be for other hosts, so nothing else would protect it here.
+    pub(crate) async fn keep_import(&self, path: &StorePath) -> Result<(), Trouble> {
+        self.add_root(&self.roots, path).await?;
+        self.imports.add(path.release());
+        self.roots.note_staged(&path.release())
+    }
+
+    /// The paths that a host with `base` probably has. For an index, these are the ones that its members here have in common.
+    pub(crate) async fn paths_of_base(&self, base: &ReleaseId) -> Result<BTreeSet<String>, Trouble> {
+        let releases = if Index::is_named(base) { self.members(base) } else { vec![base.clone()] };
+        let mut closures = Vec::new();
+        for release in releases {
+            closures.push(self.closure_of(&[release]).await?);
+        }
+        let known = closures.into_iter().filter(|closure| !closure.is_empty());
+        Ok(known.reduce(|common, closure| &common & &closure).unwrap_or_default())
+    }
+
+    async fn add_root(&self, roots: &Roots, path: &StorePath) -> Result<(), Trouble> {
+        let ask = Ask::store(LOCAL).args(["--realise", path.as_str(), "--add-root"]);
+        self.nix.answer(ask.args([roots.link(&path.release())])).await.map(drop)
+    }
+
+    async fn pin(&self, systems: &BTreeSet<String>) -> Result<(), Trouble> {
+        let _turn = self.pinning.lock().await;
+        let pins = Roots::open(self.options.roots_dir.with_file_name("pins"))?;
+        let (mut wanted, mut added) = (BTreeSet::new(), Vec::new());
+        for system in systems {
+            let path = StorePath::parse(&self.options.store_dir, system);
+            let path = path.map_err(|problem| Trouble::NotAPath(format!("{system} {problem}")))?;
+            wanted.insert(path.release());
+            if pins.has(&path.release())? {
+                continue;
+            }
+            if self.is_valid(&path).await? {
+                self.add_root(&pins, &path).await?;
+                added.push(path.release());
+            } else {
+                tracing::warn!(%path, "cannot pin a system that is no longer in the Nix store");
+            }
+        }
+        if !added.is_empty() {
+            self.flush_store().await?;
+        }
+        added.iter().try_for_each(|id| pins.note_staged(id))?;
+        pins.order()?.iter().filter(|id| !wanted.contains(id)).try_for_each(|id| pins.remove(id))
+    }
+
+    /// Nix flushes neither fetched files nor roots, and a system must survive a power cut.
+    async fn flush_store(&self) -> Result<(), Trouble> {
+        // On NixOS the store is a read-only mount, but `syncfs` acts on the whole file system.
+        let dir = self.options.store_dir.clone();
+        blocking(move || {
+            let flushed = File::open(&dir).and_then(|dir| Ok(rustix::fs::syncfs(dir)?));
+            flushed.map_err(Trouble::io("flush", dir))
+        })
+        .await
+    }
+}
+
+impl Store {
+    /// The members of an index. Empty for any other release, and if the index cannot be read here.
+    #[must_use]
+    pub fn members(&self, release: &ReleaseId) -> Vec<ReleaseId> {
+        self.inner.members(release)
+    }
+
+    /// Keeps durable GC roots for exactly these store paths, apart from those of staged releases. Skips paths that are already gone.
+    ///
+    /// # Errors
+    /// One is not a store path, or a root cannot be written.
+    pub async fn pin(&self, systems: &BTreeSet<String>) -> Result<(), Fault> {
+        self.inner.pin(systems).await.map_err(|trouble| trouble.into_fault("pin the host's systems"))
+    }
+}
