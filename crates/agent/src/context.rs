@@ -6,7 +6,7 @@ use std::{
 };
 
 use config::Settings;
-use model::{ClusterId, fleet::Fleet, forming::Succession};
+use model::{ClusterId, fleet::Fleet, forming::Succession, host::Sighting};
 use ports::Inventory;
 use raft::PeerService;
 use supervisor::cgroup::{Delegation, NoCgroups};
@@ -29,10 +29,11 @@ use crate::{
     leader::Leadership,
     services::RunningServices,
     startup::state_dir::StateDir,
+    system::witness::Witnesses,
     tasks::Tasks,
     trust::keys::Trust,
 };
-use host::{masking::ServiceMasks, store::HostStore};
+use host::{masking::ServiceMasks, store::HostStore, system::Suspensions};
 
 /// The parts of the agent that do not depend on a cluster.
 pub(crate) struct Context {
@@ -57,6 +58,11 @@ pub(crate) struct Context {
     /// The parent cgroup for services, or the reason cgroups are unavailable.
     pub(crate) cgroups: Result<Delegation, NoCgroups>,
     pub(crate) stream_limits: StreamLimits,
+    /// Connects the system machine to the services' machines.
+    pub(crate) suspensions: Suspensions,
+    /// The system machine's status; `None` without `[system]`.
+    pub(crate) system_status: watch::Sender<Option<Sighting>>,
+    pub(crate) witnesses: Witnesses,
     /// Secret values to mask in all output.
     pub(crate) masks: ServiceMasks,
     /// Identifies this run of the agent in its proposals.

@@ -30,6 +30,7 @@ mod grpc;
 mod leader;
 mod services;
 mod startup;
+mod system;
 mod tasks;
 mod trust;
 

@@ -49,12 +49,16 @@ pub(crate) fn settle(fragment: Fragment, instance: Option<&Instance>, sink: &Sin
     let agent = agent(fragment.agent, instance, inventory_port, must_be_loopback, sink);
     let inventory = inventory::inventory(fragment.inventory, agent.as_ref(), must_be_loopback, sink);
     let cluster = cluster(fragment.cluster, inventory.as_ref(), sink);
-    let store = store::store(fragment.store, sink);
+    let is_nixos = matches!(
+        fragment.system.given().and_then(|(it, _)| it.kind.given()),
+        Some((model::system::Kind::Nixos, _))
+    );
+    let (store, system_store) = store::store(fragment.store, is_nixos, sink).unzip();
     let timers = timers(fragment.timers, sink);
     let services = service::services(fragment.services, agent.as_ref(), is_plaintext_refused, sink);
 
     let system = service::optional(fragment.system, |it| {
-        system::system(it, (agent.as_ref(), store.as_ref()), is_plaintext_refused, sink)
+        system::system(it, (agent.as_ref(), system_store), is_plaintext_refused, sink)
     });
     let (mut agent, inventory) = (agent?, inventory?);
     if agent.zone.is_none() {

@@ -294,6 +294,7 @@ mod beside;
 mod channel;
 mod kinds;
 mod relations;
+mod system;
 
 #[test]
 fn a_held_socket_needs_a_probe_that_the_service_itself_answers() {
@@ -354,6 +355,8 @@ fn the_configuration_that_terraform_writes_is_taken() {
     assert_eq!(settings.services[&"web".parse().unwrap()].secrets.len(), 2);
     let nix = text("fleet/tests/nix.toml");
     read(&[("host", host), ("fleet", &fleet), ("nix", &nix)]).expect("it is taken");
+    read(&[("host", host), ("fleet", &fleet), ("system", &text("fleet/tests/system.toml"))])
+        .expect("it is taken");
 }
 
 #[test]

@@ -50,13 +50,13 @@ fn temporary(path: &Path) -> PathBuf {
 }
 
 /// Removes the temporary files that crashes have left in `dir` and below it, except in `skip`. Recent ones stay, as another process may be writing them.
-pub fn remove_leftovers(dir: &Path, skip: &Path) {
+pub fn remove_leftovers(dir: &Path, skip: &[PathBuf]) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let Ok(metadata) = entry.metadata() else { continue };
         let is_temporary =
             entry.file_name().to_str().is_some_and(|name| name.starts_with(PREFIX) && name.ends_with(SUFFIX));
         let age = metadata.modified().ok().and_then(|modified| modified.elapsed().ok());
-        if metadata.is_dir() && entry.path() != skip {
+        if metadata.is_dir() && !skip.contains(&entry.path()) {
             remove_leftovers(&entry.path(), skip);
         } else if is_temporary && age.is_some_and(|age| LEFTOVER_AGE < age) {
             let _ = fs::remove_file(entry.path());
@@ -145,7 +145,7 @@ mod tests {
             file(service.join("c"), old),
             file(temporary(&skipped.join("d")), old),
         ];
-        remove_leftovers(dir.path(), &skipped);
+        remove_leftovers(dir.path(), &[skipped]);
         assert_eq!(files.map(|file| file.exists()), [false, true, true, true]);
     }
 

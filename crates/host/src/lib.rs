@@ -24,4 +24,5 @@ pub mod signatures;
 pub mod start_order;
 pub mod state_file;
 pub mod store;
+pub mod system;
 pub mod wiring;

@@ -136,16 +136,16 @@ pub(crate) fn key_needing_aws(settings: &Settings) -> Option<&'static str> {
 
 fn keys_needing_aws(settings: &Settings) -> impl Iterator<Item = &'static str> {
     let any = |test: fn(&config::Service) -> bool| settings.services.values().any(test);
-    let in_bucket = |service: &config::Service| {
-        service.channel.as_ref().is_some_and(|channel| matches!(channel.url, Address::S3 { .. }))
-    };
+    let channels =
+        settings.services.values().map(|it| &it.channel).chain(settings.system.iter().map(|it| &it.channel));
+    let in_bucket = channels.flatten().any(|channel| matches!(channel.url, Address::S3 { .. }));
     [
         ("inventory.kind = \"ec2\"", matches!(settings.inventory, InventorySettings::Ec2(_))),
         (
             "balancer.kind = \"aws\"",
             any(|service| matches!(service.balancer, Some(config::Balancer::Aws { .. }))),
         ),
-        (channel::S3_KEY, any(in_bucket)),
+        (channel::S3_KEY, in_bucket),
         ("service.NAME.secrets", any(|service| !service.secrets.is_empty())),
     ]
     .into_iter()

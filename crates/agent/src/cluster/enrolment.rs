@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use model::{
     ServiceName,
-    fleet::{Act, Assignment, Declaration, Enrolment, Outgrown, Refusal, Reply, supported_level},
+    fleet::{Act, Assignment, Declaration, Enrolment, LEVEL_3, Outgrown, Refusal, Reply, supported_level},
     host::Ledger,
 };
 use ports::fault::Chain;
@@ -53,6 +53,7 @@ fn enrolment(
     let before =
         before.map(|(name, ledger)| (name.clone(), ledger.migrated_before.iter().cloned().collect()));
     let migrated = ledgers.iter().filter_map(|(name, ledger)| Some((name.clone(), ledger.migrated()?)));
+    let system_fence = host::system::load_ledger(state.path())?.fence();
     Ok(Enrolment {
         host: settings.agent.host.clone(),
         state: state.state().simple().to_string(),
@@ -60,10 +61,14 @@ fn enrolment(
         zone,
         declares,
         level: supported_level(),
-        obeyed: ledgers.values().filter_map(Ledger::obeyed).max(),
+        obeyed: ledgers
+            .values()
+            .filter_map(Ledger::obeyed)
+            .chain(system_fence.map(|it| it.incarnation))
+            .max(),
         migrated: migrated.collect(),
         migrated_before: before.collect(),
-        system: None,
+        system: settings.system.as_ref().map(crate::system::declaration),
     })
 }
 
@@ -101,10 +106,12 @@ pub(crate) async fn enrol(
                 enrolled.send_replace(true);
                 let backs_up = |name| declares.get(&name).is_some_and(|it| it.backs_up);
                 let must_enrol_again = |now: &Arc<Assignment>| {
-                    // Below level 3, the fleet dropped this part of the enrolment.
-                    let lacks_backup =
-                        revision <= now.revision && now.without_backup.iter().cloned().any(backs_up);
-                    lacks_backup || now.asks_who(link.proposer(), revision)
+                    // Below level 3, the fleet dropped these parts of the enrolment.
+                    let lacks_backup = now.without_backup.iter().cloned().any(backs_up);
+                    let lacks_system =
+                        LEVEL_3 <= now.level && now.system.is_none() && context.settings.system.is_some();
+                    revision <= now.revision && (lacks_backup || lacks_system)
+                        || now.asks_who(link.proposer(), revision)
                 };
                 address_changes::note_enrolled(&context);
                 let is_running = tokio::select! {

@@ -97,8 +97,9 @@ async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<M
         moved: moved.clone(),
         roster,
     };
-    let services = services.start()?;
-    tasks.spawn(runner.run("services".into(), |_| services));
+    let started = services.clone().start()?;
+    tasks.spawn(runner.run("services".into(), |_| started));
+    tasks.spawn(runner.run("system".into(), |_| crate::system::run(services)));
     tasks.spawn(runner.run("enrolment".into(), |task| {
         enrolment::enrol(task, context.clone(), link.clone(), running.clone(), assigned.clone(), set_enrolled)
     }));

@@ -38,7 +38,8 @@ fn task_notices(tasks: &Tasks) -> impl Iterator<Item = String> + use<> {
 fn own_profile(context: &Context, roster: &RunningServices) -> HostProfile {
     let (settings, credentials) =
         (context.configuration.settings(), context.trust.as_ref().map(|trust| &trust.credentials));
-    let signed = settings.services.iter().filter(|(_, service)| service.signatures.is_some());
+    let names = settings.services.keys().cloned().chain([ServiceName::system()]);
+    let signed = names.filter(|name| settings.release_rules(name).is_some_and(|it| it.signatures.is_some()));
     let notices = services::notices(context, roster).into_iter().chain(context.inventory.notice());
     HostProfile {
         roles: credentials.map(|_| roles::digest(&settings)).unwrap_or_default(),
@@ -46,7 +47,7 @@ fn own_profile(context: &Context, roster: &RunningServices) -> HostProfile {
         ahead_ms: Some(0),
         keys: credentials.map(tls::Credentials::keys).unwrap_or_default(),
         expiries: credentials.map(tls::Credentials::expiries).unwrap_or_default(),
-        signed_services: signed.map(|(name, _)| name.to_string()).collect(),
+        signed_services: signed.map(|name| name.to_string()).collect(),
     }
 }
 
@@ -71,7 +72,8 @@ pub(crate) async fn send(
                 seen.health.status.map(|status| context.masks.of(service).known().excerpt(&status));
             Some((service.clone(), seen.into()))
         };
-        let reports: ServiceReports = running.borrow().iter().filter_map(report).collect();
+        let system = context.system_status.borrow().clone().map(|seen| (ServiceName::system(), seen.into()));
+        let reports: ServiceReports = running.borrow().iter().filter_map(report).chain(system).collect();
         // A leader needs no connection to itself.
         if context.leadership.record_report(link.host(), reports.clone(), profile.clone()) {
             task.record(None::<&str>);

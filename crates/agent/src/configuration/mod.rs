@@ -65,6 +65,11 @@ impl Configuration {
         }))
     }
 
+    /// The file or directory that it is read from.
+    pub(crate) fn path(&self) -> &Path {
+        &self.0.path
+    }
+
     /// The settings as of the last reload.
     pub(crate) fn settings(&self) -> Arc<Settings> {
         self.0.loaded.borrow().settings.clone()

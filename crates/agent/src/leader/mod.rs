@@ -214,7 +214,7 @@ async fn plan(task: Task, link: &Link, leadership: &Leadership) {
             return;
         }
         let fleet = state.borrow_and_update().clone();
-        let Plan { acts, mut wake, successors, .. } = decide(leadership, &fleet);
+        let Plan { acts, mut wake, successors, .. } = decide(link, leadership, &fleet);
         link.set_successors(successors);
         let throttle = Throttle::of(&fleet);
         drop(fleet);
@@ -256,10 +256,11 @@ async fn wait<A>(
     }
 }
 
-fn decide(leadership: &Leadership, fleet: &Fleet) -> Plan {
+fn decide(link: &Link, leadership: &Leadership, fleet: &Fleet) -> Plan {
     let now = clock::now();
     let mut inner = leadership.lock();
     let Some(LeaderState { sightings, holds, .. }) = inner.as_mut() else { return Plan::default() };
+    sightings.set_voters(link.host().clone(), link.voter_hosts());
     sightings.observe(fleet, now);
     let mut plan = planner::plan(fleet, sightings, now);
     sightings.time(&plan.holds, now);

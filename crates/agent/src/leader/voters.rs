@@ -132,10 +132,10 @@ async fn adjust(
     let responsive = leadership.reported_within(MAX_REPORT_AGE);
     let candidates: Vec<Candidate> = fleet
         .present()
-        .filter(|(host, _)| {
+        .filter(|(host, record)| {
             let is_reachable = responsive.contains(*host);
             let is_behind = by_host.get(host).is_some_and(|node| behind.contains_key(*node));
-            current.contains(*host) || is_reachable && !is_behind
+            current.contains(*host) || is_reachable && !is_behind && record.system_change().is_none()
         })
         .map(|(host, record)| Candidate {
             host: host.clone(),
@@ -161,6 +161,8 @@ async fn adjust(
         }
     }
     link.node().set_voters(wanted, CHANGE_TIMEOUT).await?;
+    // A system change may be waiting for a voter.
+    leadership.replan.notify_one();
     Ok(())
 }
 
@@ -178,7 +180,8 @@ fn protect_majority(
 
 /// Whether all of the host's services are drained, which suggests that the machine is about to be removed.
 fn is_drained(host: &Host) -> bool {
-    !host.services.is_empty() && host.services.values().all(|here| here.parked.is_some())
+    let mut services = host.services.iter().filter(|(name, _)| !name.is_system()).peekable();
+    services.peek().is_some() && services.all(|(_, here)| here.parked.is_some())
 }
 
 /// Whether this node's host has departed, or has come back as a new node.

@@ -221,6 +221,7 @@ impl ServiceSettings {
             assignments,
             sighting: self.sighting.clone(),
             moved,
+            suspensions: context.suspensions.clone(),
             stop: context.stop.clone(),
         }
     }

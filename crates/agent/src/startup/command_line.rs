@@ -56,6 +56,22 @@ enum Command {
         /// Configuration file, or a directory whose *.toml files are merged in name order.
         #[arg(long, default_value = "/etc/deployinator")]
         config: PathBuf,
+        /// Print the agent's identity as JSON. A host asks a new system's agent for it.
+        #[arg(long, hide = true)]
+        describe: bool,
+    },
+    /// Run as PID 1 of a container: reap orphans, pass on signals, and restart the agent while services keep running.
+    Init {
+        /// Configuration file, or a directory whose *.toml files are merged in name order.
+        #[arg(long, default_value = "/etc/deployinator")]
+        config: PathBuf,
+    },
+    /// Switch the host's system, and go back unless it is confirmed. The agent starts this process, which outlives it.
+    #[command(hide = true)]
+    Guard {
+        /// The system's directory.
+        #[arg(long)]
+        dir: PathBuf,
     },
     /// Print a shell completion script.
     Completions {
@@ -105,6 +121,9 @@ pub fn main(version: &'static str) -> ExitCode {
             return ExitCode::from(code);
         }
     };
+    if cfg!(debug_assertions) && std::env::var_os(NEXT_LEVEL_VARIABLE).is_some() {
+        model::fleet::support_next_level();
+    }
     match arguments.command {
         Command::Run { config } => {
             with_settings(&config, adapters::STARTUP_TIMEOUT, |settings, metadata_runtime| {
@@ -112,9 +131,14 @@ pub fn main(version: &'static str) -> ExitCode {
                 run(&config, settings)
             })
         }
-        Command::Check { config } => {
+        Command::Init { config } => {
+            let arguments = ["run".into(), "--config".into(), config.into()];
+            supervisor::init::run(&host::own_program::this(), &arguments)
+                .map_or_else(|error| fail(&error), ExitCode::from)
+        }
+        Command::Check { config, describe } => {
             with_settings(&config, adapters::CHECK_TIMEOUT, |settings, metadata_runtime| {
-                check(&settings, metadata_runtime)
+                check(&settings, describe, metadata_runtime)
             })
         }
         Command::Completions { shell } => {
@@ -124,31 +148,27 @@ pub fn main(version: &'static str) -> ExitCode {
             let _ = io::stdout().write_all(&script);
             ExitCode::SUCCESS
         }
-        Command::Man { dir } => match man(dir.as_deref()) {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(error) => fail(&error),
-        },
-        Command::Responder { dir } => match supervisor::responder::run(&dir) {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(error) => fail(&error),
-        },
-        Command::RunKeeper { dir } => match supervisor::keeper::command::run(&dir) {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(error) => fail(&error),
-        },
-        Command::Keeper { dir } => match supervisor::keeper::run(&dir) {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(error) => fail(&error),
-        },
+        Command::Man { dir } => exit_code(man(dir.as_deref())),
+        Command::Responder { dir } => exit_code(supervisor::responder::run(&dir)),
+        Command::RunKeeper { dir } => exit_code(supervisor::keeper::command::run(&dir)),
+        Command::Guard { dir } => exit_code(supervisor::guard::run(&dir)),
+        Command::Keeper { dir } => exit_code(supervisor::keeper::run(&dir)),
     }
 }
 
-fn check(settings: &Settings, metadata_runtime: Option<Runtime>) -> ExitCode {
+fn exit_code(result: Result<(), impl std::error::Error>) -> ExitCode {
+    result.map_or_else(|error| fail(&error), |()| ExitCode::SUCCESS)
+}
+
+fn check(settings: &Settings, describe: bool, metadata_runtime: Option<Runtime>) -> ExitCode {
     if let Err(refusal) = preflight::check_settings(settings) {
         return refuse(&refusal);
     }
     if let Err(error) = crate::trust::certificates::from_files(settings) {
         return fail(&error);
+    }
+    if describe {
+        return exit_code(serde_json::to_writer(io::stdout(), &host::system::Description::of(settings)));
     }
     // AWS is known to be available only if the metadata service has answered, or if a service has secrets there.
     let has_secrets = settings.services.values().any(|service| !service.secrets.is_empty());
@@ -255,8 +275,8 @@ fn report_problems(problems: &[Problem]) -> ExitCode {
 
 fn run(path: &Path, settings: Settings) -> ExitCode {
     logging::init(&settings);
-    if cfg!(debug_assertions) && std::env::var_os(NEXT_LEVEL_VARIABLE).is_some() {
-        model::fleet::support_next_level();
+    if std::process::id() == 1 {
+        tracing::warn!("the agent is PID 1, so its exit kills all services; use `deployinatord init`");
     }
     let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
         Ok(runtime) => runtime,

@@ -114,7 +114,7 @@ impl StateDir {
                 fresh
             }
         };
-        durable::remove_leftovers(path, &path.join("releases"));
+        durable::remove_leftovers(path, &[path.join("releases"), path.join("system/releases")]);
         let state = identity.state;
         Ok(Self { path: path.to_owned(), state, identity: Mutex::new(identity), _lock: lock })
     }

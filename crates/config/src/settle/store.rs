@@ -7,10 +7,11 @@ use crate::{
     settings::{DEFAULTS, NixStore, Store},
 };
 
-pub(super) fn store(fragment: StoreFragment, sink: &Sink) -> Option<Store> {
+/// Returns the services' store and the system's.
+pub(super) fn store(fragment: StoreFragment, is_nixos: bool, sink: &Sink) -> Option<(Store, Store)> {
     let StoreFragment { kind, keep_releases, substituters, trusted_public_keys, nix_bin, store_dir } =
         fragment;
-    if let Some((StoreKind::Directory, _)) = kind.given() {
+    if let Some((StoreKind::Directory, _)) = kind.given().filter(|_| !is_nixos) {
         for place in [
             place_of(&substituters),
             place_of(&trusted_public_keys),
@@ -29,16 +30,17 @@ pub(super) fn store(fragment: StoreFragment, sink: &Sink) -> Option<Store> {
     let trusted_public_keys = trusted_public_keys.optional();
     let nix_bin = nix_bin.optional();
     let store_dir = store_dir.or(DEFAULTS.store_dir.into());
-    Some(match kind? {
-        StoreKind::Directory => Store::Directory { keep_releases: keep_releases? },
-        StoreKind::Nix => Store::Nix(NixStore {
-            keep_releases: keep_releases?,
-            substituters: substituters?,
-            trusted_public_keys: trusted_public_keys?,
-            nix_bin: nix_bin?,
-            store_dir: store_dir?,
-        }),
-    })
+    let nix = NixStore {
+        keep_releases: keep_releases?,
+        substituters: substituters?,
+        trusted_public_keys: trusted_public_keys?,
+        nix_bin: nix_bin?,
+        store_dir: store_dir?,
+    };
+    let store = |is_nix| {
+        if is_nix { Store::Nix(nix.clone()) } else { Store::Directory { keep_releases: nix.keep_releases } }
+    };
+    Some((store(kind? == StoreKind::Nix), store(is_nixos)))
 }
 
 fn place_of<T>(field: &Field<T>) -> Option<&Place> {

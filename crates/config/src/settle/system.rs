@@ -1,15 +1,13 @@
 //! Validates the `[system]` table.
 
-use model::system::Kind;
-
 use super::service::{channel::channel, optional, signatures};
 use crate::{
-    Agent, DEFAULTS, NixStore, Store, System, fragment::system::SystemFragment, problem::Sink, section::Field,
+    Agent, DEFAULTS, Store, System, fragment::system::SystemFragment, problem::Sink, section::Field,
 };
 
 pub(super) fn system(
     fragment: SystemFragment,
-    (agent, store): (Option<&Agent>, Option<&Store>),
+    (agent, store): (Option<&Agent>, Option<Store>),
     is_plaintext_refused: bool,
     sink: &Sink,
 ) -> Option<System> {
@@ -33,22 +31,6 @@ pub(super) fn system(
         channel: channel?,
         signatures: signatures?,
         sources: fragment.sources.or(Vec::new())?,
-        store: store_for(kind?, store?),
+        store: store?,
     })
-}
-
-fn store_for(kind: Kind, services: &Store) -> Store {
-    match (kind, services) {
-        (Kind::Script, Store::Nix(NixStore { keep_releases, .. })) => {
-            Store::Directory { keep_releases: *keep_releases }
-        }
-        (Kind::Nixos, Store::Directory { keep_releases }) => Store::Nix(NixStore {
-            keep_releases: *keep_releases,
-            substituters: None,
-            trusted_public_keys: None,
-            nix_bin: None,
-            store_dir: DEFAULTS.store_dir.into(),
-        }),
-        _ => services.clone(),
-    }
 }

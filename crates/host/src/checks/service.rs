@@ -28,7 +28,13 @@ pub fn warnings(settings: &Settings, cgroups: Result<&Delegation, &NoCgroups>) -
         let found = found.map(|text| format!("service {name}: {text}"));
         found.chain(limit_warnings(name, &service.programs, cgroups)).collect::<Vec<_>>()
     };
-    settings.services.iter().flat_map(of_service).collect()
+    let of_system = signatures::warnings(settings, &ServiceName::system());
+    settings
+        .services
+        .iter()
+        .flat_map(of_service)
+        .chain(of_system.iter().map(|text| format!("system: {text}")))
+        .collect()
 }
 
 /// The first problem that is certain to keep this host from starting the release in `root`.

@@ -33,7 +33,7 @@ pub use self::{
     staging_progress::StagingProgress,
     world::{Site, World},
 };
-use crate::{clock, current_link, ledger, state_file::FileError};
+use crate::{clock, current_link, ledger, state_file::FileError, system::Suspensions};
 
 /// Delay before the supervisor is called again after an error.
 const WATCH_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -62,6 +62,8 @@ pub struct MachineDeps {
     pub sighting: watch::Sender<Option<Sighting>>,
     /// Notified when the phase changes, so that the leader is told at once.
     pub moved: Arc<Notify>,
+    /// The connection to the system machine.
+    pub suspensions: Suspensions,
     /// Stops the machine at once. The next run resumes from the ledger.
     pub stop: CancellationToken,
 }
@@ -104,7 +106,7 @@ pub async fn run(
     deps: MachineDeps,
     settings: &mut impl Reconfigure,
 ) -> Result<(), FileError> {
-    let MachineDeps { service, dir, reporter, mut assignments, sighting, moved, stop } = deps;
+    let MachineDeps { service, dir, reporter, mut assignments, sighting, moved, suspensions, stop } = deps;
     let (world, worlds) = (worlds.first.clone(), Arc::new(worlds));
     let (done, mut events) = mpsc::unbounded_channel();
     let mut running = JoinSet::new();
@@ -115,6 +117,8 @@ pub async fn run(
     current_link::update(&world.site, &service, machine.ledger());
     let mut staging = world.staging.subscribe();
     assignments.mark_changed();
+    let mut requests = suspensions.requests.subscribe();
+    requests.mark_changed();
     let mut next = Event::Booted;
     let mut last_warning = None;
     'events: loop {
@@ -157,6 +161,7 @@ pub async fn run(
         if settings.ends_machine(machine.ledger(), Moment::Between) {
             break;
         }
+        suspensions.report(&service, &machine.status());
         let mut status = machine.sighting(clock::now());
         let recorded = machine.ledger();
         let is_down = status.availability == Availability::Out
@@ -197,6 +202,10 @@ pub async fn run(
                     None => Event::DeadlinePassed,
                 }
             }
+            Ok(()) = requests.changed() => match &*requests.borrow_and_update() {
+                Some(suspended) => Event::Suspend(suspended.get(&service).copied()),
+                None => Event::DeadlinePassed,
+            },
             // The machine has nothing to do, but the status report must be rebuilt.
             Ok(()) = staging.changed() => Event::DeadlinePassed,
             () = clock::sleep_until(machine.deadline()) => Event::DeadlinePassed,

@@ -30,7 +30,7 @@ impl Default for StagingProgress {
 
 impl StagingProgress {
     /// Returns the callback through which the store reports on this release. Only one release is staged at a time.
-    pub(super) fn begin(&self, release: &ReleaseId) -> Progress {
+    pub(crate) fn begin(&self, release: &ReleaseId) -> Progress {
         let (last, release) = (self.last.clone(), release.clone());
         let published_at: Mutex<Option<Timestamp>> = Mutex::new(None);
         Progress::new(move |so_far| {
@@ -44,7 +44,7 @@ impl StagingProgress {
         })
     }
 
-    pub(super) fn end(&self) {
+    pub(crate) fn end(&self) {
         self.last.send_replace(None);
     }
 
@@ -54,7 +54,7 @@ impl StagingProgress {
     }
 
     /// The latest update, if it is for this release.
-    pub(super) fn of(&self, release: Option<&ReleaseId>) -> Option<StageProgress> {
+    pub(crate) fn of(&self, release: Option<&ReleaseId>) -> Option<StageProgress> {
         let last = self.last.borrow();
         last.as_ref().filter(|(about, _)| Some(about) == release).map(|(_, so_far)| *so_far)
     }

@@ -30,10 +30,11 @@ pub(crate) fn check_settings(settings: &Settings) -> Result<(), Refusal> {
 
 /// All warnings, for `deployinatord check` and the startup log. Changes nothing.
 pub(crate) fn warnings(settings: &Settings, cgroups: &Result<Delegation, NoCgroups>) -> Vec<String> {
-    let nix = match &settings.store {
+    let mut stores = [&settings.store].into_iter().chain(settings.system.as_ref().map(|it| &it.store));
+    let nix = stores.find_map(|store| match store {
         Store::Directory { .. } => None,
         Store::Nix(nix) => nixstore::obstacle(nix.nix_bin.as_deref()),
-    };
+    });
     let nix = nix.map(|why| format!("store: no release can be staged or started: {why}"));
     let security = crate::trust::certificates::warnings(settings);
     security

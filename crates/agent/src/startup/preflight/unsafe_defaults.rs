@@ -15,6 +15,9 @@ pub(super) fn warnings(settings: &Settings, is_root: bool) -> Vec<String> {
     if transport.tls.as_ref().is_some_and(|tls| tls.aws) && access.unlisted_may_view.is_none() {
         found.push("every role and user of this AWS account can read status and logs: set access.unlisted = \"none\"".to_owned());
     }
+    if settings.system.is_some() && !is_root {
+        found.push("system releases need an agent that runs as root".to_owned());
+    }
     let headers = settings
         .headers
         .iter()
@@ -38,8 +41,9 @@ fn of_service(settings: &Settings, name: &ServiceName, service: &Service, is_roo
         ));
     }
     let has_agents_rights = programs.user.as_deref().is_none_or(|user| ["root", "0"].contains(&user));
-    let signed = settings.services.iter().find(|(_, other)| other.signatures.is_some());
-    if let Some((other, _)) = signed.filter(|_| has_agents_rights && service.signatures.is_none()) {
+    let mut others = settings.services.keys().cloned().chain([ServiceName::system()]);
+    let signed = others.find(|other| settings.release_rules(other).is_some_and(|it| it.signatures.is_some()));
+    if let Some(other) = signed.filter(|_| has_agents_rights && service.signatures.is_none()) {
         found.push(format!("it runs unsigned code with the agent's rights, which can change the signers of {other}: give it a `user` or `signatures`"));
     }
     let uses_aws =

@@ -1,0 +1,171 @@
+//! Reads NixOS systems: whether one fits this host, and whether it needs a reboot. Runs none of their programs.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+use config::Settings;
+use model::system::Kind;
+use serde::Deserialize;
+use supervisor::guard;
+
+const MANIFEST: &str = "deployinator.json";
+/// `switch-to-configuration test` skips these mounts, so a mistake in them would show only at the next boot.
+const BOOT_MOUNTS: [&str; 2] = ["/", "/nix"];
+
+/// The file that the NixOS module adds to a system.
+#[derive(Debug, Deserialize)]
+pub(super) struct Manifest {
+    name: Option<String>,
+    pub(super) agent: PathBuf,
+}
+
+/// Why this host would refuse the system at `root`, as far as its files show.
+#[must_use]
+pub fn precheck(settings: &Settings, root: &Path) -> Option<String> {
+    let system = settings
+        .system
+        .as_ref()
+        .filter(|it| it.kind == Kind::Nixos && root.join("bin/switch-to-configuration").exists())?;
+    check_files(&system.name, Path::new(&guard::nixos::running()?), root).err()
+}
+
+/// Checks that `new` is meant for a host that takes the system `name` and runs `old`.
+pub(super) fn check_files(name: &str, old: &Path, new: &Path) -> Result<Manifest, String> {
+    let text = fs::read(new.join(MANIFEST)).map_err(|_| {
+        format!("it has no {MANIFEST}, so it may be a default configuration; build it with services.deployinator.settings.system")
+    })?;
+    let manifest: Manifest =
+        serde_json::from_slice(&text).map_err(|error| format!("its {MANIFEST} is invalid: {error}"))?;
+    if let Some(other) = manifest.name.as_ref().filter(|other| *other != name) {
+        return Err(format!(
+            "it is the system {other}, but this host takes {name}; combine several with `deployinator system pack`"
+        ));
+    }
+    let (ours, theirs) = (read(old, "system"), read(new, "system"));
+    if ours != theirs {
+        return Err(format!("it is built for {theirs}, but this host is {ours}"));
+    }
+    for mount in BOOT_MOUNTS {
+        let changed = device(new, mount).filter(|it| Some(it) != device(old, mount).as_ref());
+        if let Some(device) =
+            changed.filter(|device| device.starts_with("/dev/") && !Path::new(device).exists())
+        {
+            return Err(format!("it mounts {mount} from {device}, which this host does not have"));
+        }
+    }
+    Ok(manifest)
+}
+
+/// Checks that a separate `boot` file system has room for the kernel and initrd of `new`.
+pub(super) fn check_boot_space(boot: &Path, old: &Path, new: &Path) -> Result<(), String> {
+    let device = |path: &Path| fs::metadata(path).ok().map(|it| it.dev());
+    let Some(stats) = rustix::fs::statvfs(boot).ok().filter(|_| device(boot) != device(new)) else {
+        return Ok(());
+    };
+    let changed = ["kernel", "initrd"].into_iter().filter(|file| differs(old, new, file));
+    let needed: u64 = changed.filter_map(|file| Some(fs::metadata(new.join(file)).ok()?.len())).sum();
+    let free = stats.f_bavail.saturating_mul(stats.f_frsize);
+    if free < needed {
+        let (needed, free, boot) = (needed.div_ceil(1 << 20), free >> 20, boot.display());
+        return Err(format!(
+            "it needs {needed} MiB in {boot}, which has {free} MiB free; remove old generations"
+        ));
+    }
+    Ok(())
+}
+
+/// The part of `new` that cannot take effect on a host that has booted `booted`.
+pub(super) fn reboot_reason(booted: &Path, new: &Path) -> Option<String> {
+    let files = ["kernel", "initrd", "kernel-modules", "kernel-params", "init-interface-version"];
+    let inhibitors = |system| {
+        serde_json::from_str::<BTreeMap<String, serde_json::Value>>(&read(system, "switch-inhibitors"))
+            .unwrap_or_default()
+    };
+    let before = inhibitors(booted);
+    let file = files.into_iter().find(|file| differs(booted, new, file)).map(str::to_owned);
+    let inhibitor =
+        inhibitors(new).into_iter().find(|(key, value)| before.get(key).is_some_and(|old| old != value));
+    let mount = BOOT_MOUNTS.into_iter().find(|mount| device(booted, mount) != device(new, mount));
+    file.or(inhibitor.map(|(key, _)| key)).or(mount.map(|mount| format!("the device of {mount}")))
+}
+
+/// Compares links by their targets, and files by their content.
+fn differs(one: &Path, other: &Path, file: &str) -> bool {
+    let identity = |path: PathBuf| fs::read_link(&path).map_err(|_| fs::read(&path).ok());
+    identity(one.join(file)) != identity(other.join(file))
+}
+
+fn read(system: &Path, file: &str) -> String {
+    fs::read_to_string(system.join(file)).unwrap_or_default().trim().to_owned()
+}
+
+fn device(system: &Path, mount: &str) -> Option<String> {
+    read(system, "etc/fstab").lines().find_map(|line| {
+        let mut fields = line.split_whitespace();
+        let device =
+            fields.next().filter(|device| !device.starts_with('#') && fields.next() == Some(mount))?;
+        Some(match device.split_once('=') {
+            Some((tag, value)) => format!("/dev/disk/by-{}/{value}", tag.to_lowercase()),
+            None => device.to_owned(),
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use tempfile::TempDir;
+
+    use super::*;
+
+    fn system(file: &str, text: &str) -> TempDir {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("etc")).unwrap();
+        let usual = [
+            (MANIFEST, r#"{"name": "web", "agent": "/bin/true"}"#),
+            ("system", "x86_64-linux"),
+            ("switch-inhibitors", r#"{"dbus": "daemon"}"#),
+            ("etc/fstab", "# / comment\n/dev/disk/by-label/root-of-test / ext4"),
+        ];
+        usual
+            .into_iter()
+            .chain([(file, text)])
+            .for_each(|(file, text)| fs::write(dir.path().join(file), text).unwrap());
+        dir
+    }
+
+    #[test]
+    fn systems_of_other_hosts_are_refused() {
+        let old = system("motd", "");
+        assert!(check_files("web", old.path(), system("motd", "new").path()).is_ok());
+        for (file, text, expected) in [
+            (MANIFEST, r#"{"name": "db", "agent": "/bin/true"}"#, "it is the system db"),
+            ("system", "aarch64-linux", "built for aarch64-linux"),
+            ("etc/fstab", "UUID=missing / ext4", "/dev/disk/by-uuid/missing"),
+        ] {
+            let refusal = check_files("web", old.path(), system(file, text).path()).unwrap_err();
+            assert!(refusal.contains(expected), "{refusal}");
+        }
+    }
+
+    #[test]
+    fn only_boot_time_changes_need_a_reboot() {
+        let booted = system("motd", "");
+        for (file, text, expected) in [
+            ("kernel-params", "quiet", Some("kernel-params")),
+            ("switch-inhibitors", r#"{"dbus": "broker"}"#, Some("dbus")),
+            ("switch-inhibitors", r#"{"other": "1"}"#, None),
+            ("etc/fstab", "/dev/null / ext4", Some("the device of /")),
+            ("etc/fstab", "LABEL=root-of-test / ext4\n/dev/null /data ext4", None),
+        ] {
+            assert_eq!(
+                reboot_reason(booted.path(), system(file, text).path()).as_deref(),
+                expected,
+                "{text}"
+            );
+        }
+    }
+}
