@@ -52,14 +52,15 @@ async fn a_script_release_is_private_never_migrates_and_is_repaired() {
     assert_eq!(fs::read_to_string(apply).unwrap(), "#!/bin/sh\n# one\n");
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn packed_releases_are_uploaded_only_to_their_own_kind_of_store() {
     let nixery = Nixery::new();
     let (site, archive) = (Site::new(&nixery, SCRIPT), nixery.path("one.tar.zst"));
     let (system, service) = (release(&nixery, "one", &["apply"]), release(&nixery, "web", &["serve"]));
     directory::pack(Path::new(&system), File::create(&archive).unwrap(), drop).unwrap();
     let upload = async |path: &Path, target| {
-        let (local, mut parcel) = (LocalRelease::open(path, target, &nixery.path("home"), drop)?, Vec::new());
+        let local = durable::blocking(|| LocalRelease::open(path, target, &nixery.path("home"), drop))?;
+        let mut parcel = Vec::new();
         local.write_parcel(None, &mut parcel, drop)?;
         site.store().parcels().import(&local.id(), &[], Box::new(Cursor::new(parcel))).await?.release
     };
