@@ -206,7 +206,7 @@ impl Tracker {
 impl Offer {
     fn route(&mut self, service: &ServiceView<'_>, caller: &HostId, release: &ReleaseId) -> OfferRoute {
         if service.name.is_system() && !service.releases().any(|pushed| pushed.id == *release) {
-            return self.route_to_member(service.peer(caller));
+            return self.route_to_member(service.peer(caller).as_ref());
         }
         let receivers = self.receivers.get_or_insert_with(|| {
             service.hosts().filter(|peer| *peer != self.seed && !service.has_staged(peer, release)).collect()
@@ -220,11 +220,11 @@ impl Offer {
     }
 
     /// Only some hosts want a member of an index, so they form one binary tree in the order in which they ask.
-    fn route_to_member(&mut self, caller: Option<Peer>) -> OfferRoute {
+    fn route_to_member(&mut self, caller: Option<&Peer>) -> OfferRoute {
         let receivers = self.receivers.get_or_insert_default();
-        let new = caller.clone().filter(|peer| *peer != self.seed && !receivers.contains(peer));
-        receivers.extend(new);
-        let position = receivers.iter().position(|peer| Some(peer) == caller.as_ref());
+        let new = caller.filter(|peer| **peer != self.seed && !receivers.contains(peer));
+        receivers.extend(new.cloned());
+        let position = receivers.iter().position(|peer| Some(peer) == caller);
         let ancestors = std::iter::successors(position, |at| (at / 2).checked_sub(1)).skip(1);
         let chain: Vec<Peer> = ancestors.map(|at| &receivers[at]).chain([&self.seed]).cloned().collect();
         OfferRoute { parcel: self.parcel, sources: std::array::from_fn(|_| chain.clone()) }
