@@ -7,7 +7,7 @@ use std::{fs::File, io, path::Path};
 
 use model::system::{guard::ActionResult, trial::Trial};
 
-use super::{cannot, files, log, nixos, profile, switch, tools::Tools};
+use super::{cannot, log, nixos, profile, switch, tools::Tools};
 
 /// The file systems that a boot reads.
 const BOOT_DIRS: [&str; 4] = ["/nix/store", "/boot", "/boot/efi", "/efi"];
@@ -153,8 +153,9 @@ fn install(tools: &Tools, trial: &Trial, default: &str) -> io::Result<ActionResu
 
 /// Not `sync(2)`, which hangs on an unreachable network file system.
 fn sync() -> io::Result<()> {
-    BOOT_DIRS.into_iter().try_for_each(|dir| {
-        let synced = File::open(dir).and_then(|dir| Ok(rustix::fs::syncfs(dir)?));
-        files::optional(synced).map(drop).map_err(cannot("flush", dir))
+    // A host has only some of them, and an unused automount may fail.
+    let mut dirs = BOOT_DIRS.into_iter().filter_map(|path| Some((path, File::open(path).ok()?)));
+    dirs.try_for_each(|(path, dir)| {
+        rustix::fs::syncfs(dir).map_err(|error| cannot("flush", path)(error.into()))
     })
 }

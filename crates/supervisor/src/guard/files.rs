@@ -73,7 +73,9 @@ fn padded(trial: &Trial) -> io::Result<Vec<u8>> {
 /// # Errors
 /// The file cannot be written.
 pub fn write_signal(dir: &Path, signal: &Signal) -> io::Result<()> {
-    replace(&dir.join(SIGNAL), &serde_json::to_vec(signal)?, durable::PRIVATE)
+    let (path, content) = (dir.join(SIGNAL), serde_json::to_vec(signal)?);
+    // On a full disk, the previous signal's block is reused.
+    replace(&path, &content, durable::PRIVATE).or_else(|error| overwrite(&path, &content).map_err(|_| error))
 }
 
 /// An unreadable signal counts as none, so the step ends at its deadline.

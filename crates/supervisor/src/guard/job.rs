@@ -51,15 +51,12 @@ pub(super) struct Finished {
 impl Finished {
     /// Describes the exit of the program `name` as a failure.
     pub(super) fn failure(&self, name: &str) -> Fault {
-        self.fault(match &self.exit {
+        let reason = match &self.exit {
             Exit::Code(code) => format!("{name} failed with exit code {code}"),
             Exit::Signal(signal) => format!("{name} was killed by signal {signal}"),
             Exit::TimedOut(limit) => format!("{name} did not finish within {} s", limit.as_secs_f64()),
             Exit::NotStarted(reason) => format!("{name} cannot be run: {reason}"),
-        })
-    }
-
-    pub(super) fn fault(&self, reason: String) -> Fault {
+        };
         let start = self.output.ceil_char_boundary(self.output.len().saturating_sub(TAIL_BYTES));
         Fault { blame: Blame::Release, reason, output: self.output[start..].to_owned() }
     }
@@ -178,5 +175,30 @@ impl Output {
         let _ = io::stderr().write_all(&self.kept[self.kept.len() - bytes..]);
         self.kept.drain(..self.kept.len().saturating_sub(KEPT_BYTES));
         Ok(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_job_that_systemd_calls_successful_may_be_running_or_killed() {
+        let exit = |result: &str, code: u8, status: u8| {
+            let text = format!("Result={result}\nExecMainCode={code}\nExecMainStatus={status}");
+            exit_of(&Properties::parse(&text), Duration::ZERO)
+        };
+        assert_eq!(exit("success", 0, 0), None);
+        assert_eq!(exit("success", 1, 0), Some(Exit::Code(0)));
+        assert_eq!(exit("success", 2, 15), Some(Exit::Signal(15)));
+        assert_eq!(exit("exit-code", 1, 4), Some(Exit::Code(4)));
+        assert_eq!(exit("timeout", 1, 0), Some(Exit::TimedOut(Duration::ZERO)));
+    }
+
+    #[test]
+    fn a_fault_has_the_end_of_the_output_in_whole_characters() {
+        let finished = Finished { exit: Exit::Code(1), output: "€".repeat(TAIL_BYTES) + "end" };
+        let output = finished.failure("bin/apply").output;
+        assert!(output.len() <= TAIL_BYTES && output.ends_with("€end"));
     }
 }

@@ -107,3 +107,96 @@ fn abort(trial: Trial, facts: &Facts<'_>, fault: &Fault) -> Guard {
         }
     }
 }
+
+/// None of these performs an action, which would change the machine that runs the tests.
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use model::{
+        Fence, Incarnation, Revision, Timestamp,
+        system::{
+            guard::Action,
+            trial::{FORMAT, Limits, Method, Outcome, Plan},
+        },
+    };
+
+    use super::*;
+
+    fn trial(stage: Stage) -> Trial {
+        let limit = Duration::from_secs(10);
+        let limits = Limits { activate: limit, confirm: limit, boot: limit, drain: limit, soak: limit };
+        let plan =
+            Plan { method: Method::Script, new: "new".into(), old: Some("old".into()), drains: true, limits };
+        let fence = Fence { incarnation: Incarnation(1), revision: Revision(1) };
+        Trial { stage, ..Trial::new(fence, plan, "boot".into(), Timestamp(0)) }
+    }
+
+    fn facts(seconds: u64) -> Facts<'static> {
+        Facts { now: Timestamp(seconds * 1000), boot: "boot", running: None, signal: None }
+    }
+
+    #[test]
+    fn a_trial_that_cannot_be_recorded_does_not_begin() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = &temporary.path().join("missing");
+        let mut record = Record { dir, guard: Guard::new(trial(Stage::Created)), is_saved: true };
+        record.advance(&facts(0), None);
+        assert_eq!(record.guard.trial().outcome(), Some(Outcome::Untouched));
+    }
+
+    #[test]
+    fn without_its_record_the_guard_goes_back_and_does_not_reboot() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (dir, mut trial) = (&temporary.path().join("missing"), trial(Stage::Activating));
+        (trial.progress.activated, trial.progress.drained) = (true, true);
+        let mut record = Record { dir, guard: Guard::new(trial), is_saved: true };
+        for (seconds, result, action) in [
+            (0, Some(ActionResult::NeedsReboot), Some(Action::Activate("old".into()))),
+            (1, Some(ActionResult::Done), Some(Action::RestartAgent)),
+            (2, Some(ActionResult::Done), None),
+            (100, None, None),
+        ] {
+            record.advance(&facts(seconds), result);
+            assert_eq!(record.guard.action(facts(seconds).now), action);
+        }
+        fs::create_dir(dir).unwrap();
+        record.advance(&facts(200), None);
+        let saved = files::read_trial(dir).unwrap().unwrap();
+        assert_eq!((saved.stage, saved.deadline), (Stage::Confirming, facts(210).now));
+    }
+
+    #[test]
+    fn records_go_through_the_spare_if_no_file_can_be_created() {
+        let dir = tempfile::tempdir().unwrap();
+        files::create_record(dir.path(), &trial(Stage::Created)).unwrap();
+        fs::create_dir(dir.path().join(format!(".tmp-{}-trial.json.new", std::process::id()))).unwrap();
+        durable::replace(&dir.path().join("trial.json"), b"", durable::PRIVATE).unwrap_err();
+        for stage in [Stage::DrainingToRevert, Stage::Activating, Stage::Soaking] {
+            files::write_trial(dir.path(), &trial(stage)).unwrap();
+            assert_eq!(files::read_trial(dir.path()).unwrap(), Some(trial(stage)));
+        }
+    }
+
+    #[test]
+    fn the_guard_removes_itself_after_the_end_but_not_for_an_unknown_record() {
+        let dir = tempfile::tempdir().unwrap();
+        let (program, ended) = (dir.path().join("guard"), trial(Stage::Ended(Outcome::Kept)));
+        fs::write(&program, "").unwrap();
+        files::write_trial(dir.path(), &Trial { format: FORMAT + 1, ..ended.clone() }).unwrap();
+        assert!(run(dir.path()).unwrap_err().to_string().contains("needs a newer deployinatord"));
+        assert!(program.exists());
+        files::write_trial(dir.path(), &ended).unwrap();
+        run(dir.path()).unwrap();
+        assert!(!program.exists());
+    }
+
+    #[test]
+    fn a_guard_is_running_while_it_holds_the_lock() {
+        let dir = tempfile::tempdir().unwrap();
+        let lock = files::open_lock(dir.path()).unwrap();
+        assert!(!files::is_running(dir.path()));
+        lock.lock().unwrap();
+        assert!(files::is_running(dir.path()));
+    }
+}

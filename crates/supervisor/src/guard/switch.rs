@@ -53,11 +53,16 @@ fn run(tools: &Tools, trial: &Trial, system: &str, verb: &str, retries: bool) ->
     let started = Instant::now();
     loop {
         let finished = job.run(tools)?;
-        if finished.exit != Exit::Code(BUSY) || !retries || job.limit <= started.elapsed() {
+        if !is_busy(&finished) || !retries || job.limit <= started.elapsed() {
             return Ok(finished);
         }
         thread::sleep(BUSY_RETRY_INTERVAL);
     }
+}
+
+/// Other fatal errors exit with the last `errno` too, even after the host has changed.
+fn is_busy(finished: &Finished) -> bool {
+    finished.exit == Exit::Code(BUSY) && !finished.output.contains("activating the configuration")
 }
 
 fn judge(finished: &Finished, is_unrelated: impl Fn(&str) -> bool) -> ActionResult {
@@ -71,7 +76,7 @@ fn judge(finished: &Finished, is_unrelated: impl Fn(&str) -> bool) -> ActionResu
     let has_line = |start: &str| finished.output.lines().any(|line| line.starts_with(start));
     match finished.exit {
         Exit::Code(0) => ActionResult::Done,
-        Exit::Code(BUSY) => ActionResult::Busy,
+        _ if is_busy(finished) => ActionResult::Busy,
         Exit::Code(ACTIVATION_FAILED) => failed(SCRIPT_FAILURE),
         Exit::Code(INCOMPATIBLE_INIT) => failed("the system's init needs a reboot"),
         // Not by line: the script's last output may lack its line break.
@@ -135,4 +140,43 @@ fn failed_before(tools: &Tools, trial: &Trial) -> io::Result<BTreeSet<String>> {
     let units = list.lines().filter_map(|line| line.split_whitespace().next()).map(String::from).collect();
     log_failure(files::replace(&path, &serde_json::to_vec(&(trial.fence, &units))?, durable::PRIVATE));
     Ok(units)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn verdict(code: i32, output: &str) -> String {
+        match judge(&Finished { exit: Exit::Code(code), output: output.into() }, |unit| unit == "old.service")
+        {
+            ActionResult::Failed(fault) => {
+                fault.reason.replace("`switch-to-configuration test` failed with exit code ", "")
+            }
+            other => format!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn only_units_that_the_release_broke_fail_it() {
+        let old = "Failed to start old.service\nwarning: the following units failed: old.service";
+        assert_eq!(verdict(4, old), "Done");
+        assert_eq!(verdict(4, &format!("{old}\nJan 01 web systemd[1]: Failed to start a.service")), "Done");
+        assert_eq!(
+            verdict(4, "Failed to start user unit a.service\nwarning: user activation for ann failed"),
+            "Done"
+        );
+        assert_eq!(verdict(4, &format!("{old}, a.service, b.mount")), "4: a.service, b.mount failed");
+        assert_eq!(verdict(4, &format!("Failed to reload a.service: timeout\n{old}")), "4: a.service failed");
+        assert_eq!(
+            verdict(4, &format!("xFailed to run activate script\n{old}")),
+            "4: the activation script failed"
+        );
+        assert_eq!(verdict(4, "an unknown cause"), "4");
+    }
+
+    #[test]
+    fn a_switch_that_has_begun_is_not_busy() {
+        assert_eq!(verdict(11, "Could not acquire lock"), "Busy");
+        assert_eq!(verdict(11, "activating the configuration...\nUnable to list users with logind"), "11");
+    }
 }

@@ -4,6 +4,7 @@ use std::{
     fs, io,
     os::unix::fs::symlink,
     path::{self, Path, PathBuf},
+    process::Command,
     thread,
     time::{Duration, Instant},
 };
@@ -93,16 +94,21 @@ pub fn start(dir: &Path) -> io::Result<()> {
     }
     let (program, dir) = (format!("{dir}/{PROGRAM}"), dir.replace('$', "$$"));
     let properties = UNIT_PROPERTIES.into_iter().chain(SERVICE_PROPERTIES).chain(START_LIMIT);
-    // A program that cannot run here would reach the start limit, and reboot a host that is not drained.
-    let mut trial_run = std::process::Command::new(&program);
-    let status = trial_run.arg("--help").output().map_err(cannot("run", &program))?.status;
-    if status.code().is_none_or(|code| 126 <= code) {
-        return Err(io::Error::other(format!("cannot run {program}: {status}")));
-    }
+    check_runnable(&program)?;
     let mut arguments = vec!["--quiet", "--collect", "--unit", GUARD_UNIT];
     arguments.extend(properties.flat_map(|property| ["--property", property]));
     arguments.extend(["--", &program, "guard", "--dir", &dir]);
     tools.run("systemd-run", &arguments).map(drop)
+}
+
+/// A program that cannot run here would reach the start limit, and reboot a host that is not drained.
+fn check_runnable(program: &str) -> io::Result<()> {
+    let status = Command::new(program).arg("--help").output().map_err(cannot("run", program))?.status;
+    // The dynamic linker exits with 127 if a library is missing.
+    if matches!(status.code(), None | Some(127)) {
+        return Err(io::Error::other(format!("cannot run {program}: {status}")));
+    }
+    Ok(())
 }
 
 /// Removes the guard's program, and the resume unit if it was written for this directory.

@@ -123,3 +123,66 @@ fn obstacle<'a>(mounts: &'a str, dir: &Path, devices: &Path) -> Option<&'a str> 
         _ => None,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_are_named_by_their_path_of_titles() {
+        let entries = parse_menu(
+            r#"function savedefault {
+                 saved_entry="${chosen}"
+               }
+               menuentry 'a > b' --unrestricted {
+                 linux ($drive1)//kernels/old init=/nix/store/old/init
+               }
+               menuentry Reboot { reboot }
+               # submenu "Disabled" {
+               submenu "NixOS - Profile 'deployinator'" --class submenu {
+               menuentry "NixOS - Configuration 1 (26.05)" --class nixos {
+                 linux ($drive2)/store/new/bzImage rdinit=/x init=/nix/store/new/init panic=1
+                 initrd /initrd /secrets
+               }
+               }"#,
+        );
+        let ids: Vec<_> = entries.iter().map(|entry| &entry.id).collect();
+        assert_eq!(ids, ["a >> b", "NixOS - Profile 'deployinator'>NixOS - Configuration 1 (26.05)"]);
+        assert_eq!(entries[1].files, ["($drive2)/store/new/bzImage", "/initrd", "/secrets"]);
+        assert!(entries[1].boots("/nix/store/new".as_ref()));
+    }
+
+    #[test]
+    fn the_environment_block_keeps_its_size_and_other_variables() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("grubenv");
+        let block = |variables: &str| format!("{:#<1024}", format!("{SIGNATURE}{variables}"));
+        let write = |id| write_next_entry(&path, id).and_then(|()| fs::read_to_string(&path));
+        write_next_entry(&path, None).unwrap();
+        assert!(!path.exists());
+        assert_eq!(write(Some("a")).unwrap(), block("next_entry=a\n"));
+        fs::write(&path, block("next_entry=\nsaved_entry=x\n")).unwrap();
+        assert_eq!(write(Some("a>b")).unwrap(), block("saved_entry=x\nnext_entry=a>b\n"));
+        write_next_entry(&path, Some(&"a".repeat(BLOCK_BYTES))).unwrap_err();
+        assert_eq!(write(None).unwrap(), block("saved_entry=x\n"));
+    }
+
+    #[test]
+    fn only_the_storage_below_grub_is_an_obstacle() {
+        let devices = tempfile::tempdir().unwrap();
+        for name in ["8:1", "254:0/dm", "9:0/md"] {
+            fs::create_dir_all(devices.path().join(name)).unwrap();
+        }
+        for (mount, expected) in [
+            ("8:1 / /boot rw shared:2 - vfat", None),
+            ("8:1 / /boot/efi rw - vfat", Some("zfs")),
+            ("8:1 / /bo rw - ext4", Some("zfs")),
+            ("0:31 /@ / rw - btrfs", Some("btrfs")),
+            ("254:0 / /boot rw - ext4", Some("LVM or an encrypted volume")),
+            ("9:0 / /boot rw - ext4", Some("RAID")),
+        ] {
+            let mounts = format!("1 0 0:30 / / rw shared:1 - zfs pool rw\n2 1 {mount} /dev/x rw\n");
+            assert_eq!(obstacle(&mounts, DIR.as_ref(), devices.path()), expected, "{mount}");
+        }
+    }
+}

@@ -69,3 +69,30 @@ pub(super) fn select_once(tools: &Tools, id: Option<&str>) -> io::Result<()> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_is_named_without_its_boot_counter() {
+        let text =
+            "title NixOS\nlinux /EFI/k.efi\ninitrd  /EFI/i.efi\noptions init=/nix/store/a/init panic=1\n";
+        for stem in ["nixos-1f", "nixos-1f+3", "nixos-1f+2-1"] {
+            let entry = parse_entry(stem, text);
+            assert_eq!(entry.id, "nixos-1f.conf");
+            assert_eq!(entry.files, ["/EFI/k.efi", "/EFI/i.efi"]);
+            assert!(entry.boots("/nix/store/a".as_ref()) && !entry.boots("/nix/store/b".as_ref()));
+        }
+        assert_eq!(parse_entry("nixos-a+b", text).id, "nixos-a+b.conf");
+    }
+
+    #[test]
+    fn other_boot_loaders_are_told_apart() {
+        let info = |name: &str| {
+            [6, 0].into_iter().chain(name.encode_utf16()).flat_map(u16::to_le_bytes).collect::<Vec<_>>()
+        };
+        assert!(names_systemd_boot(&info("systemd-boot 257.5")));
+        assert!(!names_systemd_boot(&info("GRUB 2.12")) && !names_systemd_boot(&[]));
+    }
+}
