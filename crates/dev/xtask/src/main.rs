@@ -7,6 +7,7 @@
 
 mod aws;
 mod bench;
+mod boot;
 mod build;
 mod conda;
 mod conformance;

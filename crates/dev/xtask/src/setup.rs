@@ -45,7 +45,7 @@ struct Part {
     works: &'static [&'static str],
 }
 
-const PARTS: [Part; 9] = [
+const PARTS: [Part; 10] = [
     Part {
         name: "scripts",
         about: "ShellCheck, Flake8 and mypy, for the scripts",
@@ -103,7 +103,7 @@ const PARTS: [Part; 9] = [
     },
     Part {
         name: "lab",
-        about: "Nix, HAProxy, cloud-init, OpenSSH, sudo, the command line of AWS, and what makes hosts and networks of namespaces (`cargo lab`)",
+        about: "Nix, HAProxy, cloud-init, OpenSSH, sudo, grub-editenv, the command line of AWS, and what makes hosts and networks of namespaces (`cargo lab`)",
         packages: &[
             "nix-bin",
             "haproxy",
@@ -119,6 +119,8 @@ const PARTS: [Part; 9] = [
             "shellcheck",
             SSH_SERVER,
             "sudo",
+            "dbus",
+            "grub-common",
         ],
         programs: &[
             "nix",
@@ -138,6 +140,8 @@ const PARTS: [Part; 9] = [
             "/usr/bin/aws",
             "/usr/bin/jq",
             "/usr/bin/sudo",
+            "/usr/bin/dbus-daemon",
+            "/usr/bin/grub-editenv",
             SSHD,
         ],
         works: &[],
@@ -154,6 +158,20 @@ const PARTS: [Part; 9] = [
         about: "what makes and starts a Debian in a container, to try packages in (`cargo xtask package --try`)",
         packages: &["mmdebstrap", "systemd-container"],
         programs: &["mmdebstrap", "systemd-nspawn"],
+        works: &[],
+    },
+    Part {
+        name: "boot",
+        about: "qemu, GRUB's files, systemd and Nix, for trial boots (`cargo verify --only boot`)",
+        packages: &["qemu-system-x86", "grub-pc-bin", "e2fsprogs", "systemd", "nix-bin", "binutils"],
+        programs: &[
+            "qemu-system-x86_64",
+            "/usr/lib/grub/i386-pc/boot.img",
+            "/usr/sbin/mkfs.ext4",
+            "systemd-run",
+            "nix-env",
+            "strip",
+        ],
         works: &[],
     },
 ];

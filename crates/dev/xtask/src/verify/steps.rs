@@ -4,8 +4,8 @@ use anyhow::Result;
 
 use super::{LAB_SHARES, Run, Tier, report::StepResult};
 use crate::{
-    aws, conformance, databases, dependencies, features, house, lab, layers, mutants, nix, package, proxies,
-    released, scripts, setup, shell::Shell, sim, survivors, terraform, testing,
+    aws, boot, conformance, databases, dependencies, features, house, lab, layers, mutants, nix, package,
+    proxies, released, scripts, setup, shell::Shell, sim, survivors, terraform, testing,
 };
 
 /// One check.
@@ -30,7 +30,7 @@ pub(super) enum When {
 }
 
 /// All checks, in the order in which they are run.
-pub(super) const STEPS: [Step; 19] = [
+pub(super) const STEPS: [Step; 20] = [
     Step { name: "fmt", about: "the formatting is rustfmt's", when: When::Quick, run: fmt },
     Step {
         name: "layers",
@@ -135,6 +135,12 @@ pub(super) const STEPS: [Step; 19] = [
         when: When::OnRequest,
         run: |shell, _| package::check(shell),
     },
+    Step {
+        name: "boot",
+        about: "trial boots with real GRUB and Linux under qemu; needs root, installs tools",
+        when: When::OnRequest,
+        run: |shell, _| boot::check(shell),
+    },
 ];
 
 impl When {
@@ -182,6 +188,7 @@ impl Step {
                 terraform::path(shell).map(drop)
             }
             "terraform" => terraform::prepare(shell),
+            "boot" => boot::prepare(),
             "package" => package::prepare(),
             "test" => {
                 if matches!(tier, Tier::Landing(_) | Tier::All) {
