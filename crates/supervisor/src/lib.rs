@@ -9,6 +9,8 @@
 //!
 //! Each of an operator's [`runs`] has a keeper of its own, which starts its program in the same way.
 //!
+//! The [`guard`] outlives the agent too: it changes the host's system, and goes back if that fails.
+//!
 //! Absent from the keeper on purpose: health, deadlines, and whether to try again.
 //!
 //! # Under systemd
@@ -44,6 +46,8 @@ pub mod account;
 pub mod cgroup;
 mod client;
 pub mod environment;
+pub mod guard;
+pub mod init;
 pub mod keeper;
 pub mod limits;
 pub mod logs;
