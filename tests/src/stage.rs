@@ -262,7 +262,12 @@ impl Stage {
     /// # Errors
     /// It does not answer.
     pub async fn events_at(&self, number: usize) -> Result<Vec<v1::Event>> {
-        let request = v1::EventsRequest { service: Some(SERVICE.into()), after: None, follow: false };
+        let request = v1::EventsRequest {
+            service: Some(SERVICE.into()),
+            after: None,
+            follow: false,
+            with_system: true,
+        };
         let mut stream = client(self.fleet.agents[number].address).await?.events(request).await?.into_inner();
         let mut events = Vec::new();
         while let Some(answer) = stream.message().await? {

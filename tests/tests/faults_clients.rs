@@ -56,7 +56,7 @@ async fn clients_that_do_not_read_hold_up_nobody_and_are_told_all_when_they_read
     for _ in 0..30 {
         let mut client = client(agent).await?;
         watches.push(client.watch(of(rollout.push.rollout)).await?.into_inner());
-        let request = v1::EventsRequest { service: None, after: None, follow: true };
+        let request = v1::EventsRequest { service: None, after: None, follow: true, with_system: true };
         events.push(client.events(request).await?.into_inner());
     }
     let before = memory_mib(stage.fleet.pid(0)?)?;
@@ -201,7 +201,7 @@ async fn a_thousand_watchers_of_one_agent_all_see_the_end_and_hold_up_nobody() -
 async fn follow(agent: SocketAddr, after: Option<v1::Cursor>, count: usize) -> Result<Vec<Events>> {
     let (client, mut streams) = (client(agent).await?, Vec::new());
     for _ in 0..count {
-        let request = v1::EventsRequest { service: None, after, follow: true };
+        let request = v1::EventsRequest { service: None, after, follow: true, with_system: true };
         let stream = timeout(PATIENCE, client.clone().events(request)).await;
         streams.push(stream.context("waited for a stream of events")??.into_inner());
     }
@@ -229,7 +229,7 @@ async fn the_watcher_beyond_the_limit_is_told_so_and_has_room_when_another_leave
         assert!(told && refusal.message().contains("use another agent"), "{refusal:?}");
         assert_eq!(refusal.code(), Code::ResourceExhausted);
     };
-    let events = v1::EventsRequest { service: None, after: None, follow: true };
+    let events = v1::EventsRequest { service: None, after: None, follow: true, with_system: true };
     refused(client(agent).await?.events(events).await.expect_err("there is no room"));
     refused(client(agent).await?.watch(of(first.rollout)).await.expect_err("there is no room"));
     let (code, text) = typed(&stage, &[0], "events").await?;

@@ -69,14 +69,25 @@ dated! {
 }
 
 impl v1::StatusResponse {
-    /// One of its services.
+    /// One of its services, or `@system`.
     #[must_use]
     pub fn service(&self, name: &str) -> Option<&v1::ServiceStatus> {
-        self.services.iter().find(|service| service.service == name)
+        self.with_system().find(|service| service.service == name)
+    }
+
+    /// Its services, followed by `@system`.
+    pub fn with_system(&self) -> impl Iterator<Item = &v1::ServiceStatus> {
+        self.services.iter().chain(&self.system)
     }
 }
 
 impl v1::ServiceStatus {
+    /// Whether this is `@system`.
+    #[must_use]
+    pub fn is_system(&self) -> bool {
+        self.service == crate::SYSTEM
+    }
+
     /// One of its hosts.
     #[must_use]
     pub fn host(&self, name: &str) -> Option<&v1::HostStatus> {

@@ -90,6 +90,8 @@ table! {
     PreviewPush        Deployer  Leader         Question  false   120
     Rollback           Deployer  Leader         Never     false   5
     Restart            Deployer  Leader         Never     false   5
+    Reboot             Deployer  Leader         Never     false   5
+    Witness            Deployer  Asked          Question  false   12
     Watch              Viewer    Member         Question  false   5
     Status             Viewer    LeaderOrStale  Question  false   5
     History            Viewer    LeaderOrStale  Question  false   4
@@ -122,6 +124,7 @@ table! {
     ClusterBackup      Admin     LeaderOrStale  Question  false   60
     ClusterRecover     Admin     Asked          Never     true    60
     RequireTls         Admin     Leader         Freely    false   10
+    RaiseLevel         Admin     Leader         Freely    true    5
     AddBan             Admin     Leader         Freely    false   10
     LiftBan            Admin     Leader         Freely    false   5
     ListBans           Viewer    LeaderOrStale  Question  false   5
@@ -186,6 +189,7 @@ macro_rules! operations {
             admit_host HostRequest AdmitHost,
             remove_host RemoveHostRequest RemoveHost,
             require_tls RequireTlsRequest RequireTls,
+            raise_level RaiseLevelRequest RaiseLevel,
             add_ban BanRequest AddBan,
             lift_ban BanRequest LiftBan,
         }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::v1::{Availability, HostPhase, HostStatus, ServiceStatus};
+use crate::v1::{Availability, HostPhase, HostStatus, RolloutWord, ServiceStatus};
 
 /// How a service is, in one word.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,6 +63,9 @@ impl ServiceStatus {
     /// How many hosts serve, and whether that is enough.
     #[must_use]
     pub fn capacity(&self) -> Capacity {
+        if self.is_system() {
+            return self.system_capacity();
+        }
         // While another host serves, one that is still fetching its first release raises no alarm.
         let is_dark = self.completed.is_some() && !self.hosts.iter().any(HostStatus::serves);
         let should_serve = |host: &&HostStatus| {
@@ -82,6 +85,26 @@ impl ServiceStatus {
         };
         Capacity { condition, serving, expected: hosts.len() }
     }
+
+    /// A host needs no system release to be well, and may be silent while it reboots.
+    fn system_capacity(&self) -> Capacity {
+        let is_halted = self.active.as_ref().is_some_and(|it| it.phase_word() == RolloutWord::Halted);
+        let is_well = |host: &&HostStatus| match host.phase() {
+            _ if host.system.as_ref().is_some_and(|system| system.damaged) => false,
+            Some(HostPhase::Stuck) => false,
+            None | Some(HostPhase::Granted) => host.silent_ms.is_none(),
+            Some(_) => host.silent_ms.is_none() || !is_halted && self.awaits_return_of(host),
+        };
+        let hosts = || self.hosts.iter().filter(|host| host.excluded.is_none());
+        let (serving, expected) = (hosts().filter(is_well).count(), hosts().count());
+        let condition = if serving == expected { Condition::Ok } else { Condition::Degraded };
+        Capacity { condition, serving, expected }
+    }
+
+    /// Whether the host's silence is within the limits of its system change.
+    fn awaits_return_of(&self, host: &HostStatus) -> bool {
+        self.holds.iter().any(|hold| hold.name == "system_change" && hold.host.as_ref() == Some(&host.host))
+    }
 }
 
 impl HostStatus {
@@ -92,7 +115,9 @@ impl HostStatus {
 
     fn changes_in_order(&self) -> bool {
         let is_orderly = |phase| !matches!(phase, HostPhase::Granted | HostPhase::Stuck);
-        self.phase().is_some_and(is_orderly) && self.silent_ms.is_none()
+        // If the host does not return from a system change, `@system` raises the alarm.
+        let may_be_silent = self.change.as_ref().is_some_and(|change| change.for_system);
+        self.phase().is_some_and(is_orderly) && (self.silent_ms.is_none() || may_be_silent)
     }
 }
 

@@ -84,6 +84,8 @@ pub struct Script {
 #[expect(clippy::large_enum_variant, reason = "a test records only a few")]
 pub enum Operated {
     Restart(v1::RestartRequest),
+    Reboot(v1::RebootRequest),
+    Witness(v1::WitnessRequest, Option<std::net::SocketAddr>),
     Bootstrap(v1::ClusterBootstrapRequest),
     Recover(Vec<v1::ClusterRecoverRequest>),
     Operation(Operation),
@@ -303,6 +305,16 @@ impl v1::deployinator_server::Deployinator for Playing {
     async fn restart(&self, request: Request<v1::RestartRequest>) -> Answer<v1::PushResponse> {
         self.script().operated.push(Operated::Restart(request.into_inner()));
         self.pushed()
+    }
+
+    async fn reboot(&self, request: Request<v1::RebootRequest>) -> Answer<v1::PushResponse> {
+        self.script().operated.push(Operated::Reboot(request.into_inner()));
+        self.pushed()
+    }
+
+    async fn witness(&self, request: Request<v1::WitnessRequest>) -> Answer<v1::WitnessResponse> {
+        self.operated(Operated::Witness(request.get_ref().clone(), request.remote_addr()))?;
+        Ok(Response::new(v1::WitnessResponse { nonce: "nonce".into() }))
     }
 
     async fn cluster_bootstrap(

@@ -50,6 +50,9 @@ pub mod v1 {
     tonic::include_proto!("deployinator.v1");
 }
 
+/// The name under which calls take the hosts' system.
+pub const SYSTEM: &str = "@system";
+
 /// The descriptors of all proto files, for server reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 

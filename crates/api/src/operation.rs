@@ -1,13 +1,14 @@
 //! What is asked of the fleet and answered with "done": everything but what begins a rollout.
 
 use model::{
+    ServiceName,
     fleet::{Act, Ban, Evidence, Lock, Operator, Request},
     signature::Signature,
 };
 use tonic::{Response, Status};
 
 use crate::{
-    Signing,
+    SYSTEM, Signing,
     calls::Call,
     convert::{Given as _, Invalid, asker, named, needed, read},
     operations,
@@ -91,6 +92,7 @@ impl Operation {
             Self::Stop(it) => (&it.service, format!("stop {}", it.service)),
             Self::Start(it) => (&it.service, format!("start {}", it.service)),
             Self::DrainServices(it) => return (None, format!("drain {}", it.host)),
+            Self::RaiseLevel(_) => return (Some(SYSTEM), "raise the fleet level".into()),
             Self::RemoveHost(it) => return (None, format!("remove host {}", it.host)),
             Self::AddBan(it) => return (None, format!("ban {}", subject(it))),
             Self::LiftBan(it) => return (None, format!("lift the ban of {}", subject(it))),
@@ -128,9 +130,13 @@ impl TryFrom<Operation> for Act {
                     },
                 )
             }
+            Operation::RaiseLevel(it) => (ServiceName::system().into(), it.by, Request::AllowLevel),
             Operation::Stop(it) => (it.service, it.by, Request::Stop),
             Operation::Start(it) => (it.service, it.by, Request::Start),
             Operation::DrainServices(it) => {
+                if it.services.iter().any(|name| name == SYSTEM) {
+                    return Err(Invalid::new("services", "@system cannot be drained: name only services"));
+                }
                 let services =
                     it.services.iter().map(|name| named("services", name)).collect::<Result<_, _>>()?;
                 return Ok(Self::DrainHost { host: named("host", &it.host)?, services, by: asker(it.by)? });

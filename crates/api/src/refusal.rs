@@ -128,6 +128,15 @@ pub fn refused_of(service: &ServiceName, refusal: &Refusal) -> Status {
 }
 
 fn answer(refusal: &Refusal, service: Option<&ServiceName>) -> Status {
+    if matches!(refusal, Refusal::UnknownService { service, .. } if service.is_system()) {
+        let next = "add a [system] table to the hosts' configuration, and restart their agents; the fleet needs level 3";
+        return status(
+            Code::NotFound,
+            Exit::Rejected,
+            "no host takes system releases".to_owned(),
+            Some(next),
+        );
+    }
     let code = match refusal {
         Refusal::UnknownService { .. } | Refusal::UnknownHost { .. } => Code::NotFound,
         Refusal::NotAllowed(_) => Code::PermissionDenied,

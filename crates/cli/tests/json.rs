@@ -129,6 +129,14 @@ fn examples() -> Vec<Example> {
         example("push --dry-run", "push . --service web --dry-run", script()),
         Example { code: 1, ..example("watch", "watch r42 --service web", script()) },
         example("status", "status", script()),
+        example(
+            "system status",
+            "system status",
+            Script {
+                status: Some(Ok(v1::StatusResponse { services: Vec::new(), ..crate::system::status() })),
+                ..script()
+            },
+        ),
         example("history", "history --service web", script()),
         example("rollback", "rollback --service web", script()),
         example("restart", "restart --service web", script()),

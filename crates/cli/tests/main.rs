@@ -9,5 +9,6 @@ mod json;
 mod operating;
 mod screens;
 mod support;
+mod system;
 mod typed;
 mod waiting;

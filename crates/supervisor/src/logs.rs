@@ -75,6 +75,8 @@ pub struct Attempt {
     pub release: Option<ReleaseId>,
     /// It is the old release, brought back under the grant that had started a new one.
     pub restored: bool,
+    /// `backup` or `contract`, if that ran in place of a migration.
+    pub task: Option<String>,
 }
 
 /// What is written down beside a file.
@@ -83,6 +85,8 @@ struct Label {
     release: ReleaseId,
     #[serde(default)]
     restored: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    task: Option<String>,
 }
 
 /// A file, as its name tells.
@@ -124,6 +128,7 @@ impl LogFile {
             writer: self.writer,
             fence: self.fence,
             restored: label.as_ref().is_some_and(|label| label.restored),
+            task: label.as_ref().and_then(|label| label.task.clone()),
             release: label.map(|label| label.release),
         }
     }
@@ -178,12 +183,13 @@ impl Logs {
         fence: Fence,
         number: u64,
         release: &ReleaseId,
+        task: Option<&str>,
     ) -> io::Result<File> {
         let restored = writer == Writer::Service && self.is_restored(fence, release)?;
         let path = self.dir.join(format!("{}-{fence}-{number:010}.log", writer.prefix()));
         let file = LogFile { writer, fence, number, path };
         // The label first: whoever finds the file finds what it is of.
-        let label = Label { release: release.clone(), restored };
+        let label = Label { release: release.clone(), restored, task: task.map(str::to_owned) };
         let mut beside =
             OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(file.label_path())?;
         beside.write_all(&serde_json::to_vec(&label)?)?;

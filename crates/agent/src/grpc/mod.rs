@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use api::limits::Limited;
 use api::v1::{
     agent_server::AgentServer, deployinator_server::DeployinatorServer, peer_server::PeerServer,
-    transfer_server::TransferServer,
+    reachability_server::ReachabilityServer, transfer_server::TransferServer,
 };
 use tokio::net::{TcpListener, UnixListener};
 use tokio_util::sync::CancellationToken;
@@ -26,7 +26,10 @@ pub(crate) use self::{
     },
     public::status_cache::StatusCache,
 };
+use crate::system::witness::ReachabilityService;
 
+/// Enough for hundreds of SSH keys.
+const WITNESS_LIMIT_BYTES: usize = 256 << 10;
 /// The largest request to the services that require no authentication.
 const UNAUTHENTICATED_LIMIT_BYTES: usize = 16 << 10;
 
@@ -79,6 +82,8 @@ pub(crate) async fn serve(
         .max_decoding_message_size(api::MESSAGE_LIMIT_BYTES)
         .max_encoding_message_size(api::MESSAGE_LIMIT_BYTES);
     let transfers = TransferServer::new(internal::transfer::TransferService(backend.handle.clone()));
+    let reachability = ReachabilityServer::new(ReachabilityService::new(backend.handle.clone()))
+        .max_decoding_message_size(WITNESS_LIMIT_BYTES);
     let public = DeployinatorServer::new(public::dispatch::Dispatcher::new(backend))
         .max_decoding_message_size(api::MESSAGE_LIMIT_BYTES)
         .max_encoding_message_size(api::MESSAGE_LIMIT_BYTES);
@@ -90,6 +95,7 @@ pub(crate) async fn serve(
         .add_service(alpha_reflection.max_decoding_message_size(UNAUTHENTICATED_LIMIT_BYTES))
         .add_service(InterceptedService::new(peer, auth::principal::require_agent))
         .add_service(InterceptedService::new(agents, auth::principal::require_agent))
+        .add_service(InterceptedService::new(reachability, auth::principal::require_agent))
         .add_service(InterceptedService::new(transfers, auth::principal::require_agent))
         .add_service(InterceptedService::new(
             Limited::new(public, audit_oversized),

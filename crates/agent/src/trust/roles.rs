@@ -21,7 +21,7 @@ pub(crate) struct Person {
     /// The authenticated identity.
     pub(crate) identity: String,
     pub(crate) role: Role,
-    /// The services that the role applies to. Empty means all.
+    /// The services that the role applies to. Empty means all, but includes `@system` only for an admin.
     pub(crate) services: BTreeSet<ServiceName>,
 }
 
@@ -74,6 +74,12 @@ impl Person {
     pub(crate) fn check(&self, needs: Role, service: Option<&str>) -> Result<(), String> {
         let Self { name, identity, role, services, .. } = self;
         let services: Vec<&str> = services.iter().map(ServiceName::as_str).collect();
+        if Role::Viewer < needs && service == Some(api::SYSTEM) && services.is_empty() && *role < Role::Admin
+        {
+            return Err(format!(
+                "{name} is known here as {role} of all services, and this needs admin, or {needs} with \"@system\" in people.{name}.services (recognised as {identity})"
+            ));
+        }
         let applies = services.is_empty() || service.is_some_and(|service| services.contains(&service));
         if needs == Role::Viewer || (applies && needs <= *role) {
             return Ok(());

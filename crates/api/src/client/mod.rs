@@ -11,6 +11,7 @@ mod recovery;
 mod runs;
 mod source;
 mod stream;
+mod system;
 #[cfg(test)]
 mod tests;
 mod uploads;

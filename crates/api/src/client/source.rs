@@ -17,6 +17,10 @@ pub(super) trait Source {
     type Item;
 
     fn attempted(&self) -> String;
+    /// Whether the agents may reboot, or try out other roles, while the stream lasts.
+    fn spans_system_change(&self) -> bool {
+        false
+    }
     /// Asks for what comes after the last item that was noted.
     async fn open(&self, wire: Wire<Signing>) -> Result<Streaming<Self::Message>, Status>;
     /// What a message says; nothing where only a newer agent knows what that is.
@@ -49,6 +53,10 @@ pub(super) struct WatchSource {
 impl Source for WatchSource {
     type Message = v1::WatchResponse;
     type Item = watch_response::Item;
+
+    fn spans_system_change(&self) -> bool {
+        self.service.is_system()
+    }
 
     fn attempted(&self) -> String {
         match self.rollout {
@@ -114,7 +122,8 @@ impl Source for EventsSource {
 
     async fn open(&self, mut wire: Wire<Signing>) -> Result<Streaming<Self::Message>, Status> {
         let service = self.service.as_ref().map(ToString::to_string);
-        let request = v1::EventsRequest { service, after: self.after, follow: self.follow };
+        let request =
+            v1::EventsRequest { service, after: self.after, follow: self.follow, with_system: true };
         Ok(wire.events(request).await?.into_inner())
     }
 

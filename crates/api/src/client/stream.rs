@@ -259,6 +259,7 @@ impl<S: Source> Resuming<S> {
         let patience = &self.client.agents.patience;
         match (self.found, self.gives_up) {
             (false, _) => Some(patience.stream),
+            (true, true) if self.source.spans_system_change() => Some(super::system::PATIENCE),
             (true, true) => Some(patience.quorum),
             (true, false) => None,
         }
@@ -349,6 +350,7 @@ impl<S: Source> Resuming<S> {
             }
         }
         if self.unknown.len() == attempts.len()
+            && !(self.found && self.source.spans_system_change())
             && let Some(refused) = self.unknown.pop()
         {
             self.over = true;

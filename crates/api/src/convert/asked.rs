@@ -3,6 +3,7 @@
 use model::{
     Policy, Release, ServiceName,
     fleet::{Act, Operator, Provenance, PushOptions, Request},
+    system::Reboot,
 };
 
 use super::{Invalid, maybe, named, text};
@@ -144,6 +145,14 @@ impl TryFrom<v1::RestartRequest> for Act {
             by: asker(wire.by)?,
             request: Request::Restart,
         })
+    }
+}
+
+impl TryFrom<v1::RebootRequest> for Act {
+    type Error = Invalid;
+    fn try_from(wire: v1::RebootRequest) -> Result<Self, Invalid> {
+        let request = Request::Reboot(if wire.if_needed { Reboot::IfNeeded } else { Reboot::Always });
+        Ok(Self::Ask { service: ServiceName::system(), by: asker(wire.by)?, request })
     }
 }
 

@@ -18,7 +18,7 @@ impl From<&Event> for v1::Event {
             rollout: event.rollout.map(|rollout| rollout.0),
             host: event.host.clone().map(Into::into),
             kind: event.kind.name().to_owned(),
-            text: event.kind.to_string(),
+            text: super::system::sentence(event).unwrap_or_else(|| event.kind.to_string()),
             tail: event.kind.tail().to_owned(),
             detail: write_detail(event),
         }

@@ -9,6 +9,7 @@ mod policy;
 mod previews;
 mod remedies;
 mod rollouts;
+mod system;
 #[cfg(test)]
 mod tests;
 mod types;

@@ -79,8 +79,11 @@ fn call(remedy: &Remedy, service: &ServiceName) -> Option<v1::Remedy> {
         Remedy::Remove(host) => (Call::RemoveHost, host.as_ref(), None, None),
         Remedy::FormWithout(host) => (Call::ClusterBootstrap, Some(host), None, None),
     };
-    // The contract may be that of a partner.
-    let service = if let Remedy::Contract(owner) = remedy { owner } else { service };
+    // A contract may be that of a partner, and an exclusion may be from `@system`.
+    let service = match remedy {
+        Remedy::Contract(other) | Remedy::Exclude(_, Some(other)) => other,
+        _ => service,
+    };
     Some(v1::Remedy {
         call: call.rules().name.to_owned(),
         command: command(remedy),

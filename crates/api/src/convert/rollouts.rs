@@ -1,6 +1,9 @@
 //! A rollout and its phases. The waits that were committed so far are the leader's own and are not sent.
 
-use model::fleet::{Downtime, Halt, Halting, Outcome, Rollout, RolloutKind, RolloutPhase};
+use model::{
+    fleet::{Downtime, Halt, Halting, Outcome, Rollout, RolloutKind, RolloutPhase},
+    system::Reboot,
+};
 
 use super::{asked::write_provenance, types::failed, words::Word};
 use crate::v1;
@@ -36,6 +39,7 @@ impl From<Rollout> for v1::Rollout {
             began_ms: rollout.began.0,
             ended_ms: rollout.ended.map(|ended| ended.0),
             provenance: write_provenance(rollout.provenance),
+            reboot: rollout.reboot.map(|reboot| v1::Reboot { if_needed: reboot == Reboot::IfNeeded }),
             joint: super::each(rollout.joint),
             downtime: (requested || stopped).then_some(v1::Downtime { stopped, irreversible }),
         }
@@ -127,9 +131,12 @@ impl From<Halt> for v1::Halt {
             }
             Halt::MigrationUnknown { host } => Why::MigrationUnknown(host.into()),
             Halt::WrongSystem { host, reason } => {
-                Why::NotStaged(v1::HostReasons { hosts: vec![v1::HostReason { host: host.into(), reason }] })
+                return Self { wrong_system: Some(v1::HostReason { host: host.into(), reason }), ..plain };
             }
-            Halt::Failed { host } | Halt::Trial { host, .. } => Why::Failed(host.into()),
+            Halt::Trial { host, reason } => {
+                return Self { trial: Some(v1::HostReason { host: host.into(), reason }), ..plain };
+            }
+            Halt::Failed { host } => Why::Failed(host.into()),
             Halt::SetBack { host, times, reason } => {
                 Why::SetBack(v1::SetBack { host: host.into(), times, reason })
             }

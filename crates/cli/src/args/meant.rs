@@ -6,6 +6,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 const MEANT: &[(&[&str], &[&str])] = &[
     (&["ls", "list", "ps", "info", "show", "get", "services", "state", "health"], &["status", "hosts list"]),
     (&["undo", "revert", "back", "downgrade"], &["rollback"]),
+    (&["reboot", "switch"], &["system reboot", "system push"]),
     (&["cancel", "kill"], &["abort", "pause"]),
     (&["down", "drain", "maintenance"], &["stop", "hosts drain"]),
     (&["up", "continue", "unpause", "unfreeze", "retry"], &["resume", "start", "restart"]),

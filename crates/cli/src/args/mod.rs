@@ -19,13 +19,14 @@ mod runs;
 mod schema;
 mod setup;
 mod sign;
+mod system;
 mod which;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 pub(crate) use self::{
     ban::*, ca::*, fleets::*, logs::*, meant::explain, operators::*, rollouts::*, runs::*, schema::*,
-    setup::*, sign::*, which::*,
+    setup::*, sign::*, system::*, which::*,
 };
 
 /// Roll out releases to a fleet of Linux hosts.
@@ -159,6 +160,12 @@ pub(crate) enum Command {
     /// List or stop such commands, or show their output.
     #[command(subcommand)]
     Runs(Runs),
+    /// Deploy or roll back the hosts' whole system, or reboot them.
+    #[command(
+        subcommand,
+        after_help = "Other commands, such as policy, locks and quarantine, take --service @system."
+    )]
+    System(System),
     /// List or force-release slots and migration locks.
     #[command(subcommand)]
     Locks(Locks),

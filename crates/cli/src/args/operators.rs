@@ -253,6 +253,8 @@ pub(crate) enum Cluster {
     Backup(Backup),
     /// Rebuild a cluster that lost its majority, from a surviving voter or a backup.
     Recover(Recover),
+    /// Let the fleet level rise, and give up rollbacks to systems with older agents.
+    RaiseLevel(OnYourWord),
     /// Disable plaintext on all agents, once every host has TLS.
     RequireTls {
         /// Allow plaintext again on hosts that set transport.insecure.

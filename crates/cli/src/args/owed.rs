@@ -6,7 +6,9 @@ use clap::CommandFactory as _;
 use super::Arguments;
 
 /// The commands that change something, and the call that each makes.
-const COMMANDS: [(&str, Call); 24] = [
+const COMMANDS: [(&str, Call); 26] = [
+    ("system reboot", Call::Reboot),
+    ("cluster raise-level", Call::RaiseLevel),
     ("ban add", Call::AddBan),
     ("ban lift", Call::LiftBan),
     ("push", Call::Push),

@@ -117,11 +117,14 @@ pub(crate) struct Abort {
 
 #[derive(Debug, Args)]
 #[group(skip)]
-#[command(group(ArgGroup::new("waits").multiple(true).args(["wait", "until"])))]
+#[command(group(ArgGroup::new("waits").multiple(true).args(["wait", "until", "witness"])))]
 pub(crate) struct Wait {
     /// Wait for the rollout to finish, and exit with its exit code.
     #[arg(long)]
     pub(crate) wait: bool,
+    /// In a fleet of one host: confirm from this machine that the host is still reachable. Implies --wait.
+    #[arg(long, hide = true, conflicts_with = "until")]
+    pub(crate) witness: bool,
     /// Wait until this point. `canary` exits with 0 once the first wave has soaked; the rollout continues.
     #[arg(long, value_enum)]
     pub(crate) until: Option<Until>,
@@ -133,7 +136,7 @@ pub(crate) struct Wait {
 impl Wait {
     /// How long to follow the rollout, if at all.
     pub(crate) fn until(&self) -> Option<Until> {
-        self.until.or(self.wait.then_some(Until::Done))
+        self.until.or((self.wait || self.witness).then_some(Until::Done))
     }
 }
 
@@ -180,6 +183,9 @@ pub(crate) struct Watch {
     /// Service name. Optional if the fleet has only one service.
     #[arg(long)]
     pub(crate) service: Option<ServiceName>,
+    /// In a fleet of one host: confirm from this machine that the host is still reachable.
+    #[arg(long, hide = true)]
+    pub(crate) witness: bool,
     /// Stop following at this point.
     #[arg(long, value_enum, default_value_t = Until::Done)]
     pub(crate) until: Until,

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fs};
 use model::{
     HostId, RolloutId,
     fleet::{Obstacle, PhaseKind, Task},
-    planner::{Hold, Why},
+    planner::{Hold, SystemWait, Why},
 };
 
 use super::named::{PROGRAM, quoted, root};
@@ -61,7 +61,21 @@ pub(super) fn holds() -> Vec<Hold> {
         };
         [hold(Some(RolloutId(7))), hold(None)]
     };
-    whys.into_iter().chain(database_holds()).flat_map(of).collect()
+    whys.into_iter().chain(database_holds()).chain(system_holds()).flat_map(of).collect()
+}
+
+fn system_holds() -> [Why; 6] {
+    let host = || "h2".parse().expect("a name");
+    let service = || "web".parse().expect("a name");
+    [
+        SystemWait::ServicesFirst(service()),
+        SystemWait::ServiceCapacity { service: service(), out: vec![host()] },
+        SystemWait::VoterNeeded(host()),
+        SystemWait::Changing(host()),
+        SystemWait::SystemFirst(host()),
+        SystemWait::Away(host()),
+    ]
+    .map(|wait| Why::System { wait })
 }
 
 fn database_holds() -> Vec<Why> {
@@ -110,6 +124,7 @@ fn has_an_example(why: &Why) -> bool {
         | Why::RunningTask { .. }
         | Why::ContractFailed { .. }
         | Why::NoWayBack { .. }
+        | Why::System { .. }
         | Why::NoHosts => true,
     }
 }

@@ -11,7 +11,7 @@ use crate::{
 pub(super) async fn status(context: &mut Context, args: Status) -> Result<u8, Failure> {
     let status = context.client.status(args.service.only().as_ref()).await?;
     context.printer.status(&status, args.all);
-    let is_alarming = status.services.iter().any(|service| service.capacity().condition.is_alarming());
+    let is_alarming = status.with_system().any(|service| service.capacity().condition.is_alarming());
     Ok(if args.check && is_alarming && !status.stale { Exit::Failed.code() } else { exit_of(&status) })
 }
 

@@ -18,11 +18,12 @@ use self::{
     plan::{Plan, Seen},
     way::{GOES_BACK, Way, goes_back},
 };
-use super::{Context, basis, check_quorum, operator, rollouts::begun, source};
+use super::{Context, basis, check_quorum, operator, rollouts::begun, source, system::witness};
 use crate::{args::Rollback, failure::Failure, render::RollbackPlan};
 
 pub(super) async fn rollback(context: &mut Context, args: Rollback) -> Result<u8, Failure> {
     let services = context.services(args.services.names()).await?;
+    witness::check(context, &services[0], args.wait.witness).await?;
     match &services[..] {
         [only] => roll_back_one(context, only.clone(), args).await,
         several => joint::rollback(context, several, args).await,

@@ -5,7 +5,7 @@ use model::HostId;
 
 use super::{Context, confirm::Override, operator, recovery, stale};
 use crate::{
-    args::{Bootstrap, By, Cluster},
+    args::{Bootstrap, By, Cluster, OnYourWord},
     failure::Failure,
     render::Done,
 };
@@ -16,6 +16,7 @@ pub(super) async fn run(context: &mut Context, args: Cluster) -> Result<u8, Fail
         Cluster::Bootstrap(args) => bootstrap(context, args).await,
         Cluster::Backup(args) => recovery::backup(context, args).await,
         Cluster::Recover(args) => recovery::recover(context, args).await,
+        Cluster::RaiseLevel(word) => raise_level(context, word).await,
         Cluster::RequireTls { undo, by } => require_tls(context, undo, by).await,
     }
 }
@@ -32,6 +33,29 @@ async fn require_tls(context: &mut Context, undo: bool, by: By) -> Result<u8, Fa
         let next = "remove transport.insecure from the configuration of new hosts";
         done.says("all agents stop using plaintext within 10 s".to_owned()).next(next.to_owned())
     });
+    Ok(0)
+}
+
+async fn raise_level(context: &mut Context, word: OnYourWord) -> Result<u8, Failure> {
+    let cluster = context.client.cluster().await?;
+    let done =
+        Done::plain("cluster raise-level").next("check the levels: `deployinator hosts list`".to_owned());
+    if cluster.level_held.is_none() && !cluster.stale {
+        let text =
+            format!("nothing to do: the fleet level is {}, and no system holds it back", cluster.fleet_level);
+        context.printer.done(&done.says(text));
+        return Ok(0);
+    }
+    Override {
+        what: "raise the fleet level".into(),
+        now: Vec::new(),
+        assumes: "no host needs its previous system again".into(),
+        risk: "the agent of that system cannot rejoin the fleet, and the level cannot be lowered".into(),
+    }
+    .confirm(word.yes)?;
+    let request = v1::RaiseLevelRequest { by: Some(word.operator().into()) };
+    context.client.operate(Operation::RaiseLevel(request)).await?;
+    context.printer.done(&done.says("the fleet level rises to what all agents support".to_owned()));
     Ok(0)
 }
 

@@ -8,17 +8,18 @@ use api::{
 };
 use model::{RolloutId, ServiceName};
 
-use super::Context;
+use super::{Context, system::witness};
 use crate::{
     args::{Until, Watch, Watched},
     failure::Failure,
 };
 
 pub(super) async fn watch(context: &mut Context, args: Watch) -> Result<u8, Failure> {
-    let Watch { of, service, until, timeout } = args;
+    let Watch { of, service, until, timeout, witness } = args;
     let (rollout, service) = watched(of, service)?;
     let service = context.service(service).await?;
-    let what = What { service, rollout, after: None, until };
+    witness::check(context, &service, witness).await?;
+    let what = What { service, rollout, after: None, until, witness };
     follow(context, &what, timeout).await
 }
 
@@ -54,12 +55,14 @@ pub(super) struct What {
     /// Events after this one only.
     pub(super) after: Option<Cursor>,
     pub(super) until: Until,
+    /// Whether to act as the host's witness meanwhile.
+    pub(super) witness: bool,
 }
 
 impl What {
     /// The command that follows it again.
     fn again(&self) -> String {
-        watching(&self.service, self.rollout)
+        watching(&self.service, self.rollout) + if self.witness { " --witness" } else { "" }
     }
 }
 
@@ -89,7 +92,9 @@ pub(super) async fn follow(
         watch = watch.patient();
     }
     let mut missing = Missing { agent: Some("no agent has answered".to_owned()), quorum: None };
+    let witnessing = witness::serve(context.client.clone());
     let code = tokio::select! {
+        never = witnessing, if what.witness => match never {},
         ended = to_the_end(context, what, &mut watch, &mut missing) => return ended,
         () = gave_up => Exit::GaveUp,
         _ = tokio::signal::ctrl_c() => Exit::Interrupted,
@@ -140,7 +145,7 @@ async fn to_the_end(
                 }
             }
             Step::Item(Item::Ended(ended)) => {
-                context.printer.ended(&ended);
+                context.printer.ended(service, &ended);
                 return Ok(ended.exit());
             }
             Step::Lost(attempt) => {
@@ -189,5 +194,5 @@ fn is_past_canary(status: &StatusResponse, rollout: Option<RolloutId>) -> bool {
                 .all(|part| matches!(part.state(), PartState::Changed | PartState::Dropped));
         rolls && (has_soaked(active) || is_through)
     };
-    !status.services.is_empty() && status.services.iter().all(has_passed)
+    status.with_system().next().is_some() && status.with_system().all(has_passed)
 }

@@ -6,7 +6,7 @@ use api::{
     ClientError, Exit, Operation,
     v1::{DrainServicesRequest, HostRequest, StatusResponse},
 };
-use model::{HostId, Revision, ServiceName, fleet::Operator};
+use model::{HostId, Revision, Role, ServiceName, fleet::Operator};
 
 use super::{
     Context, stale,
@@ -38,7 +38,7 @@ async fn list_all(context: &mut Context) -> Result<u8, Failure> {
 
 async fn include(context: &mut Context, args: HostBy) -> Result<u8, Failure> {
     let HostBy { host, service, by } = args;
-    let (services, _) = services(context, &host, service).await?;
+    let (services, _) = services_and_system(context, &host, service).await?;
     let revision = each(context, &services, &super::operator(by), &host, Operation::IncludeHost).await?;
     let text = format!("{host} is included in {} again, and counts toward max_unavailable", list(&services));
     let next = "follow it as it catches up: `deployinator status`".to_owned();
@@ -162,9 +162,37 @@ pub(super) async fn services(
     only: Option<ServiceName>,
 ) -> Result<(Vec<ServiceName>, Vec<String>), Failure> {
     let status = context.client.status(only.as_ref()).await?;
+    declared(&status, host, only.as_ref(), only.is_some())
+}
+
+/// Like [`services`], and includes `@system` if the caller may operate it.
+async fn services_and_system(
+    context: &Context,
+    host: &HostId,
+    only: Option<ServiceName>,
+) -> Result<(Vec<ServiceName>, Vec<String>), Failure> {
+    let status = context.client.status(only.as_ref()).await?;
+    let mut with_system = status.system.as_ref().is_some_and(|system| system.host(host.as_str()).is_some());
+    if with_system && only.is_none() {
+        let me = context.client.who_am_i().await?;
+        let is_admin = me.services.is_empty() && me.role == Role::Admin.as_str();
+        with_system = is_admin || me.services.iter().any(|name| name == api::SYSTEM);
+        if !with_system {
+            crate::render::warn(&format!("@system is unchanged on {host}: your role does not cover it"));
+        }
+    }
+    declared(&status, host, only.as_ref(), with_system)
+}
+
+fn declared(
+    status: &StatusResponse,
+    host: &HostId,
+    only: Option<&ServiceName>,
+    with_system: bool,
+) -> Result<(Vec<ServiceName>, Vec<String>), Failure> {
     let mut services = Vec::new();
     let mut now = Vec::new();
-    for service in &status.services {
+    for service in status.with_system().filter(|service| with_system || !service.is_system()) {
         let Some(found) = service.host(host.as_str()) else { continue };
         services.push(service.service.parse().map_err(|error| super::naming::unknown(&error))?);
         now.push(crate::render::host_sentence(service, found));

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use api::{Exit, v1::StatusResponse};
 use manifest::Manifest;
-use model::{Policy, fleet::LEVEL_3, policy::DEFAULTS};
+use model::{Policy, ServiceName, fleet::LEVEL_3, policy::DEFAULTS};
 
 use super::{Context, source::is_store_path};
 use crate::{args::Push, failure::Failure};
@@ -16,6 +16,7 @@ pub(super) fn of_push(args: &Push, source: &str, policy: Option<&Policy>) -> Opt
         (1 < args.services.names().len(), "a push to several services"),
         (has_manifest(Path::new(source)), "a release with a deployinator.toml"),
     ])
+    .or_else(|| args.services.names().iter().any(ServiceName::is_system).then_some("a system release"))
     .or_else(|| of_policy(policy?))
 }
 

@@ -78,29 +78,17 @@ async fn resolve(context: &mut Context, args: Resolve) -> Result<u8, Failure> {
             "the migration runs again; if it is still running, or is not safe to repeat, it may damage data",
         ),
     };
-    let word_of = match verdict {
-        Verdict::Retry => "to be retried".to_owned(),
-        verdict => verdict.to_string(),
-    };
-    Override {
-        what: format!("mark the migration of {release} of {service} as {word_of}"),
+    let resolution = Resolution {
+        noun: "migration",
+        program: "bin/migrate",
         now: known.map(crate::render::migration_line).collect(),
-        assumes: "you have checked what bin/migrate did".into(),
-        risk: risk.into(),
-    }
-    .confirm(word.yes)?;
-    let resolved = ResolveMigrationRequest {
-        service: service.to_string(),
-        by: Some(word.operator().into()),
-        release: release.clone(),
-        verdict: verdict.into(),
+        next: format!("follow the rollout: `deployinator watch --service {service}`"),
+        service,
+        release,
+        verdict,
+        risk,
     };
-    let revision = context.client.operate(Operation::ResolveMigration(resolved)).await?;
-    let text = format!("marked the migration of {release} of {service} as {word_of}");
-    let next = format!("follow the rollout: `deployinator watch --service {service}`");
-    let done = Done::of("migration resolve", service, revision).says(text).next(next);
-    context.printer.done(&Done { release: Some(release), ..done });
-    Ok(0)
+    resolution.record(context, &word).await
 }
 
 async fn resolve_contract(
@@ -111,39 +99,61 @@ async fn resolve_contract(
 ) -> Result<u8, Failure> {
     // It may be the contract of a partner of the service that was named.
     let service: ServiceName = contract.service.parse().map_err(|error| naming::unknown(&error))?;
-    let (verdict, result, risk) = match verdict {
+    let (verdict, risk) = match verdict {
         args::Verdict::Succeeded => (
             Verdict::Succeeded,
-            "succeeded",
             "the next generation may migrate; if the contract was incomplete, that may damage data",
         ),
         args::Verdict::Failed => {
-            (Verdict::Failed, "failed", "the release keeps running, and the next generation keeps waiting")
+            (Verdict::Failed, "the release keeps running, and the next generation keeps waiting")
         }
         args::Verdict::Retry => (
             Verdict::Retry,
-            "to be retried",
             "bin/contract runs again; if it is still running, or is not safe to repeat, it may damage data",
         ),
     };
-    let release = contract.release.clone();
-    let subject = format!("the contract of {release} of {service} as {result}");
-    Override {
-        what: format!("mark {subject}"),
+    let resolution = Resolution {
+        noun: "contract",
+        program: "bin/contract",
         now: vec![crate::render::contract_line(contract)],
-        assumes: "you have checked what bin/contract did".into(),
-        risk: risk.into(),
-    }
-    .confirm(word.yes)?;
-    let resolved = ResolveMigrationRequest {
-        service: service.to_string(),
-        by: Some(word.operator().into()),
-        release: release.clone(),
-        verdict: verdict.into(),
+        next: format!("check its state: `deployinator schema show {service}`"),
+        release: contract.release.clone(),
+        service,
+        verdict,
+        risk,
     };
-    let revision = context.client.operate(Operation::ResolveMigration(resolved)).await?;
-    let next = format!("check its state: `deployinator schema show {service}`");
-    let done = Done::of("migration resolve", service, revision).says(format!("marked {subject}")).next(next);
-    context.printer.done(&Done { release: Some(release), ..done });
-    Ok(0)
+    resolution.record(context, word).await
+}
+
+/// An operator's verdict on a migration or contract, with the texts for its prompt.
+struct Resolution {
+    service: ServiceName,
+    release: String,
+    verdict: Verdict,
+    noun: &'static str,
+    program: &'static str,
+    now: Vec<String>,
+    risk: &'static str,
+    next: String,
+}
+
+impl Resolution {
+    async fn record(self, context: &mut Context, word: &OnYourWord) -> Result<u8, Failure> {
+        let Self { service, release, verdict, noun, program, now, risk, next } = self;
+        let result = if verdict == Verdict::Retry { "to be retried".to_owned() } else { verdict.to_string() };
+        let subject = format!("the {noun} of {release} of {service} as {result}");
+        let assumes = format!("you have checked what {program} did");
+        Override { what: format!("mark {subject}"), now, assumes, risk: risk.into() }.confirm(word.yes)?;
+        let resolved = ResolveMigrationRequest {
+            service: service.to_string(),
+            by: Some(word.operator().into()),
+            release: release.clone(),
+            verdict: verdict.into(),
+        };
+        let revision = context.client.operate(Operation::ResolveMigration(resolved)).await?;
+        let done =
+            Done::of("migration resolve", service, revision).says(format!("marked {subject}")).next(next);
+        context.printer.done(&Done { release: Some(release), ..done });
+        Ok(0)
+    }
 }

@@ -33,6 +33,7 @@ mod shell;
 mod sign;
 mod source;
 mod stopping;
+mod system;
 mod waiting;
 
 use api::{
@@ -44,8 +45,9 @@ use model::{
     fleet::{LEVEL_3, Operator},
 };
 
+pub(crate) use self::system::pack::Args as SystemPack;
 use crate::{
-    args::{Arguments, By, Command, OnYourWord},
+    args::{Arguments, By, Command, OnYourWord, System},
     failure::Failure,
     render::Printer,
 };
@@ -64,6 +66,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
     let asks_nobody = matches!(
         command,
         Command::Pack(_)
+            | Command::System(System::Pack(_))
             | Command::Setup(_)
             | Command::Fleets(_)
             | Command::Ca(_)
@@ -94,6 +97,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
         Command::Pause(args) => stopping::pause(context, args).await,
         Command::Resume(args) => stopping::resume(context, args).await,
         Command::Abort(args) => stopping::abort(context, args).await,
+        Command::System(args) => system::run(context, args).await,
         Command::Locks(args) => locks::run(context, args).await,
         Command::Hosts(args) => hosts::run(context, args).await,
         Command::Migration(args) => migration::run(context, args).await,
@@ -140,7 +144,7 @@ fn check_quorum(status: &StatusResponse, what: &str) -> Result<(), Failure> {
 
 /// What an answer says of this service.
 fn only(status: StatusResponse, service: &ServiceName) -> Option<ServiceStatus> {
-    status.services.into_iter().find(|found| found.service == service.as_str())
+    status.services.into_iter().chain(status.system).find(|found| found.service == service.as_str())
 }
 
 /// Makes a request valid only in the state that this status shows. Fleets below level 3 cannot check that.

@@ -34,6 +34,7 @@ impl Context {
         let names: Vec<&str> = status.services.iter().map(|service| &*service.service).collect();
         let next = match names[..] {
             [only] => return only.parse().map_err(|error| unknown(&error)),
+            [] if status.system.is_some() => "for the hosts' system, see `deployinator system --help`",
             [] => "declare a service in the configuration of the hosts",
             _ => "name one, as the last argument or with --service",
         };

@@ -25,7 +25,7 @@ async fn list(context: &mut Context, args: OneOrAll) -> Result<u8, Failure> {
 async fn release(context: &mut Context, args: QuarantineRelease) -> Result<u8, Failure> {
     let QuarantineRelease { release, service, word } = args;
     let service = context.service(service).await?;
-    let now = context.client.status(Some(&service)).await?.services;
+    let now = super::only(context.client.status(Some(&service)).await?, &service);
     let kept = || now.iter().flat_map(|now| &now.quarantine);
     let look = format!("list the quarantined releases: `deployinator quarantine list --service {service}`");
     let what = format!("lift a quarantine of {service}");

@@ -20,6 +20,7 @@ use super::{
     Context,
     follow::{What, follow},
     input, level, operator, policy, provenance, scripts, source,
+    system::witness,
 };
 use crate::{
     args::{Begin, Push, Wait},
@@ -35,6 +36,7 @@ pub(super) async fn push(context: &mut Context, args: Push) -> Result<u8, Failur
     let policy = args.policy.as_deref().map(policy::read).transpose()?;
     let services = context.services(args.services.names()).await?;
     level::require(context, level::of_push(&args, &source, policy.as_ref())).await?;
+    witness::check(context, &services[0], args.wait.witness).await?;
     if Archive::is_named(&source) {
         fetched(context, &services[0], &source).await?;
     }
@@ -137,6 +139,7 @@ async fn fetched(context: &Context, service: &ServiceName, source: &str) -> Resu
 
 pub(super) async fn restart(context: &mut Context, args: Begin) -> Result<u8, Failure> {
     let service = context.service(args.which.name()).await?;
+    witness::check(context, &service, args.wait.witness).await?;
     let pushed = context.client.restart(&service, operator(args.by)).await?;
     begun(context, &[service], pushed, &args.wait).await
 }
@@ -157,8 +160,13 @@ pub(super) async fn begun(
     }
     let Some(until) = until else { return Ok(0) };
     // Joined late: everything of the rollout that is kept is shown, but of one that is over only how it ended.
-    let what =
-        What { service, rollout: Some(RolloutId(pushed.rollout)), after: over.or(pushed.after), until };
+    let what = What {
+        service,
+        rollout: Some(RolloutId(pushed.rollout)),
+        after: over.or(pushed.after),
+        until,
+        witness: wait.witness,
+    };
     follow(context, &what, wait.timeout).await
 }
 

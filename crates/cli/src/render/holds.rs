@@ -13,7 +13,7 @@ use super::{
 use crate::holds;
 
 /// Holds that end by themselves when all goes well.
-const NORMAL: [&str; 10] = [
+const NORMAL: [&str; 12] = [
     "changing",
     "leader_learning",
     "migrating",
@@ -22,7 +22,9 @@ const NORMAL: [&str; 10] = [
     "queued",
     "retiring",
     "retry_later",
+    "services_first",
     "staging",
+    "system_change",
     "wave_soak",
 ];
 /// Hosts of one hold that are named.

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use api::{
     v1::{
-        Availability, Change, Hold, HostFailure, HostPhase, HostStatus, Operator, PartState, RolloutWord,
+        Availability, Change, HostFailure, HostPhase, HostStatus, Operator, PartState, Rollout, RolloutWord,
         ServiceStatus, Staging,
     },
     word,
@@ -16,6 +16,7 @@ use super::{
     ids::{short, shortened},
     paint::{Paint, columns, has_command, pad, wrap},
     status::How,
+    system,
     text::{failed, seconds, some_of},
 };
 
@@ -70,11 +71,10 @@ pub(super) fn lines(service: &ServiceStatus, how: How, text: &mut String) {
 
 /// Hosts in one state share a line: those that wait or are done would push off the screen those that something happens to.
 fn folded(service: &ServiceStatus, how: How) -> Vec<Line<'_>> {
-    let target = service.active.as_ref().and_then(|active| active.target.as_ref()).map(|target| &*target.id);
     let mut lines: Vec<Line<'_>> = Vec::new();
     let folds = !how.all && FOLD_ABOVE < service.hosts.len();
     for host in &service.hosts {
-        let text = host_words(host, target, &service.holds, how.paint);
+        let text = host_words(host, service, how.paint);
         let plain = host.last_failure.is_none() && health::line(host, false, how.paint).is_none();
         let quiet = host.change.is_none() && (plain || !how.whole);
         let alike =
@@ -110,10 +110,11 @@ fn is_quiet(host: &HostStatus) -> bool {
 }
 
 /// What is said of a host, but for its name.
-fn host_words(host: &HostStatus, target: Option<&str>, holds: &[Hold], paint: Paint) -> String {
-    let release = host.current.as_ref().map_or_else(|| "-".to_owned(), |release| short(&release.id));
+fn host_words(host: &HostStatus, service: &ServiceStatus, paint: Paint) -> String {
+    let none = if service.is_system() { system::ORIGINAL } else { "-" };
+    let release = host.current.as_ref().map_or_else(|| none.to_owned(), |release| short(&release.id));
     let mut parts = vec![pad(&availability(host, paint), 7), pad(&release, 12)];
-    parts.extend(doing(host, target, paint));
+    parts.extend(doing(host, service.active.as_ref(), paint));
     let other = host.health.as_ref().and_then(|health| health.other.as_ref());
     parts.extend(
         other.map(|other| paint.faint(&format!("beside {} ({})", short(&other.release), other.step))),
@@ -121,7 +122,7 @@ fn host_words(host: &HostStatus, target: Option<&str>, holds: &[Hold], paint: Pa
     parts.extend(host.silent_ms.map(|silent| paint.bad(&format!("silent for {}", seconds(silent)))));
     // The count of signatures is printed once, below the hosts.
     let is_unsigned =
-        holds.iter().any(|hold| hold.name == "unsigned" && hold.host.as_ref() == Some(&host.host));
+        service.holds.iter().any(|hold| hold.name == "unsigned" && hold.host.as_ref() == Some(&host.host));
     let counts_signatures = |text: &str| is_unsigned && text.contains("too few signatures");
     if let Some(trouble) = &host.stage_trouble {
         let why = if counts_signatures(trouble) { "unsigned" } else { trouble };
@@ -137,6 +138,9 @@ fn host_words(host: &HostStatus, target: Option<&str>, holds: &[Hold], paint: Pa
 }
 
 pub(super) fn availability(host: &HostStatus, paint: Paint) -> String {
+    if let Some(state) = system::state(host, paint) {
+        return state;
+    }
     let word = word::<Availability>(host.availability);
     if host.availability() == Availability::In { paint.good(&word) } else { paint.bad(&word) }
 }
@@ -164,7 +168,9 @@ fn is_parked(host: &HostStatus) -> bool {
 }
 
 /// What a host does, or why it does nothing.
-fn doing(host: &HostStatus, target: Option<&str>, paint: Paint) -> Option<String> {
+fn doing(host: &HostStatus, active: Option<&Rollout>, paint: Paint) -> Option<String> {
+    let target = active.and_then(|active| active.target.as_ref()).map(|target| &*target.id);
+    let is_reboot = active.is_some_and(|active| active.reboot.is_some());
     if let Some(by) = host.excluded.as_ref().filter(|by| Taker::named(&by.attribution()).is_some()) {
         return Some(paint.busy(&said("taken out of service", by)));
     }
@@ -182,13 +188,20 @@ fn doing(host: &HostStatus, target: Option<&str>, paint: Paint) -> Option<String
             let ends = format!("to undo: `deployinator hosts admit {}`", host.host);
             format!("{}, {}; {ends}", paint.busy(&said("drained", &by)), since(change))
         }
-        Some(change) => change_words(change, paint),
+        Some(change) if change.for_system => paint.busy(&system::step(host)),
+        Some(change) => change_words(change, host.system.is_some(), is_reboot, paint),
+        None if host.system.as_ref().is_some_and(|it| it.unnamed) => {
+            paint.faint("not in the index, left unchanged")
+        }
         None if host.parked.is_some() => {
             let by = host.parked.clone().unwrap_or_default();
             paint.busy(&said("drain requested", &by))
         }
         None if host.part() == PartState::Failed => paint.bad("failed"),
-        None if target.is_some() && host.part() == PartState::Pending => paint.faint("waiting for its turn"),
+        None if is_reboot && host.part() == PartState::Changed => paint.good("done"),
+        None if (is_reboot || target.is_some()) && host.part() == PartState::Pending => {
+            paint.faint("waiting for its turn")
+        }
         None if target.is_some() && target == current => paint.good("done"),
         None => return None,
     };
@@ -203,9 +216,20 @@ fn since(change: &Change) -> String {
     if change.since_ms == 0 { "just now".to_owned() } else { format!("for {}", seconds(change.since_ms)) }
 }
 
-fn change_words(change: &Change, paint: Paint) -> String {
-    let to = change.to.as_ref().map_or_else(|| "no release".to_owned(), |release| short(&release.id));
-    let steps = if change.beside { &STEPS[2..] } else { &STEPS[..] };
+fn change_words(change: &Change, is_system: bool, is_reboot: bool, paint: Paint) -> String {
+    let to = match &change.to {
+        _ if is_reboot => "reboot".to_owned(),
+        Some(release) => short(&release.id),
+        None if is_system => system::ORIGINAL.to_owned(),
+        None => "no release".to_owned(),
+    };
+    let steps = if is_system {
+        &system::STEPS[..]
+    } else if change.beside {
+        &STEPS[2..]
+    } else {
+        &STEPS[..]
+    };
     let at = steps.iter().position(|step| *step == change.phase());
     let mark = |at: usize, step: usize| match step.cmp(&at) {
         std::cmp::Ordering::Less => '●',
@@ -213,7 +237,7 @@ fn change_words(change: &Change, paint: Paint) -> String {
         std::cmp::Ordering::Greater => '○',
     };
     let marks = at.map(|at| format!(" {}", (0..steps.len()).map(|step| mark(at, step)).collect::<String>()));
-    let phase = super::host_phase(change.phase);
+    let phase = system::phase(change.phase, is_system);
     let phase = match change.phase() {
         HostPhase::Reverting | HostPhase::Stuck | HostPhase::Aborting => paint.bad(&phase),
         _ => paint.busy(&phase),
@@ -228,10 +252,10 @@ fn failure_words(service: &ServiceStatus, failure: &HostFailure, paint: Paint) -
     let target = active.and_then(|active| active.target.as_ref()).map(|target| &target.id);
     let halted = active.is_some_and(|active| active.phase_word() == RolloutWord::Halted);
     if halted || (failure.release.is_some() && failure.release.as_ref() == target) {
-        return format!("  {}", failed(failure, paint));
+        return format!("  {}", failed(failure, service.is_system(), paint));
     }
     let release = failure.release.as_deref().map_or_else(|| "a release".to_owned(), short);
-    let (phase, reason) = (super::host_phase(failure.phase), &failure.reason);
+    let (phase, reason) = (system::phase(failure.phase, service.is_system()), &failure.reason);
     paint.faint(&format!("    {release} failed here earlier, while {phase}: {reason}"))
 }
 

@@ -128,7 +128,10 @@ fn rollout(rollout: &v1::Rollout) -> Value {
 }
 
 pub(crate) fn status(status: &StatusResponse) -> Value {
-    with(dated(status), [("services", each(&status.services, service))])
+    with(
+        dated(status),
+        [("services", each(&status.services, service)), ("system", maybe(status.system.as_ref(), service))],
+    )
 }
 
 fn service(service: &ServiceStatus) -> Value {
@@ -196,13 +199,16 @@ fn database(database: &v1::Database) -> Value {
 }
 
 pub(super) fn quarantine(status: &StatusResponse) -> Value {
-    by_service(status, "quarantine", |service| &service.quarantine, |kept| json!(kept))
+    let mut answer = by_service(status, "quarantine", |service| &service.quarantine, |kept| json!(kept));
+    answer["system"] = json!(status.system.as_ref().map(|system| &system.quarantine));
+    answer
 }
 
 pub(super) fn policies(status: &StatusResponse) -> Value {
     let of = |service: &ServiceStatus| (service.service.clone(), policy(&service.whole_policy()));
     let policies: BTreeMap<String, Value> = status.services.iter().map(of).collect();
-    json!({ "policies": policies, "stale": status.why_stale() })
+    let system = status.system.as_ref().map(|system| policy(&system.whole_policy()));
+    json!({ "policies": policies, "system": system, "stale": status.why_stale() })
 }
 
 /// With the deadlines in an object of their own.
@@ -231,6 +237,7 @@ pub(super) fn hosts(cluster: &ClusterShowResponse, status: &StatusResponse) -> V
             [
                 ("role", Some(cluster.role_of(&known.host).into())),
                 ("silent", Some(cluster.silent.contains(&known.host).into())),
+                ("system", maybe(status.system.as_ref().and_then(|it| it.host(&known.host)), host)),
                 ("services", Some(json!(services))),
             ],
         )

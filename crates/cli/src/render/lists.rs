@@ -16,6 +16,7 @@ use super::{
     hosts::availability,
     ids::short,
     paint::{Paint, columns},
+    system,
     table::Table,
     text::{seconds, tail},
 };
@@ -76,7 +77,7 @@ fn hosts_table(cluster: &ClusterShowResponse, status: &StatusResponse, paint: Pa
             None => paint.bad("not since the election"),
         };
         let services: Vec<String> =
-            status.services.iter().filter_map(|service| on_host(service, &host.host, paint)).collect();
+            status.with_system().filter_map(|service| on_host(service, &host.host, paint)).collect();
         let level =
             if host.level < newest { paint.bad(&host.level.to_string()) } else { host.level.to_string() };
         table.row([
@@ -103,12 +104,12 @@ fn on_host(service: &ServiceStatus, host: &str, paint: Paint) -> Option<String> 
 
 /// A host of a service in a few words: availability, release, and what is special about it.
 fn stands(host: &HostStatus, paint: Paint) -> String {
-    let release =
-        host.current.as_ref().map_or_else(|| "(not deployed)".to_owned(), |release| short(&release.id));
+    let none = if host.system.is_some() { system::ORIGINAL } else { "(not deployed)" };
+    let release = host.current.as_ref().map_or_else(|| none.to_owned(), |release| short(&release.id));
     let mut text = format!("{} {release}", availability(host, paint));
     let is_parked = host.phase() == Some(HostPhase::Parked);
-    if let Some(change) = host.change.as_ref().filter(|_| !is_parked) {
-        let _ = write!(text, ", {}", paint.busy(&super::host_phase(change.phase)));
+    if host.change.is_some() && !is_parked {
+        let _ = write!(text, ", {}", paint.busy(&system::step(host)));
     }
     if let Some(by) = &host.excluded {
         let _ = write!(text, ", {}", paint.busy(&format!("excluded by {}", super::text::by(by))));
@@ -186,7 +187,7 @@ pub(super) fn migrations(status: &StatusResponse, none: &str, paint: Paint) -> S
 pub(super) fn quarantine(status: &StatusResponse, paint: Paint) -> String {
     let mut text = stale(status, paint);
     let mut table = Table::new(["service", "release", "rollout", "reason"]);
-    for service in &status.services {
+    for service in status.with_system() {
         for kept in &service.quarantine {
             let rollout =
                 kept.rollout.map_or_else(|| "-".to_owned(), |rollout| RolloutId(rollout).to_string());
@@ -217,6 +218,9 @@ pub(super) fn cluster(cluster: &ClusterShowResponse, paint: Paint) -> String {
         cluster.fleet_level
     );
     let _ = writeln!(text, "{voters} voters (quorum {}), {} hosts", voters / 2 + 1, cluster.hosts.len());
+    if let Some(why) = &cluster.level_held {
+        let _ = writeln!(text, "{} {why}", paint.busy("notice:"));
+    }
     let mut table = Table::new(["host", "role", "address", "node", ""]);
     for member in cluster.voters.iter().chain(&cluster.learners) {
         let silent = if cluster.stale && cluster.missing.contains(&member.host) {

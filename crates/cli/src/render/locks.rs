@@ -81,9 +81,10 @@ pub(crate) fn locks_of(service: &ServiceStatus) -> Vec<Lock> {
             fence: change.fence.unwrap_or_default(),
             release: change.to.as_ref().map(|to| to.id.clone()),
             since_ms: change.granted_at_ms,
-            does: format!("{}{}", super::host_phase(change.phase), since.unwrap_or_default()),
+            does: format!("{}{}", super::system::step(host), since.unwrap_or_default()),
             silent_ms: host.silent_ms,
             ends_when: match change.phase() {
+                _ if change.for_system => "the host's system change ends".to_owned(),
                 HostPhase::Parked => {
                     format!("you end the maintenance: `deployinator hosts admit {}`", host.host)
                 }
@@ -98,7 +99,7 @@ pub(crate) fn locks_of(service: &ServiceStatus) -> Vec<Lock> {
 fn hold_of<'a>(holds: &'a [Hold], host: &str) -> Option<&'a Hold> {
     let of_host =
         |name: &&str| holds.iter().find(|hold| hold.name == **name && hold.host.as_deref() == Some(host));
-    ["host_silent", "host_stuck", "migrating", "changing"].iter().find_map(of_host)
+    ["host_silent", "host_stuck", "migrating", "changing", "system_change"].iter().find_map(of_host)
 }
 
 fn migrates(service: &ServiceStatus, holder: &str) -> String {
@@ -112,7 +113,7 @@ fn migrates(service: &ServiceStatus, holder: &str) -> String {
 }
 
 pub(super) fn text(status: &StatusResponse, paint: Paint) -> String {
-    let locks: Vec<Lock> = status.services.iter().flat_map(locks_of).collect();
+    let locks: Vec<Lock> = status.with_system().flat_map(locks_of).collect();
     let stale = lists::stale(status, paint);
     if locks.is_empty() {
         return format!("{stale}no lock is held");
@@ -155,5 +156,6 @@ pub(super) fn json(status: &StatusResponse) -> Value {
         })
     };
     let locks: Vec<Value> = status.services.iter().flat_map(locks_of).map(lock).collect();
-    json!({ "locks": locks, "stale": status.why_stale() })
+    let system: Vec<Value> = status.system.iter().flat_map(locks_of).map(lock).collect();
+    json!({ "locks": locks, "system": system, "stale": status.why_stale() })
 }

@@ -113,7 +113,7 @@ impl Columns {
     fn label(&mut self, service: &ServiceName, of: &LogLines, paint: Paint) -> String {
         let release = of.release.as_deref().map_or_else(|| "?".to_owned(), short);
         let kind = if of.restored { "restored".to_owned() } else { word::<LogStream>(of.stream) };
-        let kind = pad(&kind, KIND);
+        let kind = pad(of.task.as_ref().unwrap_or(&kind), KIND);
         let painted = match (of.restored, of.stream()) {
             (true, _) => paint.busy(&kind),
             (false, LogStream::Migrate) => paint.strong(&kind),

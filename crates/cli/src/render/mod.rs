@@ -21,6 +21,7 @@ mod preview;
 mod recovery;
 mod runs;
 mod status;
+mod system;
 mod table;
 mod text;
 
@@ -370,12 +371,12 @@ impl Printer {
         self.line_in(&line, 4);
     }
 
-    pub(crate) fn ended(&mut self, ended: &Ended) {
+    pub(crate) fn ended(&mut self, service: &ServiceName, ended: &Ended) {
         self.leave();
         if self.json {
             self.write(&json::ended(ended).to_string());
         } else {
-            let text = laid_out(&text::ended(ended, self.paint), live::width(), 6);
+            let text = laid_out(&text::ended(ended, service.is_system(), self.paint), live::width(), 6);
             self.write(text.trim_end());
         }
     }

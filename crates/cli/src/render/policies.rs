@@ -14,7 +14,8 @@ pub(super) fn files(status: &StatusResponse) -> String {
     if let Some(stale) = status.why_stale() {
         let _ = writeln!(text, "# STALE (last known state of {}): {}", status.answered_by, stale.reason);
     }
-    for service in &status.services {
+    // With the system's policy added, the output of a one-service fleet would no longer be a policy file.
+    for service in status.with_system().filter(|it| !it.is_system() || status.services.is_empty()) {
         let _ = writeln!(text, "# the policy of {}\n{}", service.service, file(&service.whole_policy()));
     }
     text

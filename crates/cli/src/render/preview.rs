@@ -64,6 +64,13 @@ fn plan(ahead: &PreviewPushResponse, paint: Paint) -> String {
             line("", &paint.faint(&format!("then soak for {} before the next wave", time(wave.soak_ms))));
         }
     }
+    if !ahead.no_previous_apply.is_empty() {
+        let hosts = some_of(&ahead.no_previous_apply, HOSTS_SHOWN);
+        line(
+            "no way back",
+            &paint.busy(&format!("no previous bin/apply on {hosts}: a failure there is not undone")),
+        );
+    }
     line("skipped", &reasons(&ahead.left_out));
     for hold in &ahead.holds {
         let _ = writeln!(text, "  {}", hold_words(hold, paint));

@@ -72,7 +72,7 @@ pub(crate) fn what_is_lost(would: &ClusterRecoverResponse) -> Vec<String> {
             "cluster {cluster}, which {host} is in now, is superseded; all of its changes are lost"
         ));
     }
-    for paused in &would.paused {
+    for paused in would.paused.iter().chain(&would.paused_system) {
         let (rollout, service) = (RolloutId(paused.rollout), &paused.service);
         lines.push(format!("{rollout} of {service} is in progress, and will be paused"));
     }
@@ -122,7 +122,7 @@ pub(super) fn next(Rebuilt { recovery, answers }: &Rebuilt) -> Vec<String> {
              abort it: `deployinator abort --service {service}`"
         )
     };
-    next.extend(recovery.paused.iter().map(|paused| resume(&paused.service)));
+    next.extend(recovery.paused.iter().chain(&recovery.paused_system).map(|paused| resume(&paused.service)));
     next
 }
 

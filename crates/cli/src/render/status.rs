@@ -3,7 +3,6 @@
 use std::fmt::Write as _;
 
 use api::{
-    Condition,
     v1::{
         Availability, Channel, Downtime, HostStatus, MigrationWord, PartState, Rollout, RolloutKind,
         ServiceStatus, StatusResponse,
@@ -17,6 +16,7 @@ use super::{
     ids::{short, shortened},
     lists,
     paint::{Paint, wrap},
+    system,
     text::{self, date, some_of},
 };
 
@@ -64,10 +64,10 @@ pub(crate) fn status(status: &StatusResponse, how: How) -> String {
         );
         let _ = writeln!(text, "{}", wrap(&line, how.width, 4));
     }
-    for service in &status.services {
+    for service in status.with_system() {
         let _ = write!(text, "\n{}", one(service, how));
     }
-    if status.services.is_empty() {
+    if status.with_system().next().is_none() {
         text.push_str("no services\n");
     }
     text
@@ -77,7 +77,7 @@ pub(crate) fn status(status: &StatusResponse, how: How) -> String {
 pub(crate) fn watched(status: &StatusResponse, paint: Paint, width: Option<usize>) -> String {
     let stale = lists::marked(status, paint);
     let how = How { paint, width, all: false, whole: false };
-    status.services.iter().fold(stale, |text, service| text + &one(service, how))
+    status.with_system().fold(stale, |text, service| text + &one(service, how))
 }
 
 fn one(service: &ServiceStatus, how: How) -> String {
@@ -98,14 +98,14 @@ fn one(service: &ServiceStatus, how: How) -> String {
 
 /// Advice for hosts that should serve and do not, unless a hold already has some.
 fn next_steps(service: &ServiceStatus) -> Vec<String> {
+    let mut steps = system::next_steps(service);
     if !service.capacity().condition.is_alarming() {
-        return Vec::new();
+        return steps;
     }
     let is_held = |host: &HostStatus| service.holds.iter().any(|hold| hold.host.as_ref() == Some(&host.host));
     let hosts = service.hosts.iter().filter(|host| host.parked.is_none() && host.excluded.is_none());
     let (silent, reachable): (Vec<_>, Vec<_>) =
         hosts.filter(|host| !is_held(host)).partition(|host| host.silent_ms.is_some());
-    let mut steps = Vec::new();
     if let Some(HostStatus { host, .. }) = silent.first() {
         steps.push(format!(
             "{host} is unreachable: start the machine or its agent. If it is permanently gone, remove it: \
@@ -116,6 +116,7 @@ fn next_steps(service: &ServiceStatus) -> Vec<String> {
         let is_looping = host.health.as_ref().is_some_and(|health| health.crash_loop);
         host.change.is_none()
             && host.current.is_some()
+            && host.system.is_none()
             && (host.availability() != Availability::In || is_looping)
     };
     if let Some(HostStatus { host, .. }) = reachable.into_iter().find(is_failing) {
@@ -129,16 +130,19 @@ fn next_steps(service: &ServiceStatus) -> Vec<String> {
 
 fn headline(service: &ServiceStatus, paint: Paint) -> String {
     let name = paint.strong(&service.service);
-    let completed =
-        service.completed.as_ref().map_or_else(|| "no release".to_owned(), |release| short(&release.id));
-    let capacity = service.capacity();
-    let alarm = (capacity.condition != Condition::Ok).then(|| paint.bad(&capacity.to_string()));
+    let (none, unused) = if service.is_system() {
+        (system::ORIGINAL, "no system release yet")
+    } else {
+        ("no release", "not deployed yet")
+    };
+    let completed = service.completed.as_ref().map_or_else(|| none.to_owned(), |release| short(&release.id));
+    let alarm = system::alarm(service).map(|alarm| paint.bad(&alarm));
     let Some(active) = &service.active else {
         return match (alarm, &service.completed) {
             (Some(alarm), Some(_)) => format!("{name}  {alarm}, on {completed}\n"),
-            (Some(alarm), None) => format!("{name}  {alarm}, not deployed yet\n"),
+            (Some(alarm), None) => format!("{name}  {alarm}, {unused}\n"),
             (None, Some(_)) => format!("{name}  running {completed}\n"),
-            (None, None) => format!("{name}  not deployed yet\n"),
+            (None, None) => format!("{name}  {unused}\n"),
         };
     };
     let name = alarm.map_or(name.clone(), |alarm| format!("{name}  {alarm}"));
@@ -146,21 +150,24 @@ fn headline(service: &ServiceStatus, paint: Paint) -> String {
     let phase = paint.busy(&active.state());
     let paused = if active.paused.is_some() { paint.bad(" paused") } else { String::new() };
     let next = service.next.as_ref().map(|next| format!("  next {} {}", RolloutId(next.id), next.state()));
-    let (what, next) = (moves(active, &completed), next.unwrap_or_default());
+    let (what, next) = (moves(active, &completed, none), next.unwrap_or_default());
     format!("{name}  {} {what}  {phase}{paused}  {done} of {all} hosts{next}\n", RolloutId(active.id))
 }
 
 /// Where a rollout goes from, to, and why.
-fn moves(rollout: &Rollout, completed: &str) -> String {
-    let target =
-        rollout.target.as_ref().map_or_else(|| "no release".to_owned(), |release| short(&release.id));
+fn moves(rollout: &Rollout, completed: &str, none: &str) -> String {
+    let target = rollout.target.as_ref().map_or_else(|| none.to_owned(), |release| short(&release.id));
     match rollout.kind() {
         RolloutKind::Rollback => format!("{completed} → {target} (rollback)"),
         RolloutKind::RollbackOf => {
             let aborted = if rollout.aborted { " (aborted)" } else { "" };
             format!("rollback of {}{aborted} to {target}", rollout.followed())
         }
-        RolloutKind::Restart => format!("restart of {target}"),
+        RolloutKind::Restart => match rollout.reboot {
+            Some(reboot) if reboot.if_needed => "reboot where needed".to_owned(),
+            Some(_) => "reboot".to_owned(),
+            None => format!("restart of {target}"),
+        },
         RolloutKind::Unspecified if rollout.kind != 0 => {
             format!("{completed} → {target} ({})", word::<RolloutKind>(rollout.kind))
         }

@@ -107,7 +107,7 @@ pub(crate) fn begun(services: &[ServiceName], pushed: &PushResponse, waits: bool
     format!("{word} rollout {rollout} of {all}{release}{hint}")
 }
 
-pub(crate) fn ended(ended: &Ended, paint: Paint) -> String {
+pub(crate) fn ended(ended: &Ended, is_system: bool, paint: Paint) -> String {
     let how = word::<Outcome>(ended.outcome);
     let how = if ended.exit() == 0 { paint.good(&how) } else { paint.bad(&how) };
     let mut text = format!("\n{} {how}", paint.strong(&format!("rollout {}", RolloutId(ended.rollout))));
@@ -127,7 +127,7 @@ pub(crate) fn ended(ended: &Ended, paint: Paint) -> String {
         let _ = write!(text, "\n  rollback {}: {how}", RolloutId(rollback));
     }
     for failure in &ended.failures {
-        let _ = write!(text, "\n{}", failed(failure, paint));
+        let _ = write!(text, "\n{}", failed(failure, is_system, paint));
     }
     if !ended.next.is_empty() {
         let _ = write!(text, "\n  next: {}", ended.next);
@@ -136,9 +136,13 @@ pub(crate) fn ended(ended: &Ended, paint: Paint) -> String {
     text
 }
 
-pub(crate) fn failed(failure: &HostFailure, paint: Paint) -> String {
+pub(crate) fn failed(failure: &HostFailure, is_system: bool, paint: Paint) -> String {
     let HostFailure { host, phase, reason, tail: lines, .. } = failure;
-    format!("  {host} failed while {}: {reason}{}", host_phase(*phase), tail(lines, paint))
+    format!(
+        "  {host} failed while {}: {reason}{}",
+        super::system::phase(*phase, is_system),
+        tail(lines, paint)
+    )
 }
 
 /// The caller, and the reason if there is one.
@@ -184,6 +188,7 @@ fn why(rollout: &Rollout) -> String {
         (RolloutKind::RollbackOf, false) => format!("rollback of {of}"),
         (RolloutKind::RollbackOf, true) => format!("abort of {of}"),
         (RolloutKind::Rollback, _) => "rollback".to_owned(),
+        _ if rollout.reboot.is_some() => "reboot".to_owned(),
         _ => word::<RolloutKind>(rollout.kind),
     }
 }

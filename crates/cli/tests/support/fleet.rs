@@ -111,6 +111,7 @@ fn change(revision: u64, phase: HostPhase) -> Change {
         revert: false,
         rollout: Some(42),
         park: false,
+        for_system: false,
         granted_at_ms: Some(AT_MS),
     }
 }

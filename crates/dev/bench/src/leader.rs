@@ -159,7 +159,7 @@ async fn follow(
     number: usize,
     after: Option<v1::Cursor>,
 ) -> Result<mpsc::UnboundedReceiver<(SystemTime, v1::Event)>> {
-    let request = v1::EventsRequest { service: Some(SERVICE.into()), after, follow: true };
+    let request = v1::EventsRequest { service: Some(SERVICE.into()), after, follow: true, with_system: true };
     let mut stream = stage.client(number).await?.events(request).await?.into_inner();
     let (sender, receiver) = mpsc::unbounded_channel();
     tokio::spawn(async move {

@@ -30,7 +30,12 @@ pub struct Times {
 pub async fn times(address: SocketAddr, service: &str, rollout: u64) -> anyhow::Result<Times> {
     let mut client = DeployinatorClient::new(trust::connect(address).await?);
     let after = v1::Cursor { revision: rollout.saturating_sub(1), index: u32::MAX };
-    let request = EventsRequest { service: Some(service.to_owned()), after: Some(after), follow: false };
+    let request = EventsRequest {
+        service: Some(service.to_owned()),
+        after: Some(after),
+        follow: false,
+        with_system: true,
+    };
     let mut stream = client.events(request).await?.into_inner();
     let mut events = Vec::new();
     while let Some(answer) = stream.message().await? {

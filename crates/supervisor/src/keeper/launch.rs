@@ -48,7 +48,9 @@ impl Keeper {
             writer == Writer::Service && self.record.service.as_ref().is_some_and(|it| it.keep);
         self.save()
             .or_else(|e| if may_go_unrecorded { Ok(()) } else { Err(Reply::fault(&attempted, &e)) })?;
-        let log = match self.logs.create(writer, launch.fence, self.record.attempts, &launch.release) {
+        let task = (writer == Writer::Migration && !launch.program.ends_with("bin/migrate"))
+            .then(|| if launch.program.ends_with("bin/contract") { "contract" } else { "backup" });
+        let log = match self.logs.create(writer, launch.fence, self.record.attempts, &launch.release, task) {
             Err(error) if may_go_unrecorded => {
                 tracing::error!(%error, "failed to create a log; the output of this run is discarded");
                 std::fs::File::options().write(true).open("/dev/null")

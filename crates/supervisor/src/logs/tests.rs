@@ -11,7 +11,7 @@ fn release(name: &str) -> ReleaseId {
 }
 
 fn write(logs: &Logs, fence: Fence, attempt: u64, text: &[u8]) {
-    logs.create(Writer::Service, fence, attempt, &release("a")).unwrap().write_all(text).unwrap();
+    logs.create(Writer::Service, fence, attempt, &release("a"), None).unwrap().write_all(text).unwrap();
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn only_the_newest_files_are_kept() {
 fn bounded_under_a_writer(dir: &Path) {
     const LIMIT_BYTES: u64 = 1 << 20;
     let logs = Logs::open(dir).unwrap();
-    let mut file = logs.create(Writer::Service, fence(1), 1, &release("a")).unwrap();
+    let mut file = logs.create(Writer::Service, fence(1), 1, &release("a"), None).unwrap();
     let mut longest = 0;
     for line in 0..40_000 {
         file.write_all(format!("line {line:0100}\n").as_bytes()).unwrap();

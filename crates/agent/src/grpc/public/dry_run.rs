@@ -15,6 +15,7 @@ use model::{
 use tonic::Status;
 
 use super::{
+    answers::system::without_previous_apply,
     dispatch::{Dispatcher, Incoming},
     forwarded::Forwarded,
     routing::{Client, Source},
@@ -108,6 +109,7 @@ fn describe(
         revision: fleet.revision.0,
         holds: simulated.holds.into_iter().map(hold).collect(),
         troubles: reasons(troubles(view, &service)),
+        no_previous_apply: without_previous_apply(fleet, &service),
         ..simulated.ahead.into()
     };
     let takes_part = |host: &HostId| {
@@ -132,7 +134,13 @@ async fn local_obstacle(
     let settings = dispatcher.context().settings.clone();
     let (service, root, migrates) = (service.clone(), PathBuf::from(&release.source), release.migrates);
     let host = settings.agent.host.clone();
-    let check = move || host::checks::service::obstacle(&settings, &service, &root, migrates);
+    let check = move || {
+        if service.is_system() {
+            host::system::precheck(&settings, &root)
+        } else {
+            host::checks::service::obstacle(&settings, &service, &root, migrates)
+        }
+    };
     Some((host, tokio::task::spawn_blocking(check).await.ok()??))
 }
 

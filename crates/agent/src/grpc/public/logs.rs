@@ -50,6 +50,7 @@ pub(crate) async fn all_hosts(
 ) -> Result<LogStream, Status> {
     let membership = dispatcher.membership()?;
     let service = request.check()?;
+    super::answers::system::check_is_service(service.as_str())?;
     let permit = dispatcher.context().stream_limits.caller()?;
     let hosts = hosts_of(dispatcher, &membership, &service, &request.hosts).await?;
     for host in request.hosts.iter().filter_map(|named| named.parse().ok()) {

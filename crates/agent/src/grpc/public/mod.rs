@@ -19,3 +19,4 @@ pub(crate) mod staleness;
 pub(crate) mod status_cache;
 pub(crate) mod streams;
 pub(crate) mod uploads;
+mod witness;

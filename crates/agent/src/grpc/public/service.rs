@@ -253,6 +253,24 @@ impl Deployinator for Dispatcher {
         self.handle_for(Call::Restart, request, |it| Some(&it.service), handler).await
     }
 
+    async fn reboot(&self, request: Request<v1::RebootRequest>) -> RpcResult<v1::PushResponse> {
+        let handler = |incoming: Incoming<_>| async {
+            self.start_rollout(incoming.try_map(Act::try_from)?, None).await
+        };
+        self.handle_for(Call::Reboot, request, |_| Some(api::SYSTEM), handler).await
+    }
+
+    async fn witness(&self, request: Request<v1::WitnessRequest>) -> RpcResult<v1::WitnessResponse> {
+        let ends = request.remote_addr().zip(request.local_addr());
+        self.handle_for(
+            Call::Witness,
+            request,
+            |_| Some(api::SYSTEM),
+            |it| self.take_witness(it.message, ends),
+        )
+        .await
+    }
+
     type WatchStream = Streamed<v1::WatchResponse>;
 
     async fn watch(&self, request: Request<v1::WatchRequest>) -> RpcResult<Self::WatchStream> {

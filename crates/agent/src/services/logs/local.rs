@@ -47,7 +47,7 @@ struct Readers {
     follow: bool,
     instances: BTreeSet<u32>,
     all: Vec<(u32, Reader)>,
-    /// Batches that wait for older ones from the other side, each with the position before it.
+    /// Batches that wait for older ones, each with the position before it.
     held: BTreeMap<LogSpot, (Place, Read)>,
 }
 
@@ -186,7 +186,6 @@ impl Readers {
     /// Reads one batch from each reader that has one, older attempts first.
     fn read_batches(&mut self, current: bool) -> io::Result<Vec<Item>> {
         self.all.sort_by_key(|(_, reader)| reader.place().attempt);
-        let in_order = !current && self.instances.contains(&LogSpot::BESIDE);
         let mut reads = Vec::new();
         for at in 0..self.all.len() {
             let spot = self.spot(at);
@@ -198,11 +197,16 @@ impl Readers {
             reads.push((spot, before, read));
         }
         // Each side counts its own attempts, so only grants put them in order.
-        let grant = |read: &Read| if let Read::Lines { of, .. } = read { Some(of.fence) } else { None };
-        let oldest = reads.iter().filter_map(|(.., read)| grant(read)).min().filter(|_| in_order);
+        let has_sides = self.instances.contains(&LogSpot::BESIDE);
+        let age = |read: &Read| match read {
+            Read::Lines { of, .. } if has_sides => Some((Some(of.fence), 0)),
+            Read::Lines { of, .. } => Some((None, of.number)),
+            _ => None,
+        };
+        let oldest = reads.iter().filter_map(|(.., read)| age(read)).min().filter(|_| !current);
         let mut items = Vec::new();
         for (spot, before, read) in reads {
-            if oldest.is_some() && oldest < grant(&read) {
+            if oldest.is_some() && oldest < age(&read) {
                 self.held.insert(spot, (before, read));
                 continue;
             }
@@ -217,6 +221,7 @@ impl Readers {
                     fence: Some(of.fence.into()),
                     release: of.release.map(Into::into),
                     restored: of.restored,
+                    task: of.task,
                     lines: write_lines(lines, &self.own.masks.with(&self.own.environment_files)),
                 })),
             });
@@ -277,21 +282,41 @@ mod tests {
         std::fs::write(logs.join("serve-1.1-0000000001.log"), text).unwrap();
     }
 
+    fn logs_in(service: &TempDir) -> LocalLogs {
+        LocalLogs {
+            host: "h1".parse().unwrap(),
+            service: service.path().to_owned(),
+            masks: Masks::default(),
+            environment_files: Vec::new(),
+        }
+    }
+
     fn request() -> LogsRequest {
         let stream = LogStream::Serve.into();
         LogsRequest { service: "web".into(), stream, tail_lines: 10, follow: true, ..Default::default() }
+    }
+
+    #[test]
+    fn past_attempts_of_both_programs_are_read_in_order() {
+        let service = tempfile::tempdir().unwrap();
+        write_log(&service, 0, "line\n");
+        for (program, attempt) in [("migrate", 2), ("migrate", 3), ("migrate", 4), ("serve", 5)] {
+            let name = format!("logs/{program}-1.{attempt}-{attempt:010}.log");
+            std::fs::write(instances::dir_of(service.path(), 0).join(name), "line\n").unwrap();
+        }
+        let request = LogsRequest { tail_lines: 10, ..Default::default() };
+        let mut readers = Readers::open(logs_in(&service), &request).unwrap();
+        let items = (0..10).flat_map(|_| readers.read_batches(false).unwrap());
+        let attempts =
+            items.filter_map(|item| if let Item::Lines(of) = item { Some(of.attempt) } else { None });
+        assert_eq!(attempts.collect::<Vec<_>>(), [1, 2, 3, 4, 5]);
     }
 
     #[tokio::test]
     async fn an_instance_that_starts_during_a_follow_is_sent_from_its_first_line() {
         let service = tempfile::tempdir().unwrap();
         write_log(&service, 0, "one\n");
-        let own = LocalLogs {
-            host: "h1".parse().unwrap(),
-            service: service.path().to_owned(),
-            masks: Masks::default(),
-            environment_files: Vec::new(),
-        };
+        let own = logs_in(&service);
         let (to, mut items) = mpsc::channel(1);
         let sending = tokio::spawn(own.send(request(), to));
         let mut places = BTreeMap::new();

@@ -125,6 +125,9 @@ impl<'a> Seen<'a> {
                 )]
             }
             Plan::Join(active) => vec![self.joins(active)],
+            Plan::GiveUp(active) if active.reboot.is_some() => {
+                vec![format!("aborting the reboot {}; the hosts keep their system", RolloutId(active.id))]
+            }
             Plan::GiveUp(active) => {
                 let to = name(active.before.as_ref());
                 let of = if active.joint.is_empty() {

@@ -3,7 +3,7 @@
 use api::{Operation, v1::RemoveHostRequest};
 use model::HostId;
 
-use super::{each, list, services};
+use super::{each, list, services, services_and_system};
 use crate::{
     args::{HostWord, Remove},
     commands::{Context, confirm::Override},
@@ -13,7 +13,7 @@ use crate::{
 
 pub(super) async fn exclude(context: &mut Context, args: HostWord) -> Result<u8, Failure> {
     let HostWord { host, service, word } = args;
-    let (services, now) = services(context, &host, service).await?;
+    let (services, now) = services_and_system(context, &host, service).await?;
     Override {
         what: format!("exclude {host} from {}", list(&services)),
         now,

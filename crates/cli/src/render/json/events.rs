@@ -84,6 +84,8 @@ fn halt(halt: &v1::Halt) -> Value {
     match &halt.why {
         _ if let Some(failure) = &halt.backup_failed => json!({ "backup_failed": failure }),
         _ if let Some(cause) = &halt.no_way_back => json!({ "no_way_back": { "cause": cause } }),
+        _ if let Some(refusal) = &halt.wrong_system => json!({ "wrong_system": refusal }),
+        _ if let Some(failure) = &halt.trial => json!({ "trial": failure }),
         Some(Why::NotStaged(it)) => {
             let hosts: Vec<_> = it.hosts.iter().map(|it| (&it.host, &it.reason)).collect();
             json!({ "not_staged": { "hosts": hosts } })

@@ -25,7 +25,7 @@ impl Desk {
 
     fn begin(&self, writer: Writer, revision: u64, number: u64, release: &str) -> File {
         let release: ReleaseId = release.parse().unwrap();
-        self.logs.create(writer, fence(revision), number, &release).unwrap()
+        self.logs.create(writer, fence(revision), number, &release, None).unwrap()
     }
 
     fn serve(&self, number: u64, text: &str) -> File {

@@ -29,6 +29,7 @@ pub(in crate::grpc) fn cluster(membership: &Membership, source: Source) -> v1::C
         missing,
         hosts: fleet.present().map(|(host, record)| fleet_host(host, record, view.as_ref())).collect(),
         fleet_level: fleet.level,
+        level_held: super::system::level_held(&fleet),
     }
 }
 

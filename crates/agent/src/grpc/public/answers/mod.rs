@@ -6,6 +6,7 @@ pub(crate) mod cluster;
 mod database;
 pub(crate) mod history;
 pub(crate) mod status;
+pub(crate) mod system;
 
 use model::{
     ServiceName,
@@ -21,7 +22,7 @@ pub(crate) fn service_name(field: &str) -> Result<ServiceName, Status> {
 
 pub(crate) fn find_service<'a>(fleet: &'a Fleet, name: &ServiceName) -> Result<&'a Service, Status> {
     fleet.services.get(name).ok_or_else(|| {
-        let declared = fleet.services.keys().cloned().collect();
+        let declared = fleet.services.keys().filter(|name| !name.is_system()).cloned().collect();
         api::refusal::refused(&Refusal::UnknownService { service: name.clone(), declared })
     })
 }

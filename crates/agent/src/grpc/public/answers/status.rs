@@ -34,6 +34,9 @@ pub(in crate::grpc) fn status(
         find_service(&fleet, service)?;
     }
     let services = fleet.services.iter().filter(|(name, _)| only.is_none_or(|only| only == *name));
+    let (mut system, services): (Vec<_>, Vec<_>) = services
+        .map(|(name, service)| service_status(context, &fleet, name, service, view.as_ref()))
+        .partition(v1::ServiceStatus::is_system);
     let (stale, stale_reason, missing) = Stale::fields(stale);
     let setups = view.as_ref().map(|view| view.setups.present(&fleet)).unwrap_or_default();
     Ok(v1::StatusResponse {
@@ -44,9 +47,8 @@ pub(in crate::grpc) fn status(
         stale,
         stale_reason,
         missing,
-        services: services
-            .map(|(name, service)| service_status(context, &fleet, name, service, view.as_ref()))
-            .collect(),
+        services,
+        system: system.pop(),
         cursor: Some(v1::Cursor::end_of(fleet.revision)),
         plaintext: setups.plaintext(),
         other_roles: setups.other_roles(membership.link.host()),
@@ -195,8 +197,11 @@ fn host_status(
             .or_else(|| on_host.out_reason.clone().filter(|_| on_host.change.is_none()))
             .unwrap_or_default(),
         waits_for: same_phase.and_then(|seen| seen.waits_for.clone()).unwrap_or_default(),
-        health: seen.map(|seen| health(&seen.health, quiet).into()),
+        health: seen.filter(|_| !name.is_system()).map(|seen| health(&seen.health, quiet).into()),
         staging: seen.and_then(staging),
+        system: name
+            .is_system()
+            .then(|| super::system::of_host(on_host, target.or(service.last_completed()))),
         last_failure: last_failure.map(|(release, failure)| failed(host, Some(release), failure)),
         part: active
             .and_then(|active| active.parts.get(host))
@@ -221,6 +226,7 @@ fn change_status(
         revert: change.revert,
         rollout: change.purpose.rollout().map(|rollout| rollout.0),
         beside: !change.order.replaces(),
+        for_system: change.purpose == Purpose::System,
         park: change.purpose == Purpose::Park,
         granted_at_ms: granted_at_ms(fleet, change.fence),
     }

@@ -83,6 +83,7 @@ pub(super) async fn from_backup(
         voters,
         taken_at_ms: Some(about.taken_at.0),
         paused: active_rollouts(&backup.fleet),
+        paused_system: super::active_system_rollout(&backup.fleet),
         replaces: other.as_ref().map(|other| other.cluster.to_string()).unwrap_or_default(),
         ..ClusterRecoverResponse::default()
     };

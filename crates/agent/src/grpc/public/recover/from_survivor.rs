@@ -66,6 +66,7 @@ pub(super) async fn from_survivor(
         acknowledged,
         voters,
         paused: active_rollouts(&fleet),
+        paused_system: super::active_system_rollout(&fleet),
         ..ClusterRecoverResponse::default()
     };
     let by = recovery.by.clone();

@@ -128,5 +128,10 @@ fn active_rollouts(fleet: &Fleet) -> Vec<v1::PausedRollout> {
     let active = |(service, known): (&model::ServiceName, &model::fleet::Service)| {
         Some(v1::PausedRollout { service: service.to_string(), rollout: known.active?.0 })
     };
-    fleet.services.iter().filter_map(active).collect()
+    fleet.services.iter().filter(|(name, _)| !name.is_system()).filter_map(active).collect()
+}
+
+fn active_system_rollout(fleet: &Fleet) -> Option<v1::PausedRollout> {
+    let rollout = fleet.services.get(&model::ServiceName::system())?.active?.0;
+    Some(v1::PausedRollout { service: api::SYSTEM.into(), rollout })
 }

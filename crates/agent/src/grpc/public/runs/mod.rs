@@ -164,6 +164,7 @@ fn find(dispatcher: &Dispatcher, service: &ServiceName, id: &str) -> Result<Run,
 }
 
 fn parse_service(name: &str) -> Result<ServiceName, Status> {
+    super::answers::system::check_is_service(name)?;
     name.parse::<ServiceName>().map_err(|error| rejected(error.to_string(), None))
 }
 

@@ -37,6 +37,12 @@ pub(super) fn after_halt(known: &Service, rollout: &Rollout, halt: &Halt) -> Str
             "bin/migrate was not started. Fix the backup on {host}, and retry: `deployinator resume --service {service}`; \
              or give up: `deployinator abort --service {service}`"
         ),
+        Halt::WrongSystem { .. } => {
+            "no host has changed. Push a correct system, or give up: `deployinator system abort`".to_owned()
+        }
+        Halt::Trial { host, .. } => {
+            format!("read `journalctl -u deployinator-guard` on {host}. The halt lasts until {ends}")
+        }
         // The hold's text continues the word "until".
         Halt::NoWayBack { .. } => ends.trim_start_matches("you ").to_owned(),
         _ => ends,
@@ -54,7 +60,7 @@ fn retry_advice(rollout: &Rollout, outcome: &Outcome, why: &str) -> String {
         format!("`deployinator quarantine release {release} --service {} --reason WHY`", rollout.service);
     let key = match outcome {
         Outcome::FailedInMigration if why.contains(DEADLINE_MARKER) => "deadlines.migrate",
-        _ if rollout.failures.iter().any(timed_out) => "deadlines.healthy",
+        _ if !rollout.service.is_system() && rollout.failures.iter().any(timed_out) => "deadlines.healthy",
         Outcome::FailedInMigration => {
             return format!(
                 "{fix}. If the cause was outside the release, such as a database outage: run {lift}, and push it again"

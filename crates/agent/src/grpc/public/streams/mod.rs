@@ -93,9 +93,14 @@ fn local_events(
     let (sender, stream) = Sender::stream();
     let from = request.after.unwrap_or_default();
     let (resumed, follow) = (request.after.is_some(), request.follow);
+    let with_system = request.with_system;
+    let is_wanted = move |event: &Event| match &service {
+        Some(_) => event.service == service,
+        None => with_system || !event.service.as_ref().is_some_and(ServiceName::is_system),
+    };
     tokio::spawn(async move {
         // Ends when the client disconnects or, without `follow`, has all past events.
-        let _ = send_events(&membership, service, from, resumed, follow, &sender).await;
+        let _ = send_events(&membership, is_wanted, from, resumed, follow, &sender).await;
         drop(permit);
     });
     Ok(stream)
@@ -103,7 +108,7 @@ fn local_events(
 
 async fn send_events(
     membership: &Membership,
-    service: Option<ServiceName>,
+    is_wanted: impl Fn(&Event) -> bool,
     mut cursor: Cursor,
     resumed: bool,
     follow: bool,
@@ -122,7 +127,7 @@ async fn send_events(
         resumed = true;
         for event in events {
             cursor = cursor_of(&event);
-            if service.is_none() || event.service == service {
+            if is_wanted(&event) {
                 let item = Some(events_response::Item::Event((&*event).into()));
                 to.send(v1::EventsResponse { item }).await?;
             }
@@ -324,7 +329,8 @@ impl Watcher {
         let Some(status) = status else { return Ok(()) };
         let picture = || {
             let services = self.services.iter().filter_map(|name| status.service(name.as_str()).cloned());
-            Item::Picture(v1::StatusResponse { services: services.collect(), ..(*status).clone() })
+            let (mut system, services): (Vec<_>, Vec<_>) = services.partition(v1::ServiceStatus::is_system);
+            Item::Picture(v1::StatusResponse { services, system: system.pop(), ..(*status).clone() })
         };
         self.to.send_alone(|| v1::WatchResponse { item: Some(picture()) }).await
     }

@@ -1,0 +1,53 @@
+//! Lets a command line be the witness of a fleet's only host.
+
+use std::{net::SocketAddr, time::Duration};
+
+use api::{refusal, v1};
+use tonic::Status;
+
+use super::dispatch::Dispatcher;
+use crate::system::witness;
+
+const LONG_POLL: Duration = Duration::from_secs(10);
+
+impl Dispatcher {
+    /// `ends` has the remote and the local address of a TCP connection.
+    pub(super) async fn take_witness(
+        &self,
+        request: v1::WitnessRequest,
+        ends: Option<(SocketAddr, SocketAddr)>,
+    ) -> Result<v1::WitnessResponse, Status> {
+        // Only up front: during a trial the old system's settings apply, and this agent has the new ones.
+        if request == v1::WitnessRequest::default() {
+            self.check_needs_witness()?;
+        }
+        if ends.is_none_or(|(remote, local)| {
+            remote.ip().to_canonical().is_loopback() || remote.ip() == local.ip()
+        }) {
+            return Err(refusal::rejected(
+                "--witness proves nothing from the host itself or through a tunnel".to_owned(),
+                Some("connect from another machine, or set system.witnesses = 0"),
+            ));
+        }
+        let challenges = &self.context().witnesses.for_clients;
+        challenges.close(&request.nonce);
+        if !request.wait {
+            return Ok(v1::WitnessResponse::default());
+        }
+        let next = self.context().stop.run_until_cancelled(challenges.next());
+        let nonce = tokio::time::timeout(LONG_POLL, next).await.ok().flatten();
+        Ok(v1::WitnessResponse { nonce: nonce.unwrap_or_default() })
+    }
+
+    fn check_needs_witness(&self) -> Result<(), Status> {
+        let why = match &self.context().configuration.settings().system {
+            _ if !witness::peers(&self.membership()?.link).is_empty() => {
+                "the fleet has several hosts, which confirm each other"
+            }
+            None => "the host has no [system] table",
+            Some(system) if !system.needs_witness => "the host has system.witnesses = 0",
+            Some(_) => return Ok(()),
+        };
+        Err(refusal::rejected(format!("--witness would have no effect: {why}"), Some("use --wait instead")))
+    }
+}

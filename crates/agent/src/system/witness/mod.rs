@@ -1,0 +1,167 @@
+//! Confirms that this host accepts new connections, to its agent and to sshd.
+//!
+//! The witness is another agent, a waiting command line in a fleet of one, or this agent if `system.witnesses` is 0.
+
+mod challenges;
+mod pacing;
+mod service;
+mod ssh;
+mod sshd;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use api::v1::{CallBackRequest, KnockRequest, reachability_client::ReachabilityClient};
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use host::system::Confirmation;
+use model::HostId;
+use tokio::time::{sleep, timeout};
+use tonic::{Status, transport::Channel};
+
+pub(crate) use self::service::ReachabilityService;
+use self::{challenges::Challenges, pacing::Pacing};
+use crate::{
+    cluster::link::{Link, within},
+    context::Context,
+};
+
+const WITNESSES_PER_ATTEMPT: usize = 3;
+/// The time that one witness has before the next is asked too.
+const STAGGER: Duration = Duration::from_millis(700);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const KNOCK_TIMEOUT: Duration = Duration::from_secs(3);
+/// Covers the witness's knock, its pause for sshd's sake, and its SSH connection.
+const CALL_BACK_TIMEOUT: Duration = Duration::from_secs(12);
+const COMMAND_LINE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// This agent's state as a host that needs a witness, and as the witness of others.
+#[derive(Default)]
+pub(crate) struct Witnesses {
+    /// Challenges that agents answer.
+    for_agents: Challenges,
+    /// Challenges that a command line answers.
+    pub(crate) for_clients: Challenges,
+    failed_attempts: AtomicUsize,
+    pacing: Pacing,
+}
+
+/// Makes one attempt. Returns the SSH host keys that the witness saw.
+pub(crate) async fn confirm(
+    context: &Arc<Context>,
+    link: &Link,
+    checks: &Confirmation,
+) -> Result<Vec<String>, String> {
+    let witnesses = &context.witnesses;
+    let challenge = witnesses.for_agents.open();
+    let request = CallBackRequest {
+        cluster: link.cluster().to_string(),
+        host: link.host().to_string(),
+        address: link.me().to_string(),
+        nonce: challenge.nonce().to_owned(),
+        logins: sshd::permitted(&checks.ssh, SocketAddr::new(link.me().ip(), checks.ssh_port)).await?,
+        ssh_port: checks.ssh_port.into(),
+        host_keys: checks.host_keys.clone(),
+    };
+    if !checks.needs_witness {
+        return examine(context, link.host(), link.me(), &request).await;
+    }
+    let mut peers = peers(link);
+    if peers.is_empty() {
+        timeout(COMMAND_LINE_TIMEOUT, witnesses.for_clients.open().answered()).await.map_err(|_| {
+            "no command line has reached the fleet's only host: use --witness, or set system.witnesses = 0"
+        })?;
+        return ssh::check(&witnesses.pacing, link.me().ip(), &request).await;
+    }
+    let first =
+        witnesses.failed_attempts.fetch_add(1, Ordering::Relaxed) * WITNESSES_PER_ATTEMPT % peers.len();
+    peers.rotate_left(first);
+    peers.truncate(WITNESSES_PER_ATTEMPT);
+    let host_keys = ask(context, &peers, &request).await?;
+    witnesses.failed_attempts.store(0, Ordering::Relaxed);
+    Ok(host_keys)
+}
+
+/// The other agents, the best witnesses first.
+pub(crate) fn peers(link: &Link) -> Vec<SocketAddr> {
+    let fleet = link.node().state().borrow().clone();
+    let Some(own) = fleet.hosts.get(link.host()).filter(|_| link.has_replica()) else {
+        let members = link.peers().members();
+        let known = if members.is_empty() { link.peers().all() } else { members.into_iter().collect() };
+        return known.into_iter().filter(|address| *address != link.me()).collect();
+    };
+    let mut others: Vec<_> =
+        fleet.present().filter(|(host, _)| *host != link.host()).map(|(_, it)| it).collect();
+    others.sort_by_key(|other| (other.system_change().is_some(), other.zone == own.zone));
+    others.iter().map(|other| other.address).collect()
+}
+
+/// Returns the first pass. A failed check explains more than an unreachable witness, so it is preferred as the error.
+async fn ask(
+    context: &Context,
+    peers: &[SocketAddr],
+    request: &CallBackRequest,
+) -> Result<Vec<String>, String> {
+    let call = |peer: SocketAddr| async move {
+        (peer, within(CALL_BACK_TIMEOUT, connect(context, peer, None).call_back(request.clone())).await)
+    };
+    let (mut waiting, mut pending) = (peers.iter().copied(), FuturesUnordered::new());
+    let (mut failed, mut unreachable) = (None, Vec::new());
+    loop {
+        pending.extend(waiting.next().map(call));
+        let answer = tokio::select! {
+            answer = pending.next() => answer,
+            () = sleep(STAGGER), if waiting.len() != 0 => continue,
+        };
+        match answer {
+            Some((peer, Ok(answer))) => match &answer.get_ref().failure {
+                None => return Ok(answer.into_inner().host_keys),
+                Some(why) => failed = Some(format!("witness {peer}: {}", one_line(why))),
+            },
+            Some((peer, Err(status))) => unreachable.push(format!("{peer}: {}", cause(&status))),
+            None => {
+                return Err(
+                    failed.unwrap_or_else(|| format!("no witness is available ({})", unreachable.join("; ")))
+                );
+            }
+        }
+    }
+}
+
+/// The witness's checks. SSH comes second, so that it is tried only on a machine whose agent has asked for it.
+async fn examine(
+    context: &Context,
+    host: &HostId,
+    address: SocketAddr,
+    request: &CallBackRequest,
+) -> Result<Vec<String>, String> {
+    let knock = KnockRequest { nonce: request.nonce.clone() };
+    within(KNOCK_TIMEOUT, connect(context, address, Some(host.clone())).knock(knock))
+        .await
+        .map_err(|status| format!("cannot reach the agent at {address}: {}", cause(&status)))?;
+    ssh::check(&context.witnesses.pacing, address.ip(), request).await
+}
+
+/// Never a pooled connection: a firewall lets established ones pass.
+fn connect(context: &Context, address: SocketAddr, host: Option<HostId>) -> ReachabilityClient<Channel> {
+    ReachabilityClient::new(
+        context.connections.connect(address, host, |it| it.connect_timeout(CONNECT_TIMEOUT)),
+    )
+}
+
+fn cause(status: &Status) -> String {
+    let root = std::iter::successors(std::error::Error::source(status), |error| error.source()).last();
+    one_line(&root.map_or_else(|| status.message().to_owned(), ToString::to_string))
+}
+
+fn one_line(text: &str) -> String {
+    const MAX_CHARS: usize = 300;
+    text.trim().chars().map(|it| if it.is_control() { ' ' } else { it }).take(MAX_CHARS).collect()
+}

@@ -1,0 +1,167 @@
+//! `system`, and the system on the screens of other commands.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use api::{
+    fake::{Operated, Play},
+    v1::{
+        self, Change, HostPhase, HostStatus, Outcome, PartState, Rollout, ServiceStatus, StatusResponse,
+        SystemStatus,
+    },
+};
+
+use crate::support::{
+    agent, fleet,
+    operators::{contains, with},
+    run, start, the_end,
+};
+
+/// A rolling reboot: h1 is done, h2 is rebooting, and h3 has no system release.
+pub(crate) fn status() -> StatusResponse {
+    let host = |name: &str, part: PartState| HostStatus {
+        host: name.into(),
+        current: Some(fleet::release("dir-1111")),
+        availability: v1::Availability::In.into(),
+        part: part.into(),
+        system: Some(SystemStatus { kind: "nixos".into(), drifted: name == "h1", ..Default::default() }),
+        ..Default::default()
+    };
+    let change = Change { phase: HostPhase::Starting.into(), ..Default::default() };
+    let h2 = HostStatus {
+        change: Some(change.clone()),
+        availability: v1::Availability::Unknown.into(),
+        silent_ms: Some(20_000),
+        ..host("h2", PartState::Changing)
+    };
+    let held = HostStatus { change: Some(Change { for_system: true, ..change }), system: None, ..h2.clone() };
+    let serving = HostStatus { system: None, ..host("h1", PartState::Unspecified) };
+    let web = ServiceStatus {
+        service: "web".into(),
+        completed: held.current.clone(),
+        hosts: vec![serving, held],
+        ..Default::default()
+    };
+    let system = ServiceStatus {
+        service: api::SYSTEM.into(),
+        active: Some(Rollout {
+            service: api::SYSTEM.into(),
+            kind: v1::RolloutKind::Restart.into(),
+            target: None,
+            reboot: Some(v1::Reboot::default()),
+            ..fleet::rollout()
+        }),
+        hosts: vec![
+            host("h1", PartState::Changed),
+            h2,
+            HostStatus { current: None, ..host("h3", PartState::Pending) },
+        ],
+        holds: vec![v1::Hold { name: "system_change".into(), host: Some("h2".into()), ..Default::default() }],
+        ..Default::default()
+    };
+    StatusResponse { services: vec![web], system: Some(system), fleet_level: 3, ..fleet::status() }
+}
+
+#[tokio::test]
+async fn a_reboot_is_shown_as_one_and_raises_no_alarm() {
+    let agent = with(vec![status()]).await;
+    agent.script().history.rollouts.extend(status().system.unwrap().active);
+    let said = run(&[&agent], &["status", "--check"]).await;
+    println!("{}", said.out);
+    contains(
+        &said,
+        &[
+            "@system  r42 reboot  rolling  1 of 3 hosts",
+            "h1  drifted  dir-1111      done",
+            "h2  busy     dir-1111      → reboot ●◐○○ switching",
+            "h3  ok       (original)    waiting for its turn",
+            "system change: switching",
+        ],
+    );
+    assert!(said.code == Some(0) && !said.out.contains("explain"), "{}", said.out);
+    contains(&run(&[&agent], &["system", "history"]).await, &["reboot"]);
+    contains(&run(&[&agent], &["locks", "list"]).await, &["@system", "the host's system change ends"]);
+}
+
+#[tokio::test]
+async fn a_damaged_or_lost_host_fails_the_check() {
+    let (mut damaged, mut lost) = (status(), status());
+    damaged.system.as_mut().unwrap().hosts[2].system.as_mut().unwrap().damaged = true;
+    lost.system.as_mut().unwrap().holds.clear();
+    for (status, advice) in [(damaged, "h3 could not undo"), (lost, "h2 is unreachable")] {
+        let said = run(&[&with(vec![status]).await], &["status", "--check"]).await;
+        contains(&said, &["@system  DEGRADED, 2 of 3 hosts ok", advice]);
+        assert_eq!(said.code, Some(1));
+    }
+}
+
+#[tokio::test]
+async fn a_wait_outlasts_a_system_that_locks_the_caller_out_and_shows_its_failure() {
+    let agent = agent(vec![Play::Cut(None)]).await;
+    agent.script().status = Some(Ok(status()));
+    agent.script().no_watch = Some(api::refusal::unknown("unknown caller".to_owned(), "log in"));
+    let child = start(&[&agent], &["system", "reboot", "--if-needed", "--wait"]);
+    until(|| 3 <= agent.script().watched.len()).await;
+    agent.script().watches.push_back(vec![the_end(Outcome::RolledBack)]);
+    let said = crate::support::ended(child).await;
+    contains(&said, &["h1 failed while confirming", "line 40"]);
+    assert_eq!(said.code, Some(1));
+    assert!(matches!(&agent.script().operated[..], [Operated::Reboot(it)] if it.if_needed));
+}
+
+#[tokio::test]
+async fn a_witness_returns_the_nonce_over_a_new_connection() {
+    let agent = agent(vec![Play::Stay]).await;
+    agent.script().status = Some(Ok(status()));
+    let _child = start(&[&agent], &["system", "reboot", "--witness"]);
+    until(|| 4 <= agent.script().operated.len()).await;
+    let calls = agent.script().operated.clone();
+    let [
+        Operated::Witness(_, first),
+        Operated::Reboot(_),
+        Operated::Witness(poll, second),
+        Operated::Witness(answer, third),
+        ..,
+    ] = &calls[..]
+    else {
+        panic!("{calls:?}")
+    };
+    assert!(poll.wait && answer.nonce == "nonce");
+    assert_eq!(BTreeSet::from([first, second, third]).len(), 3);
+}
+
+#[tokio::test]
+async fn the_system_and_services_are_not_mixed_up() {
+    let agent = with(vec![status()]).await;
+    for typed in [
+        "system abort web",
+        "system push . --service web",
+        "restart --witness",
+        "system push . --witness --dry-run",
+    ] {
+        let said = run(&[&agent], &typed.split(' ').collect::<Vec<_>>()).await;
+        assert_eq!(said.code, Some(64), "{typed}: {}", said.err);
+    }
+    let help = run(&[], &["system", "push", "--help"]).await.out;
+    assert!(help.contains("--witness") && help.contains("bin/apply") && !help.contains("SERVICE"), "{help}");
+}
+
+#[tokio::test]
+async fn a_lagging_level_is_explained_and_can_be_raised() {
+    let agent = crate::support::operators::agent().await;
+    let raise = ["cluster", "raise-level", "--reason", "upgraded", "--yes"];
+    contains(&run(&[&agent], &raise).await, &["nothing to do"]);
+    agent.script().cluster =
+        Some(Ok(v1::ClusterShowResponse { level_held: Some("WHY".into()), ..fleet::cluster() }));
+    contains(&run(&[&agent], &["cluster", "show"]).await, &["notice: WHY"]);
+    assert_eq!(run(&[&agent], &raise).await.code, Some(0));
+    assert!(matches!(&agent.script().operated[..], [Operated::Operation(api::Operation::RaiseLevel(_))]));
+}
+
+async fn until(is_met: impl Fn() -> bool) {
+    let polling = async {
+        while !is_met() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), polling).await.expect("the command line's calls");
+}

@@ -1,0 +1,146 @@
+//! Roles, refusals and compatibility of system releases. These agents are not systemd's, so they refuse every release.
+
+use std::{fs, net::TcpListener, os::unix::fs::PermissionsExt as _};
+
+use anyhow::Result;
+use api::v1::{self, reachability_client::ReachabilityClient};
+use demo::{programs::Released, trust};
+use serde_json::Value;
+use tests::{OneDaemon, Stage, done, ends_with};
+
+const SYSTEM: &str = "[system]\nkind = 'script'\n";
+
+async fn started(mut stage: Stage) -> Result<Stage> {
+    for agent in &stage.fleet.agents {
+        OneDaemon::new(stage.agent_program(), &agent.config)
+            .replace("[service.web]", &format!("{SYSTEM}[service.web]"))?;
+    }
+    stage.fleet.start_all()?;
+    stage.fleet.formed().await?;
+    let hosts = stage.fleet.agents.len();
+    let has_reported = |host: &&v1::HostStatus| host.system.as_ref().is_some_and(|it| it.kind == "script");
+    stage
+        .wait_at(0, "all hosts have reported their system", |status| {
+            status.system.iter().flat_map(|it| &it.hosts).filter(has_reported).count() == hosts
+        })
+        .await?;
+    Ok(stage)
+}
+
+fn release(stage: &Stage) -> Result<String> {
+    let root = stage.dir().join("system-1");
+    fs::create_dir_all(root.join("bin"))?;
+    fs::write(root.join("bin/apply"), "#!/bin/sh\n")?;
+    fs::set_permissions(root.join("bin/apply"), fs::Permissions::from_mode(0o755))?;
+    Ok(root.display().to_string())
+}
+
+fn person(stage: &Stage, name: &str) -> Result<Vec<(String, String)>> {
+    let folder = stage.dir().join(name);
+    trust::person(name, &folder)?;
+    Ok(vec![("DEPLOYINATOR_TLS".into(), folder.display().to_string())])
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_role_for_all_services_does_not_cover_the_system() -> Result<()> {
+    let people = "[people.bob]\nrole = 'operator'\n[people.eve]\nrole = 'operator'\n\
+                  [people.ci]\nrole = 'deployer'\nservices = ['@system']\n";
+    let mut stage = started(Stage::headless(3, people)?).await?;
+    let leader = stage.leader().await?;
+    let called = stage.other_than(&[leader])?;
+    stage.fleet.stop(called).await?;
+    // Only this agent lets eve change the system, so it is the leader that must refuse.
+    OneDaemon::new(stage.agent_program(), &stage.fleet.agents[called].config)
+        .replace("[people.eve]", "[people.eve]\nservices = ['@system']")?;
+    stage.fleet.start(called)?;
+    stage.wait_at(called, "its roles differ", |status| status.other_roles.len() == 1).await?;
+
+    let push = format!("system push {}", release(&stage)?);
+    let (bob, eve, ci) = (person(&stage, "bob")?, person(&stage, "eve")?, person(&stage, "ci")?);
+    ends_with(&stage, &ci, called, &format!("{push} --wait"), (3, "refuses this system")).await?;
+    ends_with(&stage, &ci, called, "system reboot", (5, "halted")).await?;
+    ends_with(&stage, &ci, called, "system reboot --witness", (5, "confirm each other")).await?;
+    ends_with(&stage, &ci, called, "restart", (5, "needs deployer of web")).await?;
+    let refused = (5, "with \"@system\" in people.");
+    let exclude = "hosts exclude h1 --reason test --yes";
+    for arguments in [
+        &push,
+        &format!("{push} --no-upload --dry-run"),
+        "system reboot",
+        "system abort",
+        &format!("{exclude} --service @system"),
+    ] {
+        ends_with(&stage, &bob, called, arguments, refused).await?;
+        ends_with(&stage, &eve, called, arguments, refused).await?;
+    }
+    ends_with(&stage, &bob, called, "system watch --witness", refused).await?;
+    ends_with(&stage, &bob, called, "system history", (0, "halted")).await?;
+    ends_with(&stage, &bob, called, exclude, (0, "@system is unchanged")).await?;
+    ends_with(&stage, &[], called, exclude, (0, "excluded from web, @system")).await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_system_stays_out_of_the_way_of_a_service() -> Result<()> {
+    let stage = started(Stage::plaintext(1).await?).await?;
+    let push = format!("system push {}", release(&stage)?);
+    for (arguments, end) in [
+        ("status --check", (0, "@system  no system release yet")),
+        (&format!("{push} --dry-run"), (0, "no previous bin/apply on h1")),
+        (&format!("{push} --witness"), (5, "from the host itself")),
+        (&format!("{push} --wait"), (3, "h1 refuses this system")),
+        ("system status", (0, "halted")),
+        ("events --output json", (0, "wrong_system")),
+        ("history", (0, "no rollouts yet")),
+        ("logs @system", (5, "journalctl -u deployinator-guard")),
+        ("run @system -- true", (5, "deployinator system history")),
+        ("hosts drain h1", (0, "draining h1 (web)")),
+        ("hosts drain h1 --service @system", (5, "not to @system")),
+        ("hosts list", (0, "@system ok (original)")),
+    ] {
+        println!("{}", ends_with(&stage, &[], 0, arguments, end).await?);
+    }
+    let status: Value = serde_json::from_str(&done(&stage, &[0], "status --output json").await?)?;
+    assert_eq!(status["services"].as_array().map(Vec::len), Some(1));
+    assert_eq!(status["system"]["service"], "@system");
+    assert!(!done(&stage, &[0], "policy show").await?.contains("@system"));
+    for released in [Released::FIRST, Released::LAST] {
+        for arguments in ["status", "events", "locks list", "hosts list", "cluster show", "policy show"] {
+            let mut old = tokio::process::Command::new(released.agent()?.with_file_name("deployinator"));
+            old.env_clear().env("DEPLOYINATOR_AGENTS", stage.fleet.agents[0].address.to_string());
+            let output = old.args(arguments.split(' ')).output().await?;
+            let names_system = String::from_utf8_lossy(&output.stdout).contains("@system");
+            assert!(
+                output.status.success() && !names_system,
+                "{arguments} of {}: {output:?}",
+                released.commit
+            );
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_witness_checks_only_an_enrolled_host_that_has_asked() -> Result<()> {
+    let stage = started(Stage::plaintext(3).await?).await?;
+    let cluster = stage.wait_at(0, "a status", |_| true).await?.cluster;
+    let bystander = TcpListener::bind((stage.fleet.agents[1].address.ip(), 0))?;
+    bystander.set_nonblocking(true)?;
+    let request = v1::CallBackRequest {
+        cluster,
+        host: "h2".into(),
+        address: bystander.local_addr()?.to_string(),
+        logins: vec![v1::SshLogin { user: "ann".into(), key: "ssh-ed25519 AAAA".into() }],
+        ssh_port: bystander.local_addr()?.port().into(),
+        ..Default::default()
+    };
+    let mut witness =
+        ReachabilityClient::connect(format!("http://{}", stage.fleet.agents[0].address)).await?;
+    assert_eq!(witness.call_back(request.clone()).await.unwrap_err().code(), tonic::Code::PermissionDenied);
+    let request = v1::CallBackRequest { address: stage.fleet.agents[1].address.to_string(), ..request };
+    let answer =
+        tests::within("the witness knows h2", async || witness.call_back(request.clone()).await.ok()).await?;
+    assert!(answer.get_ref().failure().contains("has not asked"), "{answer:?}");
+    assert!(bystander.accept().is_err(), "the witness connected to it");
+    Ok(())
+}
