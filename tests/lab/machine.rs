@@ -17,7 +17,10 @@ use anyhow::{Context, Result, bail, ensure};
 use demo::{cloud, programs::Programs};
 use rustix::process::{Pid, Signal, kill_process};
 
-pub(crate) use self::first_boot::{By, FirstBoot};
+pub(crate) use self::{
+    first_boot::{By, FirstBoot},
+    systemd::cgroup,
+};
 use crate::net::{self, Net};
 
 /// What the first process of a host does: takes in whoever loses its parent, and nothing else.
@@ -286,7 +289,7 @@ fn only_child(of: u32) -> Result<i32> {
     children(of)?.first().copied().with_context(|| format!("process {of} has no child"))
 }
 
-fn children(of: u32) -> Result<Vec<i32>> {
+pub(crate) fn children(of: u32) -> Result<Vec<i32>> {
     let path = format!("/proc/{of}/task/{of}/children");
     let children = fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
     children.split_whitespace().map(|pid| pid.parse().context("a process id")).collect()

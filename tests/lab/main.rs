@@ -18,6 +18,7 @@
 //! - **A real systemd** is the first process of a host where a scenario asks for it, in a container without an image.
 //! - **Userdata** sets hosts up that have nothing of ours: Terraform fills it in, and Debian's cloud-init runs it.
 //! - **A real sshd** runs on the hosts that `deployinator setup` installs. These scenarios have no AWS.
+//! - **System releases** have their own hosts, which reboot by themselves: see [`system`].
 //!
 //! It needs root, and a kernel with `macvtap` and with `nft` for bridges. Absent on purpose: virtual machines, which
 //! would take minutes and test little more here.
@@ -32,5 +33,6 @@ mod layout;
 mod machine;
 mod net;
 mod scenarios;
+mod system;
 mod traffic;
 mod workstation;

@@ -154,7 +154,7 @@ impl Machine {
 }
 
 /// The name of a cgroup that nobody else has.
-fn cgroup() -> Result<String> {
+pub(crate) fn cgroup() -> Result<String> {
     let run = env::var(CGROUPS).with_context(|| {
         format!("a host with systemd needs a cgroup that is removed later: run it by `cargo lab`, which sets {CGROUPS}")
     })?;

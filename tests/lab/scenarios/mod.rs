@@ -18,6 +18,7 @@ mod scale_in;
 mod setup;
 mod shared_budget;
 mod strangers;
+mod system;
 mod two_services;
 mod upgrades;
 mod userdata;

@@ -7,7 +7,7 @@ use demo::failure::panics;
 use serde_json::Value;
 use tests::within;
 
-use crate::{fleet::log_tails, net, workstation::Workstation};
+use crate::{fleet::log_tails, net, system::contains, workstation::Workstation};
 
 const WEB: &str = "--service web --port 8080 --probe /healthz";
 const WEB_FILE: &str = "/etc/deployinator/40-service-web.toml";
@@ -34,11 +34,6 @@ async fn play(hosts: usize, scenario: impl AsyncFnOnce(&mut Workstation) -> Resu
 
 fn snapshot(user: &Workstation) -> Result<Vec<String>> {
     (0..user.hosts.len()).map(|host| user.shell(host, SNAPSHOT)).collect()
-}
-
-fn contains(text: &str, parts: &[&str]) -> Result<()> {
-    ensure!(parts.iter().all(|part| text.contains(part)), "expected {parts:?} in: {text}");
-    Ok(())
 }
 
 fn page(user: &Workstation, host: usize) -> Result<String> {

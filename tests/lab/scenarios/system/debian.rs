@@ -1,0 +1,70 @@
+//! Hosts that take releases with `bin/apply`.
+
+use anyhow::{Result, ensure};
+
+use crate::system::{Definition, Fleet, SETTINGS, contains, play};
+
+/// Writes a release that installs its own agent and configuration, and then runs `last`. Its name is appended to the agent's file.
+fn write_release(fleet: &Fleet, name: &str, system: Definition, last: &str) -> Result<String> {
+    let programs = fleet.user.programs.display();
+    let apply = format!(
+        "#!/bin/sh -e
+         install '{programs}/deployinatord' '{programs}/deployinatord-keeper' /usr/local/bin
+         printf '\\n{name}' >>/usr/local/bin/deployinatord
+         cp settings.toml /{SETTINGS}
+         {last}\n"
+    );
+    fleet.user.write(&format!("{name}/bin/apply"), &apply)?;
+    let settings = system.set("service.web.environment.APPLIED", name).toml();
+    fleet.user.write(&format!("{name}/settings.toml"), &settings)?;
+    Ok(format!("./{name}"))
+}
+
+/// Checks that the running agents are those of this release, and have started the service with its configuration.
+async fn has_applied(fleet: &Fleet, name: &str) -> Result<()> {
+    for host in &fleet.hosts {
+        let agent = host.shell("tail -n 1 /proc/$(systemctl show --value -p MainPID deployinatord)/exe")?;
+        ensure!(agent == name, "{} runs the agent of {agent}", host.name);
+        host.shell(&format!("grep -qzx APPLIED={name} /proc/{}/environ", host.service_pid()?))?;
+    }
+    fleet.serves().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s31_debian_hosts_change_their_agent_and_go_back_with_the_previous_apply() -> Result<()> {
+    const NOTICE: &str = "no previous";
+    play(3, async |fleet| {
+        fleet.start_debian().await?;
+        let traffic = fleet.traffic();
+        let failing = write_release(fleet, "failing", fleet.system(), "echo no such package; false")?;
+        contains(&fleet.user.cli(&format!("system push {failing} --dry-run"), 0).await?, &[NOTICE])?;
+        contains(&fleet.push(&failing, 3).await?, &["no such package", "not undone"])?;
+
+        fleet.push(&write_release(fleet, "first", fleet.system(), "")?, 0).await?;
+        has_applied(fleet, "first").await?;
+
+        let destroys =
+            "install /bin/false /usr/local/bin/deployinatord; rm /usr/local/bin/deployinatord-keeper";
+        let broken = write_release(fleet, "broken", fleet.system(), destroys)?;
+        ensure!(!fleet.user.cli(&format!("system push {broken} --dry-run"), 0).await?.contains(NOTICE));
+        let misspelt = write_release(fleet, "misspelt", fleet.system().set("service.web.prot", 80), "")?;
+        for release in [broken, misspelt] {
+            contains(&fleet.push(&release, 1).await?, &["the agent did not start"])?;
+            has_applied(fleet, "first").await?;
+        }
+        ensure!(fleet.boots() == [1, 1, 1]);
+
+        let needs_reboot = "[ $(cat /etc/hostname) != h2 ] || touch /run/reboot-required";
+        fleet.push(&write_release(fleet, "second", fleet.system(), needs_reboot)?, 0).await?;
+        has_applied(fleet, "second").await?;
+        fleet.user.cli("system rollback --wait", 0).await?;
+        has_applied(fleet, "first").await?;
+
+        fleet.hosts[2].shell("touch /run/reboot-required")?;
+        fleet.user.cli("system reboot --if-needed --wait", 0).await?;
+        ensure!(fleet.boots() == [1, 2, 2]);
+        has_applied(fleet, "first").await?;
+        traffic.none_failed().await
+    })
+    .await
+}

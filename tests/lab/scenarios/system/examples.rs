@@ -1,0 +1,118 @@
+//! Runs the settings and commands of the example pages. `nixos-rebuild` and `doctl` are stand-ins.
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use super::{default_configuration, without_network};
+use crate::{
+    net,
+    system::{Definition, Fleet, SHARED, contains, play},
+};
+
+const REMOTE_SERVER: &str = include_str!("../../../../docs/examples/remote-nixos-server.md");
+const CHANNEL: &str = include_str!("../../../../docs/examples/nixos-from-a-channel.md");
+const DROPLETS: &str = include_str!("../../../../packaging/inventory/droplets");
+
+/// The first code block under a heading.
+fn block<'a>(page: &'a str, heading: &str) -> Result<&'a str> {
+    let section = page.split("\n## ").find(|section| section.lines().next() == Some(heading));
+    let fenced = section.and_then(|section| section.split("```").nth(1)?.split_once('\n'));
+    Ok(fenced.with_context(|| format!("the page has no code under {heading:?}"))?.1)
+}
+
+/// Evaluates a NixOS module, and replaces the tables of the fleet's settings that it has. Only the deadlines stay short.
+async fn configure(fleet: &mut Fleet, module: &str) -> Result<()> {
+    fleet.user.write("page.nix", &module.replace("ssh-ed25519 AAAA…", &fleet.user.ssh_key()?))?;
+    let evaluate = "nix-instantiate --eval --strict --json page.nix --attr services.deployinator.settings";
+    let mut settings: Value = serde_json::from_str(&fleet.user.output(evaluate).await?)?;
+    settings["system"]["deadlines"] = fleet.base.settings["system"]["deadlines"].take();
+    for (name, table) in settings.as_object().context("settings")? {
+        fleet.base.settings[name] = table.clone();
+    }
+    fleet.base = fleet.system().named(settings["system"]["name"].as_str().context("system.name")?);
+    Ok(())
+}
+
+/// Makes `nixos-rebuild build` produce this system.
+fn edit_flake(fleet: &Fleet, label: &str, system: &Definition) -> Result<String> {
+    let path = fleet.user.build(label, system)?;
+    fleet
+        .user
+        .write("bin/nixos-rebuild", &format!("#!/bin/sh -e\n[ $1 = build ]\nln -sfn {path} result\n"))?;
+    Ok(path)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s32_a_single_server_takes_back_a_system_that_cuts_its_network() -> Result<()> {
+    play(1, async |fleet| {
+        configure(fleet, block(REMOTE_SERVER, "Configure the server")?).await?;
+        fleet.start().await?;
+        let (release, pids) = (block(REMOTE_SERVER, "Release")?, fleet.service_pids()?);
+        let traffic = fleet.traffic();
+        let good = edit_flake(fleet, "good", &fleet.system())?;
+        contains(&fleet.user.shell(&release.replace(" --witness", ""), 5).await?, &["--witness"])?;
+        fleet.user.shell(release, 0).await?;
+        fleet.is_on(&good).await?;
+        ensure!(fleet.service_pids()? == pids, "the service was restarted");
+        traffic.none_failed().await?;
+
+        let bad = edit_flake(fleet, "no-network", &without_network(fleet))?;
+        contains(&fleet.user.shell(release, 1).await?, &["not confirmed"])?;
+        fleet.canary(&bad)?;
+        fleet.is_on(&good).await?;
+
+        let kernel = edit_flake(fleet, "kernel", &fleet.system().kernel("2"))?;
+        fleet.user.shell(release, 0).await?;
+        fleet.is_on(&kernel).await?;
+        fleet.user.shell(block(REMOTE_SERVER, "Roll back")?, 0).await?;
+        ensure!(fleet.boots() == [3]);
+        fleet.is_on(&good).await
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s33_droplets_follow_their_channel_and_refuse_a_default_configuration() -> Result<()> {
+    const IDENTITY: &str = "cat /etc/machine-id /etc/ssh/*.pub /etc/deployinator/tls/tls.crt";
+    play(3, async |fleet| {
+        let module = block(CHANNEL, "Configure the servers")?;
+        configure(fleet, &module.replace("https://releases.example.com", &format!("file:{SHARED}"))).await?;
+        fleet.base = fleet.system().file("etc/deployinator/droplets", &droplets_with_fake_doctl());
+        fleet.start().await?;
+        let identities = || fleet.hosts.iter().map(|host| host.shell(IDENTITY)).collect::<Result<Vec<_>>>();
+        let (traffic, before) = (fleet.traffic(), identities()?);
+        let release = async |label, system: Definition, code| {
+            let path = edit_flake(fleet, label, &system)?;
+            let (cache, job) = (fleet.user.cache.folder.display(), block(CHANNEL, "Publish from CI")?);
+            fleet
+                .user
+                .shell(&format!("FLEET=nightly CACHE=file://{cache} WEB_ROOT={SHARED}\n{job}"), 0)
+                .await?;
+            fleet.shows("system history --output json", &format!("nixos-system-{label}")).await?;
+            anyhow::Ok((path, fleet.user.shell(block(CHANNEL, "See the result")?, code).await?))
+        };
+
+        let (monday, _) = release("monday", fleet.system(), 0).await?;
+        let pids = fleet.service_pids()?;
+        contains(&release("default", default_configuration(fleet), 3).await?.1, &["deployinator.json"])?;
+        contains(&release("other", fleet.system().named("stable"), 3).await?.1, &["stable"])?;
+        fleet.is_on(&monday).await?;
+        ensure!(fleet.service_pids()? == pids, "a service was restarted");
+
+        let (tuesday, _) = release("tuesday", fleet.system(), 0).await?;
+        fleet.is_on(&tuesday).await?;
+        ensure!(identities()? == before, "a host's identity has changed");
+        traffic.none_failed().await
+    })
+    .await
+}
+
+fn droplets_with_fake_doctl() -> String {
+    let droplets = (1..=3).map(|number| {
+        json!({
+            "id": number, "name": net::namespace(number), "created_at": "2026-01-01T00:00:00Z", "region": { "slug": "nyc3" },
+            "networks": { "v4": [{ "type": "private", "ip_address": net::address(number) }] },
+        })
+    });
+    format!("#!/bin/bash\ndoctl() {{ echo '{}'; }}\n{DROPLETS}", droplets.collect::<Value>())
+}

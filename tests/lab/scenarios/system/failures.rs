@@ -1,0 +1,65 @@
+//! Systems that a host takes back by itself.
+
+use anyhow::Result;
+
+use super::{Failure, without_network};
+use crate::system::{AGENT_OVERRIDES, AUTHORIZED_KEYS, play};
+
+/// Drops only new inbound connections, so the host still reports to the leader.
+const FIREWALL: &str = "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStop=nft flush ruleset\n\
+    ExecStart=nft 'add table ip lab; add chain ip lab input { type filter hook input priority 0; }; \
+    add rule ip lab input iifname eth0 tcp flags == syn drop'\n";
+const FAILING_UNIT: &str = "[Service]\nType=oneshot\nExecStart=false\n";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s23_an_unreachable_host_goes_back() -> Result<()> {
+    play(3, async |fleet| {
+        let image = fleet.start().await?;
+        // The old system's activation does not remove this route.
+        let leftover = fleet.system().on_activation("ip route add blackhole 10.77.1.0/24");
+        for failure in [
+            Failure::new("no-network", without_network(fleet), "not confirmed"),
+            Failure::new("firewall", fleet.system().unit("firewall", FIREWALL), "not confirmed"),
+            Failure::new("removed-key", fleet.system().file(AUTHORIZED_KEYS, ""), "not confirmed"),
+            Failure::new("no-sshd", fleet.system().without("sshd.service"), "not confirmed"),
+            Failure { boots: 1, ..Failure::new("leftover-route", leftover, "not confirmed") },
+        ] {
+            failure.goes_back_to(&image, fleet).await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s24_a_host_goes_back_after_a_failed_activation_agent_service_or_boot() -> Result<()> {
+    play(3, async |fleet| {
+        let image = fleet.start().await?;
+        let system = || fleet.system();
+        let boot_loader = system().file("boot-loader-snippet", "echo no such disk; false");
+        let stuck_agent = system().file(AGENT_OVERRIDES, "[Service]\nExecStart=\nExecStart=sleep infinity\n");
+        let breaks_web = system().file("etc/breaks-web", "");
+        for failure in [
+            Failure::new(
+                "failed-activation",
+                system().on_activation("echo bad snippet; false"),
+                "bad snippet",
+            ),
+            Failure::new("hung-activation", system().on_activation("sleep infinity"), "did not finish"),
+            Failure::new("failed-unit", system().unit("backup", FAILING_UNIT), "backup.service"),
+            Failure::new("boot-loader", boot_loader, "no such disk"),
+            Failure::new("no-agent", system().without("deployinatord.service"), "deployinatord.service"),
+            Failure::new("stuck-agent", stuck_agent, "the agent did not start"),
+            Failure::new("failed-service", breaks_web.clone(), "service web failed"),
+            Failure { boots: 2, ..Failure::new("panic", system().kernel("panics"), "did not boot") },
+            Failure {
+                boots: 2,
+                ..Failure::new("failed-after-boot", breaks_web.kernel("2"), "service web failed")
+            },
+        ] {
+            failure.goes_back_to(&image, fleet).await?;
+        }
+        Ok(())
+    })
+    .await
+}

@@ -1,0 +1,58 @@
+//! System releases.
+
+mod debian;
+mod examples;
+mod failures;
+mod good;
+mod interruptions;
+mod refusals;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::system::{Definition, Fleet, contains, time_to_go_back};
+
+/// A system that fails its trial.
+struct Failure {
+    label: &'static str,
+    system: Definition,
+    /// A part of the CLI's output.
+    reason: &'static str,
+    /// The boots that the trial and the way back take.
+    boots: usize,
+}
+
+impl Failure {
+    fn new(label: &'static str, system: Definition, reason: &'static str) -> Self {
+        Self { label, system, reason, boots: 0 }
+    }
+
+    /// Pushes the system. One host must try it and return to `old`, without a failed request.
+    async fn goes_back_to(self, old: &str, fleet: &Fleet) -> Result<()> {
+        let check = async {
+            let path = fleet.user.publish(self.label, &self.system)?;
+            let all_boots = || fleet.boots().iter().sum::<usize>();
+            let (traffic, before) = (fleet.traffic(), all_boots());
+            contains(&fleet.push(&path, 1).await?, &[self.reason])?;
+            fleet.is_on(old).await?;
+            ensure!(all_boots() - before == self.boots, "{} boots", all_boots() - before);
+            contains(&fleet.push(&path, 5).await?, &["quarantined"])?;
+            traffic.none_failed().await?;
+            time_to_go_back(fleet, fleet.canary(&path)?).await
+        };
+        let (total, back) = check.await.context(self.label)?;
+        println!(
+            "figures: {}: in service {total:.1} s after the grant; going back took {back:.1} s",
+            self.label
+        );
+        Ok(())
+    }
+}
+
+fn without_network(fleet: &Fleet) -> Definition {
+    fleet.system().without("network.service")
+}
+
+/// NixOS without our module.
+fn default_configuration(fleet: &Fleet) -> Definition {
+    fleet.system().without("deployinator")
+}

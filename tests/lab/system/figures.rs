@@ -1,0 +1,40 @@
+//! Times in seconds, from the fleet's events and the hosts' timelines. All use this machine's clock.
+
+use anyhow::{Context, Result};
+use serde_json::Value;
+
+use super::{Fleet, Host};
+
+/// The mean time from a host's last grant to the end of that change, without its switches and reboots.
+pub(crate) async fn change_overhead(fleet: &Fleet, service: &str) -> Result<f64> {
+    let (events, mut total) = (fleet.events(service).await?, 0.0);
+    for host in &fleet.hosts {
+        let (granted, settled) = (last(&events, host, "granted")?, last(&events, host, "host_settled")?);
+        let marks = timeline(host).into_iter().filter(|(at, _)| (granted..settled).contains(at));
+        let own: f64 = marks.map(|(at, what)| if what.starts_with("end") { at } else { -at }).sum();
+        total += settled - granted - own;
+    }
+    Ok(total / fleet.hosts.len() as f64)
+}
+
+/// The time from the grant of a failed trial until its host is back in service, and the part of it since the way back began.
+pub(crate) async fn time_to_go_back(fleet: &Fleet, host: &Host) -> Result<(f64, f64)> {
+    let events = fleet.events("@system").await?;
+    let (granted, settled) = (last(&events, host, "granted")?, last(&events, host, "host_settled")?);
+    let old = host.trial().and_then(|trial| trial.plan.old).context("the old system")?;
+    let is_way_back = |what: &str| what == format!("begin test {old}") || what == "begin reboot";
+    let began = timeline(host).into_iter().find(|(at, what)| granted < *at && is_way_back(what));
+    Ok((settled - granted, settled - began.context("the host did not go back")?.0))
+}
+
+fn last(events: &[Value], host: &Host, kind: &str) -> Result<f64> {
+    let event = events.iter().rfind(|event| event["host"] == host.name && event["kind"] == kind);
+    let at_ms = event.and_then(|event| event["at_ms"].as_f64());
+    Ok(at_ms.with_context(|| format!("{} has no event {kind}", host.name))? / 1000.0)
+}
+
+fn timeline(host: &Host) -> Vec<(f64, String)> {
+    let text = host.timeline();
+    let marks = text.lines().filter_map(|line| line.split_once(' '));
+    marks.filter_map(|(at, what)| Some((at.parse().ok()?, what.to_owned()))).collect()
+}
