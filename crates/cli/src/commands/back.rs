@@ -23,7 +23,9 @@ use crate::{args::Rollback, failure::Failure, render::RollbackPlan};
 
 pub(super) async fn rollback(context: &mut Context, args: Rollback) -> Result<u8, Failure> {
     let services = context.services(args.services.names()).await?;
-    witness::check(context, &services[0], args.wait.witness).await?;
+    if !args.dry_run {
+        witness::check(context, &services[0], args.wait.witness).await?;
+    }
     match &services[..] {
         [only] => roll_back_one(context, only.clone(), args).await,
         several => joint::rollback(context, several, args).await,

@@ -18,7 +18,9 @@ pub(super) async fn watch(context: &mut Context, args: Watch) -> Result<u8, Fail
     let Watch { of, service, until, timeout, witness } = args;
     let (rollout, service) = watched(of, service)?;
     let service = context.service(service).await?;
-    witness::check(context, &service, witness).await?;
+    if witness {
+        witness::check(context, &service, witness).await?;
+    }
     let what = What { service, rollout, after: None, until, witness };
     follow(context, &what, timeout).await
 }

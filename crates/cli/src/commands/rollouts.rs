@@ -36,7 +36,9 @@ pub(super) async fn push(context: &mut Context, args: Push) -> Result<u8, Failur
     let policy = args.policy.as_deref().map(policy::read).transpose()?;
     let services = context.services(args.services.names()).await?;
     level::require(context, level::of_push(&args, &source, policy.as_ref())).await?;
-    witness::check(context, &services[0], args.wait.witness).await?;
+    if !args.dry_run {
+        witness::check(context, &services[0], args.wait.witness).await?;
+    }
     if Archive::is_named(&source) {
         fetched(context, &services[0], &source).await?;
     }

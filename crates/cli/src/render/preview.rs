@@ -71,6 +71,9 @@ fn plan(ahead: &PreviewPushResponse, paint: Paint) -> String {
             &paint.busy(&format!("no previous bin/apply on {hosts}: a failure there is not undone")),
         );
     }
+    if ahead.service == api::SYSTEM && !ahead.waves.is_empty() {
+        line("not previewed", "each host's own checks of the system, and whether it needs a reboot");
+    }
     line("skipped", &reasons(&ahead.left_out));
     for hold in &ahead.holds {
         let _ = writeln!(text, "  {}", hold_words(hold, paint));

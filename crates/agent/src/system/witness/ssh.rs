@@ -25,13 +25,15 @@ const KEYS_PER_CONNECTION: usize = 3;
 const MAX_OUTPUT_BYTES: u64 = 256 << 10;
 
 /// With `-F /dev/null`, these keep the witness's own keys, agent and known hosts out of the check.
-const OPTIONS: [&str; 9] = [
+const OPTIONS: [&str; 10] = [
     "BatchMode=yes",
     "CheckHostIP=no",
     "GlobalKnownHostsFile=/dev/null",
     "HostKeyAlias=host",
     "IdentitiesOnly=yes",
     "IdentityAgent=none",
+    // Much cheaper than the post-quantum default, and nothing secret is sent.
+    "KexAlgorithms=^curve25519-sha256",
     "PreferredAuthentications=publickey",
     "UpdateHostKeys=no",
     "UserKnownHostsFile=known_hosts",

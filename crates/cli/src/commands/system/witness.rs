@@ -9,9 +9,14 @@ use crate::{commands::Context, failure::Failure};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// Refuses `--witness` where it would have no effect, before anything is changed.
+/// Refuses `--witness` where it would have no effect, and warns if it is missing.
 pub(crate) async fn check(context: &Context, service: &ServiceName, is_witness: bool) -> Result<(), Failure> {
     if !is_witness {
+        if service.is_system() && is_needed(context, service).await {
+            crate::render::warn(
+                "the fleet's only host cannot change its system without a witness: use --witness, or set system.witnesses = 0",
+            );
+        }
         return Ok(());
     }
     if !service.is_system() {
@@ -22,6 +27,11 @@ pub(crate) async fn check(context: &Context, service: &ServiceName, is_witness: 
     context.client.status(Some(service)).await?;
     context.client.witness(WitnessRequest::default()).await?;
     Ok(())
+}
+
+async fn is_needed(context: &Context, system: &ServiceName) -> bool {
+    context.look(system).await.is_some_and(|it| it.hosts.len() == 1)
+        && context.client.witness(WitnessRequest::default()).await.is_ok()
 }
 
 /// Returns each nonce of the host over a new connection. Errors are expected while it switches, and the watch reports them.

@@ -103,7 +103,8 @@ fn the_count_of_signatures_is_left_to_the_hold() {
         trouble: format!("b is not staged: {why}"),
         ..host("h1")
     };
-    let holds = vec![Hold { name: "unsigned".into(), host: Some("h1".into()), ..Default::default() }];
+    let holds =
+        vec![api::v1::Hold { name: "unsigned".into(), host: Some("h1".into()), ..Default::default() }];
     let text = told(&ServiceStatus { holds, ..service(vec![h1]) }, HOW);
     assert!(text.trim_end().ends_with("not staged: unsigned"), "{text}");
 }
