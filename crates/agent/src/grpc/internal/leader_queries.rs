@@ -89,6 +89,7 @@ mod tests {
             obeyed: None,
             migrated: BTreeMap::new(),
             migrated_before: BTreeMap::new(),
+            system: None,
         });
         let mut fleet = Fleet::default();
         fleet.apply(Revision(1), &Command { proposer: "p".into(), sequence: 1, at: WallTime(0), act });

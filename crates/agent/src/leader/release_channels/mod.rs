@@ -178,6 +178,7 @@ mod tests {
                 obeyed: None,
                 migrated: BTreeMap::new(),
                 migrated_before: BTreeMap::new(),
+                system: None,
             });
             let command = Command { proposer: "p".into(), sequence: number, at: WallTime(0), act };
             fleet.apply(Revision(number), &command);
