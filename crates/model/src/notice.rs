@@ -159,6 +159,7 @@ mod tests {
     /// A host with one service, which these have excluded and parked.
     fn known(excluded_by: Option<Operator>, parked_by: Option<Operator>) -> Assignment {
         let here = ServiceAssignment {
+            held_by_system: false,
             overlap: None,
             signatures: Default::default(),
             stage: Vec::new(),

@@ -164,6 +164,8 @@ impl Assignment {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::super::{
         command::Step,
         tests::{Lab, h, id, web},

@@ -70,6 +70,7 @@ impl ServiceContext<'_> {
             match &here.change {
                 _ if there && serves => Some(PartState::Changed),
                 Some(change) if back && change.phase == PhaseKind::Stuck => Some(PartState::Failed),
+                None if here.needs_repair(back) => Some(PartState::Pending),
                 // A roll back owes nothing to hosts that its cause did not disturb: they stay as sick, or as new, as they were.
                 None if back && (there || here.current.is_none() && !restarts_all) => None,
                 _ => Some(PartState::Pending),

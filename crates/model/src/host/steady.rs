@@ -167,6 +167,9 @@ impl Host {
 
     pub(super) fn availability_report(&self, availability: Availability) -> Report {
         let (cause, reason) = self.watch.why.clone().unwrap_or((Cause::Surroundings, String::new()));
+        // The report may reach the fleet after the system change that caused it has ended.
+        let is_on_trial = self.assigned.as_ref().is_some_and(|(_, assigned)| assigned.held_by_system);
+        let cause = if is_on_trial { Cause::Surroundings } else { cause };
         let of = self.ledger.serving.as_ref().map(|release| release.id.clone());
         Report::Availability { availability, cause, reason, tail: "".into(), of }
     }

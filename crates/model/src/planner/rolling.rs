@@ -71,7 +71,8 @@ impl ServicePlanner<'_> {
         let failed = failed.and_then(|failed| failed.target.as_ref());
         hosts.sort_by_cached_key(|host| {
             let here = self.here(host);
-            let serves = here.is_some_and(|here| here.availability == Availability::In);
+            let serves = here.is_some_and(|here| here.availability == Availability::In)
+                && !self.has_sick_service(host);
             let good = failed.is_some() && here.is_none_or(|here| here.current.as_ref() != failed);
             let busy = here.is_some_and(|here| {
                 here.change.is_some() || here.drains_before(self.service, rollout.target.as_ref()).is_some()

@@ -5,13 +5,21 @@ use std::{collections::BTreeSet, time::Duration};
 use super::{ServicePlanner, Why, budget::CapacityBudget, hold::SystemWait};
 use crate::{
     HostId, Release, ServiceName,
-    fleet::{Halt, HostService, PartState, PhaseKind, Rollout, RolloutPhase, Step},
+    fleet::{Availability, Halt, HostService, PartState, PhaseKind, Rollout, RolloutPhase, Step},
     system::Verdict,
 };
 
 impl ServicePlanner<'_> {
     pub(super) fn changes_system(&self, host: &HostId) -> bool {
         self.fleet.hosts.get(host).is_some_and(|record| record.system_change().is_some())
+    }
+
+    /// For `@system`: whether a service of the host is out. That spends the budget which a healthy canary would wait for.
+    pub(super) fn has_sick_service(&self, host: &HostId) -> bool {
+        let record = self.fleet.hosts.get(host).filter(|_| self.name.is_system());
+        record.into_iter().flat_map(|record| record.services.values()).any(|here| {
+            here.counts_toward_capacity() && here.change.is_none() && here.availability == Availability::Out
+        })
     }
 
     /// For a service: whether the host's system is not changing; otherwise shows a hold.
@@ -70,7 +78,8 @@ impl ServicePlanner<'_> {
                     && it.paused.is_none()
                     && matches!(it.phase, RolloutPhase::Migrating | RolloutPhase::Rolling)
             });
-            if rolls || here.is_busy(host, service) || here.awaits_drain(service) {
+            let stops = service.stopped.is_some() && here.awaits_stop();
+            if rolls || stops || here.is_busy(host, service) || here.awaits_drain(service) {
                 return Err(SystemWait::ServicesFirst(name.clone()));
             }
             let budget = CapacityBudget::new(self.fleet, name, service);

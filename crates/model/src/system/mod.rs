@@ -7,6 +7,8 @@ pub mod guard;
 pub mod ledger;
 pub mod machine;
 mod state;
+#[cfg(test)]
+mod tests;
 pub mod trial;
 
 pub use state::{End, Kind, Reboot, SystemAssignment, SystemReport, SystemState, Verdict};

@@ -28,6 +28,7 @@ mod reports;
 mod setbacks;
 mod signatures;
 mod staging;
+mod system;
 mod waves;
 
 use super::*;
@@ -91,6 +92,7 @@ pub(super) fn enrolment(host: u32, state: &str) -> Enrolment {
         obeyed: None,
         migrated: Default::default(),
         migrated_before: Default::default(),
+        system: None,
     }
 }
 

@@ -80,6 +80,7 @@ fn nothing(current: Option<&str>) -> ServiceAssignment {
         current: current.map(release),
         parked: false,
         parked_by: None,
+        held_by_system: false,
         excluded_by: None,
         availability: if current.is_some() { Availability::In } else { Availability::Out },
         staged: BTreeSet::new(),

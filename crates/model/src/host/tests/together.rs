@@ -131,6 +131,7 @@ fn together(setup: Setup) -> World {
         obeyed: None,
         migrated: Default::default(),
         migrated_before: Default::default(),
+        system: None,
     };
     let reply = real.apply(Act::Enrol(enrolment));
     assert_eq!(reply, Reply::Done);

@@ -11,7 +11,7 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 pub enum SystemWait {
-    /// A service of the host has a rollout, a migration or a drain in progress.
+    /// A service of the host has a rollout, a migration, a stop or a drain in progress.
     #[error("{0} is changing, and services go before the system")]
     ServicesFirst(ServiceName),
     /// P1 of a service of the host.

@@ -62,6 +62,7 @@ impl Play {
             obeyed: None,
             migrated: Default::default(),
             migrated_before: Default::default(),
+            system: None,
         };
         assert_eq!(self.apply(Act::Enrol(enrolment)), Reply::Done);
     }

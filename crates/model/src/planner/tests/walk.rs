@@ -120,6 +120,7 @@ impl Walk {
             obeyed: None,
             migrated: Default::default(),
             migrated_before: Default::default(),
+            system: None,
         };
         assert_eq!(self.act(Act::Enrol(enrolment)), Reply::Done);
         self.play.actors.push(Actor::new(host, self.web.clone()));

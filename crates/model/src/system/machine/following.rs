@@ -165,10 +165,11 @@ impl Machine {
             }
             None => return,
         }
-        // The cluster may have had no leader.
-        let lacked_leader = *stage == Stage::Confirming && change.witness == Some(Ok(()));
+        // The cluster may have had no leader, or the host became reachable although nothing was undone.
+        let is_doubtful =
+            *stage == Stage::Confirming && (change.witness == Some(Ok(())) || trial.plan.old.is_none());
         let blames =
-            fault.blame == Blame::Release && outcome == Outcome::Back && !change.was_stuck && !lacked_leader;
+            fault.blame == Blame::Release && outcome == Outcome::Back && !change.was_stuck && !is_doubtful;
         let end = match outcome {
             _ if fault.blame == Blame::Asked && trial.damage.is_none() => End::Reverted,
             Outcome::Untouched => End::Abandoned(reason),

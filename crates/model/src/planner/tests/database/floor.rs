@@ -212,3 +212,17 @@ fn a_channel_retries_a_release_once_the_old_code_is_gone() {
     rig.ask(WORKER, push(schema(1, 0)));
     assert!(rig.ask(WEB, Request::Follow(word)).ends_with("h2 m2"));
 }
+
+#[test]
+fn after_a_restore_a_later_generation_without_a_migration_does_not_end_the_stop() {
+    let mut rig = Rig::new();
+    let later = Release { schema: schema(1, 0).schema, ..plain("b") };
+    for release in [schema(1, 0), later.clone(), schema(2, 0)] {
+        rig.ask(WEB, push(release));
+    }
+    rig.ask(WEB, Request::Stop);
+    rig.ask(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
+    assert_eq!(rig.refusal(WEB, push(later)).word(), "stopped");
+    rig.ask(WEB, push(plain("a")));
+    assert_eq!(rig.service(WEB).stopped, None);
+}

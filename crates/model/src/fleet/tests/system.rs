@@ -1,0 +1,186 @@
+//! The rules of `@system`. The simulator covers whole trials.
+
+use std::time::Duration;
+
+use super::*;
+use crate::{
+    Timestamp,
+    planner::{self, Sightings},
+    system::{End, Reboot, SystemReport, SystemState, Verdict},
+};
+
+const NOW: Timestamp = Timestamp(0);
+
+fn ask(request: Request) -> Act {
+    Act::Ask { service: ServiceName::system(), by: by("because"), request }
+}
+
+fn push(name: &str) -> Request {
+    Request::Push {
+        release: release(name),
+        policy: None,
+        provenance: Default::default(),
+        options: Default::default(),
+    }
+}
+
+fn report(host: u32, report: SystemReport) -> Act {
+    Act::Report { host: h(host), service: ServiceName::system(), report: Report::System(Box::new(report)) }
+}
+
+fn enrol(host: u32, level: u32) -> Act {
+    Act::Enrol(Enrolment { level, system: Some(declaration()), ..enrolment(host, &format!("state-{host}")) })
+}
+
+pub(super) fn every_act(fence: Fence) -> Vec<Act> {
+    let verdicts = [
+        (id("s"), Verdict::Ready { system: "new".into() }),
+        (id("t"), Verdict::Unnamed),
+        (id("u"), Verdict::Refused("another processor".into())),
+        (id("v"), Verdict::Unavailable("no space".into())),
+    ];
+    let halts = [
+        Halt::WrongSystem { host: h(1), reason: "another processor".into() },
+        Halt::Trial { host: h(1), reason: "it is lost".into() },
+    ];
+    let steps = halts.map(|why| Step::Halt { rollout: RolloutId(30), why }).to_vec();
+    let mut acts = vec![
+        enrol(1, LEVEL_3),
+        ask(Request::AllowLevel),
+        ask(Request::Reboot(Reboot::Always)),
+        ask(Request::Reboot(Reboot::IfNeeded)),
+        Act::Plan { service: ServiceName::system(), planned_at: Revision(39), steps },
+        report(1, SystemReport::State(SystemState { verdicts: verdicts.into(), ..SystemState::default() })),
+        report(1, SystemReport::Begin { fence, silence_limit: Duration::from_secs(60) }),
+        report(1, SystemReport::Moved { fence, to: PhaseKind::Reverting, reason: Some("no route".into()) }),
+    ];
+    for end in
+        [End::Changed, End::Reverted, End::Abandoned("busy".into()), End::Failed(failure(Cause::Release))]
+    {
+        acts.push(report(
+            1,
+            SystemReport::Ended { fence, end, state: SystemState::default(), serving: [web()].into() },
+        ));
+    }
+    acts
+}
+
+/// Hosts that serve `web`, and have staged the release `s` with these systems. Their agents support the next level.
+fn staged(systems: &[&str]) -> Lab {
+    let mut lab = Lab::newest(systems.len().try_into().unwrap());
+    for (host, _) in (1..).zip(systems) {
+        lab.apply(enrol(host, SUPPORTED_LEVEL + 1));
+    }
+    lab.apply(ask(push("s")));
+    for (host, system) in (1..).zip(systems) {
+        let verdicts = [(id("s"), Verdict::Ready { system: (*system).into() })].into();
+        let state = SystemState { installed: Some("old".into()), verdicts, ..SystemState::default() };
+        lab.apply(report(host, SystemReport::State(state)));
+    }
+    lab
+}
+
+fn sightings(lab: &Lab) -> Sightings {
+    let mut sightings = Sightings::new(Duration::from_secs(10), NOW);
+    lab.fleet.present().for_each(|(host, _)| sightings.hear(host, NOW));
+    sightings.observe(&lab.fleet, NOW);
+    sightings
+}
+
+/// Applies the planner's choices, and returns the hosts that have a slot of `@system`.
+fn granted(lab: &mut Lab) -> Vec<u32> {
+    for _ in 0..10 {
+        for act in planner::plan(&lab.fleet, &sightings(lab), NOW).acts {
+            lab.apply(act);
+        }
+    }
+    let hosts = (1..).zip(lab.fleet.hosts.values());
+    hosts.filter(|(_, it)| it.system().unwrap().change.is_some()).map(|(host, _)| host).collect()
+}
+
+fn keep(lab: &mut Lab, host: u32) {
+    let here = lab.fleet.hosts[&h(host)].system().unwrap();
+    let (fence, before) = (here.change.as_ref().unwrap().fence, here.system_state().unwrap().clone());
+    let state = SystemState { current: Some(release("s")), fallback_level: Some(SUPPORTED_LEVEL), ..before };
+    let ended = SystemReport::Ended { fence, end: End::Changed, state, serving: [web()].into() };
+    assert_eq!(lab.apply(report(host, ended)), Reply::Done);
+}
+
+#[test]
+fn requests_that_mix_up_services_and_the_system_are_refused() {
+    let mut lab = staged(&["x"]);
+    let downtime = Request::SetPolicy { policy: Policy { downtime: true, ..policy(1) } };
+    for request in [Request::Restart, Request::Stop, Request::Drain { host: h(1) }, push("m1"), downtime] {
+        assert_refused(&lab.apply(ask(request)), "not now");
+    }
+    assert_eq!(granted(&mut lab), [1]);
+    for request in [Request::Reboot(Reboot::Always), Request::AllowLevel, Request::BreakSlot { host: h(1) }] {
+        assert_refused(&lab.ask(request), "not now");
+    }
+    assert_eq!(lab.apply(ask(Request::BreakSlot { host: h(1) })), Reply::Done);
+    assert_eq!(lab.here(1).change, None);
+}
+
+#[test]
+fn a_fleet_below_level_3_records_nothing_of_systems() {
+    let mut lab = Lab::serving(1);
+    lab.apply(Act::RaiseLevel { level: 2 });
+    for act in every_act(Fence { incarnation: Incarnation(1), revision: Revision(1) }) {
+        assert_eq!(matches!(act, Act::Enrol(_)), !matches!(lab.apply(act), Reply::Refused(_)));
+    }
+    assert_eq!(lab.fleet.services.len(), 1);
+    assert_eq!(lab.fleet.hosts[&h(1)].system(), None);
+}
+
+#[test]
+fn the_level_waits_for_the_previous_system_or_an_operator() {
+    let mut lab = staged(&["x"]);
+    let raise = || Act::RaiseLevel { level: SUPPORTED_LEVEL + 1 };
+    assert_eq!(granted(&mut lab), [1]);
+    assert_refused(&lab.apply(raise()), "not now");
+    assert_refused(&lab.apply(ask(Request::AllowLevel)), "busy");
+    keep(&mut lab, 1);
+    assert!(granted(&mut lab).is_empty());
+    assert_refused(&lab.apply(raise()), "not now");
+    assert_eq!(lab.apply(ask(Request::AllowLevel)), Reply::Done);
+    assert_eq!(lab.apply(raise()), Reply::Done);
+}
+
+#[test]
+fn each_system_of_an_index_has_its_own_canary() {
+    let mut lab = staged(&["x", "x", "y", "y"]);
+    lab.ask(Request::SetPolicy { policy: policy(4) });
+    lab.apply(ask(Request::SetPolicy { policy: policy(4) }));
+    for canary in [1, 3] {
+        assert_eq!(granted(&mut lab), [canary]);
+        keep(&mut lab, canary);
+    }
+    assert_eq!(granted(&mut lab), [2, 4]);
+}
+
+#[test]
+fn a_host_with_an_unchanged_system_takes_no_slot_of_a_service() {
+    let mut lab = staged(&["old"]);
+    assert_eq!(granted(&mut lab), [1]);
+    assert_eq!(lab.here(1).change, None);
+}
+
+#[test]
+fn a_host_with_a_sick_service_goes_first() {
+    let mut lab = staged(&["x", "x"]);
+    lab.falls_out(2, Cause::Surroundings);
+    assert_eq!(granted(&mut lab), [2]);
+}
+
+#[test]
+fn previews_play_through_a_system_change() {
+    let mut lab = staged(&["x", "x", "x"]);
+    assert_eq!(granted(&mut lab), [1]);
+    for (service, name) in [(web(), "m1"), (ServiceName::system(), "s"), (ServiceName::system(), "t")] {
+        let ahead = planner::preview(&lab.fleet, &sightings(&lab), NOW, &service, &release(name), None)
+            .unwrap()
+            .ahead;
+        assert_eq!(ahead.end, planner::preview::End::Over(Outcome::Completed), "{name}");
+        assert_eq!(ahead.waves.iter().flat_map(|wave| &wave.turns).count(), 3, "{name}");
+    }
+}

@@ -1,0 +1,64 @@
+//! The guard and the agent are of different releases in every upgrade, so their files must stay readable.
+
+use std::{fmt::Debug, time::Duration};
+
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{
+    End,
+    ledger::{Change, Ledger},
+    trial::{Blame, Fault, Limits, Method, Outcome, Plan, Signal, Stage, Trial},
+};
+use crate::{Fence, Incarnation, Release, Revision, Timestamp};
+
+const FENCE: Fence = Fence { incarnation: Incarnation(2), revision: Revision(40) };
+
+#[track_caller]
+fn assert_golden<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T, golden: &str) {
+    assert_eq!(serde_json::to_string(value).unwrap(), golden.trim_end());
+    assert_eq!(&serde_json::from_str::<T>(golden).unwrap(), value);
+}
+
+#[test]
+fn the_trial_keeps_its_format() {
+    let [activate, confirm, boot, drain, soak] = [1, 2, 3, 4, 5].map(Duration::from_secs);
+    let limits = Limits { activate, confirm, boot, drain, soak };
+    let plan =
+        Plan { method: Method::TrialBoot, new: "new".into(), old: Some("old".into()), drains: true, limits };
+    let trial = Trial {
+        stage: Stage::Ended(Outcome::Back),
+        fault: Some((Stage::Rebooting, Fault::new(Blame::Release, "it did not boot"))),
+        damage: Some("/boot is full".into()),
+        ..Trial::new(FENCE, plan, "5f1c".into(), Timestamp(1000))
+    };
+    assert_golden(&trial, include_str!("golden/trial.json"));
+}
+
+#[test]
+fn the_signal_keeps_its_format() {
+    let signal = Signal { fence: FENCE, step: 4, fault: Some(Fault::new(Blame::Asked, "aborted")) };
+    assert_golden(&signal, include_str!("golden/signal.json"));
+}
+
+#[test]
+fn the_ledger_keeps_its_format() {
+    let release =
+        |id: &str| Release { id: id.parse().unwrap(), source: id.into(), migrates: false, schema: None };
+    let ledger = Ledger {
+        current: Some(release("b")),
+        system: Some("system-b".into()),
+        history: vec![(None, "image".into()), (Some(release("a").id), "system-a".into())],
+        damaged: true,
+        fallback_level: Some(3),
+        change: Some(Change {
+            fence: FENCE,
+            to: Some(release("c")),
+            required: ["web".parse().unwrap()].into(),
+            level: 3,
+            witness: Some(Err("no route".into())),
+            was_stuck: true,
+        }),
+        ended: Some((Fence { revision: Revision(30), ..FENCE }, End::Changed)),
+    };
+    assert_golden(&ledger, include_str!("golden/ledger.json"));
+}
