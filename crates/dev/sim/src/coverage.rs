@@ -11,11 +11,11 @@ use model::{
     fleet::{Act, Fleet, Refusal, Reply, RolloutPhase},
 };
 
+pub(crate) use self::names::{ALL, ELECTED, Group, effect_word, hold_word, phase_word};
 use self::names::{
-    ALL, UNMET, command_word, halt_word, outcome_word, refusal_word, report_word, request_word, rollout_word,
+    UNMET, command_word, halt_word, outcome_word, refusal_word, report_word, request_word, rollout_word,
     step_word,
 };
-pub(crate) use self::names::{ELECTED, Group, effect_word, hold_word, phase_word};
 
 /// From so many seeds on, what was never met is a failure.
 pub(crate) const ENOUGH: u64 = 2000;
@@ -35,6 +35,9 @@ macro_rules! words {
     };
 }
 pub(crate) use words;
+
+/// The names that a simulator can meet, by group.
+pub(crate) type Names = &'static [(Group, &'static [&'static str])];
 
 /// Counters by group and name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -101,10 +104,10 @@ impl Coverage {
     }
 
     /// How often each name was met that there is, by group.
-    pub(crate) fn lines(&self) -> Vec<String> {
+    pub(crate) fn lines(&self, all: Names) -> Vec<String> {
         let line =
             |(group, name): (Group, &str), count: u64| format!("{:<12} {name:<34} {count}", group.word());
-        let known = ALL.iter().flat_map(|(group, names)| names.iter().map(|name| (*group, *name)));
+        let known = all.iter().flat_map(|(group, names)| names.iter().map(|name| (*group, *name)));
         known.map(|key| line(key, self.count(key))).collect()
     }
 
@@ -113,9 +116,9 @@ impl Coverage {
     }
 
     /// What is wrong with it: names that were never met, and names that nobody lists.
-    pub(crate) fn gaps(&self) -> Vec<String> {
+    pub(crate) fn gaps(&self, all: Names) -> Vec<String> {
         let known: Vec<(Group, &str)> =
-            ALL.iter().flat_map(|(group, names)| names.iter().map(|name| (*group, *name))).collect();
+            all.iter().flat_map(|(group, names)| names.iter().map(|name| (*group, *name))).collect();
         let excused = |key: (Group, &str)| UNMET.iter().any(|(group, name, _)| (*group, *name) == key);
         let unmet = known.iter().filter(|key| self.count(**key) == 0 && !excused(**key));
         let unlisted = self.counts.keys().filter(|key| !known.contains(key));
@@ -147,11 +150,11 @@ mod tests {
             );
             assert!(!reason.is_empty());
         }
-        assert_eq!(coverage.gaps(), Vec::<String>::new());
+        assert_eq!(coverage.gaps(ALL), Vec::<String>::new());
         coverage.counts.remove(&(Group::Phase, "stuck"));
         coverage.met(Group::Hold, "no such hold");
         assert_eq!(
-            coverage.gaps(),
+            coverage.gaps(ALL),
             [r#"never met: phase "stuck""#, r#"met, and in no list: hold "no such hold""#]
         );
     }

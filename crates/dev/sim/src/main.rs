@@ -6,7 +6,7 @@
 //! what carries it out in an agent (`agent`) is async and not in here, the cluster tests are about that.
 //!
 //! `scenario` draws what happens, `world` lets it happen, `shrink` makes the list of faults of a failure small. `forming` draws nothing: it looks
-//! at every order of what can happen to a few hosts that form a cluster.
+//! at every order of what can happen to a few hosts that form a cluster. `system` has a world of its own, for system releases.
 
 mod chance;
 mod clock;
@@ -15,6 +15,7 @@ mod forming;
 mod invariants;
 mod scenario;
 mod shrink;
+mod system;
 mod world;
 
 use std::{
@@ -63,6 +64,9 @@ struct Arguments {
     /// Plays only the seeds whose services share a database: a third of them.
     #[arg(long)]
     databases: bool,
+    /// Plays fleets that take system releases. Their seeds are unrelated to the others.
+    #[arg(long, conflicts_with_all = ["databases", "items", "rate"])]
+    systems: bool,
     /// When a promise is broken, says which one and by which seed, and looks no further.
     #[arg(long)]
     brief: bool,
@@ -82,7 +86,11 @@ fn main() -> ExitCode {
         return forming::check(&arguments.forming);
     }
     if let Some(seed) = arguments.replay {
-        return replay(seed, arguments.items.as_deref());
+        return narrate(if arguments.systems {
+            system::run(seed, true)
+        } else {
+            replay(seed, arguments.items.as_deref())
+        });
     }
     if let Some(hosts) = arguments.rate {
         return rate(hosts);
@@ -90,14 +98,17 @@ fn main() -> ExitCode {
     search(&arguments)
 }
 
-fn replay(seed: u64, items: Option<&[usize]>) -> ExitCode {
+fn replay(seed: u64, items: Option<&[usize]>) -> Ended {
     let scenario = Scenario::draw(seed);
     let scenario = items.map_or_else(|| scenario.clone(), |items| scenario.only(items));
     for service in &scenario.services {
         println!("{service:#?}");
     }
     println!("{} hosts, {:?}, {:?}", scenario.hosts, scenario.noise, scenario.database);
-    let ended = world::run(&scenario, true);
+    world::run(&scenario, true)
+}
+
+fn narrate(ended: Ended) -> ExitCode {
     for line in &ended.story {
         println!("{line}");
     }
@@ -167,13 +178,14 @@ fn search(arguments: &Arguments) -> ExitCode {
     let began = Instant::now();
     std::thread::scope(|scope| {
         for _ in 0..jobs {
-            scope.spawn(|| work(&next, end, arguments.databases, &found));
+            scope.spawn(|| work(&next, end, arguments, &found));
         }
         progress(&next, arguments.from, end, began, &found);
     });
     let found = found.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let names = if arguments.systems { system::NAMES } else { coverage::ALL };
     if arguments.coverage {
-        found.coverage.lines().iter().for_each(|line| println!("{line}"));
+        found.coverage.lines(names).iter().for_each(|line| println!("{line}"));
     }
     match found.broken {
         None => {
@@ -183,32 +195,32 @@ fn search(arguments: &Arguments) -> ExitCode {
                 found.rollouts,
                 began.elapsed().as_secs()
             );
-            if arguments.coverage { covered(&found.coverage, played) } else { ExitCode::SUCCESS }
+            if arguments.coverage { covered(&found.coverage, names, played) } else { ExitCode::SUCCESS }
         }
         Some((seed, broken)) => {
-            report(seed, &broken, arguments.brief);
+            report(seed, &broken, arguments);
             ExitCode::FAILURE
         }
     }
 }
 
 /// With fewer seeds than enough it is only said what was not met.
-fn covered(coverage: &Coverage, seeds: u64) -> ExitCode {
-    let gaps = coverage.gaps();
+fn covered(coverage: &Coverage, names: coverage::Names, seeds: u64) -> ExitCode {
+    let gaps = coverage.gaps(names);
     gaps.iter().for_each(|gap| println!("{gap}"));
     if gaps.is_empty() || seeds < coverage::ENOUGH { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn work(next: &AtomicU64, end: u64, only_databases: bool, found: &Mutex<Found>) {
+fn work(next: &AtomicU64, end: u64, arguments: &Arguments, found: &Mutex<Found>) {
     loop {
         let seed = next.fetch_add(1, Ordering::Relaxed);
         if end <= seed {
             return;
         }
-        if only_databases && Scenario::draw(seed).database.is_none() {
+        if arguments.databases && Scenario::draw(seed).database.is_none() {
             continue;
         }
-        let ended = guarded(seed);
+        let ended = guarded(seed, arguments.systems);
         let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
         found.coverage.add(&ended.coverage);
         found.rollouts += ended.rollouts;
@@ -223,9 +235,9 @@ fn work(next: &AtomicU64, end: u64, only_databases: bool, found: &Mutex<Found>) 
 }
 
 /// A machine that panics breaks a promise of its own.
-fn guarded(seed: u64) -> Ended {
-    let scenario = Scenario::draw(seed);
-    std::panic::catch_unwind(|| world::run(&scenario, false)).unwrap_or_else(|cause| {
+fn guarded(seed: u64, systems: bool) -> Ended {
+    let play = || if systems { system::run(seed, false) } else { world::run(&Scenario::draw(seed), false) };
+    std::panic::catch_unwind(play).unwrap_or_else(|cause| {
         let text = cause.downcast_ref::<String>().cloned();
         let text = text.or_else(|| cause.downcast_ref::<&str>().map(|text| (*text).to_owned()));
         Ended {
@@ -257,9 +269,13 @@ fn progress(next: &AtomicU64, from: u64, end: u64, began: Instant, found: &Mutex
     }
 }
 
-fn report(seed: u64, broken: &Broken, brief: bool) {
+fn report(seed: u64, broken: &Broken, arguments: &Arguments) {
     println!("sim: seed {seed} breaks {} after {} s: {}", broken.promise, broken.at / 1000, broken.text);
-    if brief {
+    if arguments.brief {
+        return;
+    }
+    if arguments.systems {
+        println!("again, step by step: cargo xtask sim --systems --replay {seed}");
         return;
     }
     if broken.promise == "panic" {

@@ -65,6 +65,9 @@ struct Mutant {
     what: String,
     /// One that is known to find it, and is tried before all others are; none where every order of events is looked at.
     seed: Option<u64>,
+    /// It is looked for with `--systems`.
+    #[serde(default)]
+    systems: bool,
     edit: Vec<plant::Edit>,
 }
 
@@ -257,20 +260,28 @@ fn search(binary: &Path, wanted: &[&Mutant], seeds: u64) -> Result<BTreeMap<Stri
     Ok(found)
 }
 
-fn in_seeds(binary: &Path, Mutant { name, seed, .. }: &Mutant, seeds: u64) -> Result<Option<Caught>> {
-    let known = seed.map(|seed| run(binary, name, seed, 1)).transpose()?.flatten();
-    let found = known.map_or_else(|| run(binary, name, 1, seeds), |broken| Ok(Some(broken)))?;
+fn in_seeds(
+    binary: &Path,
+    Mutant { name, seed, systems, .. }: &Mutant,
+    seeds: u64,
+) -> Result<Option<Caught>> {
+    let world = if *systems { " --systems" } else { "" };
+    let known = seed.map(|seed| run(binary, world, name, seed, 1)).transpose()?.flatten();
+    let found = known.map_or_else(|| run(binary, world, name, 1, seeds), |broken| Ok(Some(broken)))?;
     let Some(Broken { seed, promise }) = found else { return Ok(None) };
     ensure!(promise != "panic", "{name} panics by seed {seed}: a bug that is not silent proves nothing");
-    if let Some(Broken { promise, .. }) = run(binary, "", seed, 1)? {
-        bail!("with no bug on, seed {seed} breaks {promise}; `cargo xtask sim --replay {seed}` shows it");
+    if let Some(Broken { promise, .. }) = run(binary, world, "", seed, 1)? {
+        bail!(
+            "with no bug on, seed {seed} breaks {promise}; `cargo xtask sim{world} --replay {seed}` shows it"
+        );
     }
     Ok(Some(Caught { after: format!("seed {seed}"), promise, seed: Some(seed), story: String::new() }))
 }
 
-fn run(binary: &Path, name: &str, from: u64, seeds: u64) -> Result<Option<Broken>> {
+fn run(binary: &Path, world: &str, name: &str, from: u64, seeds: u64) -> Result<Option<Broken>> {
     let mut command = Command::new(binary);
     command.args(["--brief", "--from", &from.to_string(), "--seeds", &seeds.to_string()]);
+    command.args(world.split_whitespace());
     command.env(SWITCH, name).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().with_context(|| format!("start {}", binary.display()))?;
     let began = Instant::now();

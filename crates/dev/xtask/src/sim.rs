@@ -13,7 +13,7 @@ use crate::{build, shell::Shell, verify::StepResult};
 
 /// The simulator's binary.
 pub(crate) const SIM: &str = "deployinator-sim";
-/// How many seeds `cargo verify` plays.
+/// How many seeds `cargo verify` plays, of services and of systems each.
 const SEEDS: &str = "2000";
 
 /// Builds the simulator and becomes it; returns only when that does not work.
@@ -28,13 +28,17 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let Some(binary) = build::executable_of_workspace(shell, SIM)? else {
         return Ok(StepResult::Failed { report: "the simulator was not built".to_owned() });
     };
-    let mut command = Command::new(&binary);
-    command.args(["--seeds", SEEDS, "--coverage"]).current_dir(shell.root());
-    let ran = shell.run(command)?;
-    if !ran.succeeded {
-        return Ok(StepResult::Failed { report: ran.unseen });
+    let mut notes = Vec::new();
+    for world in [None, Some("--systems")] {
+        let mut command = Command::new(&binary);
+        command.args(world).args(["--seeds", SEEDS, "--coverage"]).current_dir(shell.root());
+        let ran = shell.run(command)?;
+        if !ran.succeeded {
+            return Ok(StepResult::Failed { report: ran.unseen });
+        }
+        notes.extend(summary(&ran.output));
     }
-    Ok(StepResult::Passed { notes: summary(&ran.output).into_iter().collect() })
+    Ok(StepResult::Passed { notes })
 }
 
 /// The line in which the simulator sums up.

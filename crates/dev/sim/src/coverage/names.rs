@@ -42,6 +42,8 @@ pub(crate) enum Group {
     Blow,
     /// What happens to the log.
     Consensus,
+    /// What happens with `--systems`.
+    System,
 }
 
 impl Group {
@@ -63,6 +65,7 @@ impl Group {
             Self::Item => "item",
             Self::Blow => "blow",
             Self::Consensus => "consensus",
+            Self::System => "system",
         }
     }
 }
@@ -110,6 +113,8 @@ words! {
     Request::Drain { .. } => "drain",
     Request::Admit { .. } => "admit",
     Request::Contract => "contract",
+    Request::SetSchema { keep_migrations: true, .. } => "schema set, keeping migrations",
+    Request::SetSchema { undo, .. } if !undo.is_empty() => "schema set with undo",
     Request::SetSchema { .. } => "schema set",
     Request::Stop => "stop",
     Request::Start => "start",
@@ -328,6 +333,12 @@ pub(crate) const ALL: &[(Group, &[&str])] = &[
 /// What need not be met, and why: it cannot happen in here, or takes more seeds than are enough for all else.
 pub(crate) const UNMET: &[(Group, &str, &str)] = &[
     (Group::Command, "give way", "clusters that are rebuilt are not simulated"),
+    (Group::Request, "reboot", NO_SYSTEMS),
+    (Group::Request, "allow level", NO_SYSTEMS),
+    (Group::Report, "system", NO_SYSTEMS),
+    (Group::Halt, "wrong system", NO_SYSTEMS),
+    (Group::Halt, "trial", NO_SYSTEMS),
+    (Group::Hold, "system", NO_SYSTEMS),
     (Group::Command, "ban", NO_TLS),
     (Group::Command, "lift ban", NO_TLS),
     (Group::Command, "key", NO_TLS),
@@ -361,6 +372,7 @@ pub(crate) const UNMET: &[(Group, &str, &str)] = &[
     ),
 ];
 
+const NO_SYSTEMS: &str = "system releases are played with --systems";
 const NO_TLS: &str = "connections and their keys are not simulated";
 
 /// Why what the planner chooses is not refused for this.

@@ -50,12 +50,17 @@ impl MigrateOnce {
                 .push((world.traits(service, release).release().generation(), applied.after.revision));
         }
         match request {
-            Request::SetSchema { generation, .. } if applied.request().is_some() => {
+            Request::SetSchema { generation, undo, keep_migrations } if applied.request().is_some() => {
                 let releases = world.scenario.service(service).releases.iter().map(Traits::release);
-                for release in releases.filter(|release| *generation < release.generation()) {
-                    self.contract_again.push((release.generation(), applied.after.revision));
-                    *self.again.entry((database, release.id.clone())).or_default() += 1;
-                    self.undone.insert(release.id);
+                for release in releases {
+                    let is_later = *generation < release.generation();
+                    if is_later {
+                        self.contract_again.push((release.generation(), applied.after.revision));
+                    }
+                    if is_later && !keep_migrations || undo.contains(&release.id) {
+                        *self.again.entry((database, release.id.clone())).or_default() += 1;
+                        self.undone.insert(release.id);
+                    }
                 }
             }
             Request::ResolveMigration { release, verdict: Word::Retry }

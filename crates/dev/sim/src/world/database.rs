@@ -40,9 +40,14 @@ impl World {
     pub(super) fn restore(&mut self, service: ServiceNo) {
         let previous =
             self.known(service).and_then(|it| it.completed.iter().nth_back(usize::from(it.active.is_none())));
-        if let Some(generation) = previous.map(Release::generation) {
-            self.ask(service, Request::SetSchema { generation, undo: Vec::new(), keep_migrations: false });
-        }
+        let Some(generation) = previous.map(Release::generation) else { return };
+        let newest = self
+            .known(service)
+            .and_then(|it| it.active().map_or(it.last_completed(), |it| it.target.as_ref()));
+        // Chosen by the time, so that the seed's other draws stay the same.
+        let undo =
+            newest.filter(|it| it.migrates && self.at % 4 == 1).map(|it| it.id.clone()).into_iter().collect();
+        self.ask(service, Request::SetSchema { generation, undo, keep_migrations: self.at % 4 == 2 });
     }
 
     /// The duration and exit code of a program that starts now.

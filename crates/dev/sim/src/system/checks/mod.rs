@@ -1,0 +1,78 @@
+//! The promises, checked against what the simulated machines really do.
+
+mod fleet;
+mod trial;
+
+use std::collections::BTreeMap;
+
+use model::{
+    Fence, ReleaseId, RolloutId,
+    system::trial::{Outcome, Stage},
+};
+
+use super::scenario::{FLAWS, SystemNo};
+use crate::{
+    At,
+    coverage::{Group, Names, words},
+};
+
+/// What the checks remember about the fleet.
+#[derive(Default)]
+pub(super) struct History {
+    pub(super) migrations: BTreeMap<ReleaseId, Fence>,
+    began: BTreeMap<RolloutId, At>,
+    /// The grants under which each system has killed a host, since the last `resume`.
+    losses: Vec<(RolloutId, SystemNo, Fence)>,
+    /// A trial has left a flawed system on a host, so services can fail outside of trials.
+    has_flawed_host: bool,
+}
+
+/// What the checks remember about a host's last trial.
+#[derive(Default)]
+pub(super) struct TrialHistory {
+    /// The system on which a witness last reached the host.
+    pub(super) witnessed: Option<SystemNo>,
+    /// A fault of the surroundings looked like one of the release.
+    pub(super) is_ambiguous: bool,
+    /// Another switch held the lock on the way back.
+    pub(super) undo_was_blocked: bool,
+    began: At,
+    /// The running system and the boot default at that time.
+    before: (SystemNo, SystemNo),
+    reboots_back: u32,
+}
+
+words! {
+    pub(super) fn cut_word(Stage), CUTS:
+    Stage::Created => "power cut: created",
+    Stage::Preparing => "power cut: preparing",
+    Stage::Activating => "power cut: activating",
+    Stage::ArmingBoot => "power cut: arming boot",
+    Stage::DrainingToReboot => "power cut: draining to reboot",
+    Stage::Rebooting => "power cut: rebooting",
+    Stage::RestartingAgent => "power cut: restarting agent",
+    Stage::Confirming => "power cut: confirming",
+    Stage::Soaking => "power cut: soaking",
+    Stage::Committing => "power cut: committing",
+    Stage::DrainingToRevert => "power cut: draining to revert",
+    Stage::RestoringBoot => "power cut: restoring boot",
+    Stage::Ended(_) => "power cut: ended",
+}
+
+words! {
+    fn outcome_word(Outcome), OUTCOMES:
+    Outcome::Kept => "trial kept",
+    Outcome::Untouched => "trial untouched",
+    Outcome::Back => "trial back",
+    Outcome::Unconfirmed => "trial unconfirmed",
+}
+
+/// What enough seeds must reach.
+pub(crate) const NAMES: Names = &[
+    (Group::System, FLAWS),
+    (Group::System, CUTS),
+    (Group::System, OUTCOMES),
+    (Group::System, &["completed", "failed", "rolled back", "rollback failed", "aborted", "superseded"]),
+    (Group::System, &["services_first", "budget_spent", "voter_needed", "system_change"]),
+    (Group::System, &["busy lock", "drift", "replaced", "migration", "rolling reboot", "higher level"]),
+];

@@ -1,0 +1,161 @@
+//! The promises of one host's trial.
+
+use model::{
+    fleet::{Cause, PhaseKind},
+    host::Effect,
+    system::{
+        End, Kind,
+        guard::Action,
+        ledger::Ledger,
+        trial::{Method, Outcome, Stage, Trial},
+    },
+};
+
+use super::{TrialHistory, outcome_word};
+use crate::{
+    At, HostNo, ServiceNo,
+    system::{
+        World,
+        node::Power,
+        scenario::{Flaw, SOAK, flaw_word, number},
+    },
+};
+
+/// More than the sum of a trial's deadlines within one boot, in milliseconds.
+const TRIAL_LIMIT: u64 = 120_000;
+
+impl World {
+    pub(in crate::system) fn serves(&self, host: HostNo, service: ServiceNo) -> bool {
+        self.is_healthy(host, service)
+            && (service != 0 || self.nodes[host].services[0].requests_until == At::MAX)
+    }
+
+    fn new_flaw(&self, trial: &Trial) -> Option<Flaw> {
+        (trial.plan.method != Method::Reboot).then(|| self.scenario.systems[number(&trial.plan.new)].flaw)?
+    }
+
+    pub(in crate::system) fn check_new_trial(&mut self, host: HostNo, trial: &Trial) {
+        self.new_flaw(trial).iter().for_each(|flaw| self.met(flaw_word(flaw)));
+        let node = &mut self.nodes[host];
+        node.history =
+            TrialHistory { began: self.at, before: (node.running, node.default), ..TrialHistory::default() };
+    }
+
+    pub(in crate::system) fn check_trial_ends(&mut self, host: HostNo) {
+        let node = &self.nodes[host];
+        let is_open =
+            node.power == Power::Up && node.open_trial().is_some_and(|it| it.stage != Stage::Created);
+        let is_overdue = is_open && node.history.began.max(node.booted_at) + TRIAL_LIMIT < self.at;
+        self.require(!is_overdue, "P16", || format!("the trial of h{host} does not end"));
+    }
+
+    pub(in crate::system) fn check_action(&mut self, host: HostNo, trial: &Trial, action: &Action) {
+        let change = self.fleet.hosts[&self.cluster.names[host]].system_change();
+        let has_slot = change.is_some_and(|it| it.fence == trial.fence && it.phase != PhaseKind::Granted);
+        self.require(has_slot, "P1", || format!("h{host} performs {action:?} without its slots"));
+        let (node, is_back) = (&mut self.nodes[host], trial.fault.is_some());
+        let reboots = matches!(action, Action::Reboot { .. });
+        node.history.reboots_back += u32::from(reboots && is_back);
+        let reboots_back = node.history.reboots_back;
+        let needs_drain = reboots || trial.plan.drains && matches!(action, Action::Activate(_));
+        let is_drained = node.services.iter().all(|it| it.process.is_none() && it.requests_until <= self.at);
+        // The way back does not depend on an agent.
+        let is_excused = is_back && (node.history.is_ambiguous || node.agent.is_none());
+        self.require(!needs_drain || is_drained || is_excused, "P4", || {
+            format!("h{host} performs {action:?} undrained")
+        });
+        self.require(reboots_back <= 1, "P16", || format!("h{host} reboots twice on its way back"));
+        if matches!(action, Action::SetDefault(system) if number(system) != self.nodes[host].history.before.0)
+        {
+            self.check_soaked(host, trial);
+        }
+    }
+
+    fn check_soaked(&mut self, host: HostNo, trial: &Trial) {
+        let node = &self.nodes[host];
+        let is_witnessed = node.history.witnessed == Some(number(&trial.plan.new))
+            && self.flaw(host) != Some(Flaw::LockedOutLate);
+        let has_soaked = self.scenario.services.iter().enumerate().all(|(service, name)| {
+            let is_old = node.services[service].process.as_ref().is_some_and(|(.., at)| at + SOAK <= self.at);
+            is_old && self.serves(host, service)
+                || node.ledger.change.iter().any(|it| !it.required.contains(name))
+        });
+        self.require(is_witnessed, "P15", || format!("h{host} keeps a system that no witness has reached"));
+        self.require(has_soaked, "P15", || {
+            format!("h{host} keeps a system on which its services have not soaked")
+        });
+    }
+
+    pub(in crate::system) fn check_record(&mut self, host: HostNo, trial: &Trial) {
+        let Some(outcome) = trial.outcome() else { return };
+        self.met(outcome_word(&outcome));
+        self.history.has_flawed_host |= self.flaw(host).is_some();
+        let node = &mut self.nodes[host];
+        let state = (node.running, node.default);
+        match (outcome, &trial.plan.old) {
+            _ if trial.plan.method == Method::Reboot => (),
+            (Outcome::Kept, _) => {
+                (node.has_drifted, node.previous) = (false, Some(node.history.before.0));
+                let new = number(&trial.plan.new);
+                self.require(state == (new, new), "P12", || {
+                    format!("h{host} has kept {new}, and has {state:?}")
+                });
+                self.check_soaked(host, trial);
+            }
+            (Outcome::Untouched, _) => {
+                let is_same = node.default == node.history.before.1 && node.once.is_none();
+                let is_same = is_same && [node.history.before.0, node.default].contains(&node.running);
+                self.require(is_same, "P16", || format!("h{host} claims to be untouched, and has {state:?}"));
+            }
+            (_, Some(old)) if !node.history.undo_was_blocked || trial.damage.is_none() => {
+                let was_intact = node.history.before.0 == node.history.before.1;
+                let is_back =
+                    state == (number(old), number(old)) && node.once.is_none() && !node.has_leftover;
+                self.require(is_back || !was_intact, "P16", || {
+                    format!("h{host} is not back on {old}: it has {state:?}")
+                });
+            }
+            _ => self.require(trial.damage.is_some(), "P12", || format!("h{host} hides its damage")),
+        }
+    }
+
+    /// P6: the release is blamed for its own flaws only, and without other faults it always is.
+    pub(in crate::system) fn check_ledger(&mut self, host: HostNo, ledger: &Ledger) {
+        let node = &self.nodes[host];
+        let Some((fence, End::Failed(failure))) = &ledger.ended else { return };
+        let Some(trial) = node.trial.as_ref().filter(|it| it.fence == *fence) else { return };
+        let (flaw, is_blamed) = (self.new_flaw(trial), failure.cause == Cause::Release);
+        let is_clear = !self.scenario.has_faults && self.scenario.kind == Kind::Nixos;
+        let is_right = match flaw {
+            _ if self.history.has_flawed_host => true,
+            None => !is_clear && (!is_blamed || node.history.is_ambiguous),
+            Some(flaw) => is_blamed || !is_clear || flaw == Flaw::Fatal,
+        };
+        let is_right = is_right || node.ledger.ended == ledger.ended;
+        self.require(is_right, "P6", || {
+            format!("h{host} reports {failure:?} for a system with the flaw {flaw:?}")
+        });
+    }
+
+    pub(in crate::system) fn check_service_effect(
+        &mut self,
+        host: HostNo,
+        service: ServiceNo,
+        effect: &Effect,
+    ) {
+        let node = &self.nodes[host];
+        let here = &node.services[service];
+        let problem = match effect {
+            Effect::Stop { .. } if here.process.is_some() && self.at < here.requests_until => {
+                "stops before its drain"
+            }
+            Effect::VerifyAndStart { .. }
+                if node.open_trial().is_some_and(|it| it.progress.drained && it.fault.is_none()) =>
+            {
+                "starts before the system is confirmed"
+            }
+            _ => return,
+        };
+        self.require(false, "P4", || format!("service {service} of h{host} {problem}"));
+    }
+}

@@ -1,0 +1,155 @@
+//! The log and its leader. Nothing is committed without a majority of the voters.
+
+use std::time::Duration;
+
+use model::{
+    HostId, Revision, Timestamp,
+    fleet::{Act, Command, Reply},
+    planner::{self, Hold, Sightings},
+    time::WallTime,
+};
+
+use super::World;
+use crate::{At, HostNo};
+
+const SILENT_AFTER: Duration = Duration::from_secs(4);
+/// Between two status reports, and between two looks at deadlines, in milliseconds.
+const TICK: u64 = 1000;
+/// Entries within so many milliseconds share one plan and one assignment.
+const BATCH: u64 = 150;
+
+#[derive(Default)]
+pub(super) struct Cluster {
+    pub(super) names: Vec<HostId>,
+    pub(super) voters: Vec<HostNo>,
+    pub(super) leader: Option<(HostNo, Sightings)>,
+    pub(super) holds: Vec<Hold>,
+    /// The last plan had nothing to propose.
+    pub(super) is_idle: bool,
+    is_plan_due: bool,
+    wake: At,
+}
+
+impl Cluster {
+    pub(super) fn new(voters: usize) -> Self {
+        Self { voters: (0..voters).collect(), ..Self::default() }
+    }
+}
+
+impl World {
+    fn can_lead(&self, host: HostNo) -> bool {
+        let voters = &self.cluster.voters;
+        let connected = voters.iter().filter(|voter| self.is_connected(**voter)).count();
+        self.nodes[host].agent.is_some()
+            && (voters.len() == 1 || self.is_connected(host) && voters.len() < 2 * connected)
+    }
+
+    pub(super) fn leader(&self) -> Option<HostNo> {
+        self.cluster.leader.as_ref().map(|(host, _)| *host).filter(|host| self.can_lead(*host))
+    }
+
+    pub(super) fn reaches_leader(&self, host: HostNo) -> bool {
+        self.leader()
+            .is_some_and(|leader| leader == host || self.is_connected(host) && self.is_connected(leader))
+    }
+
+    pub(super) fn tick(&mut self) {
+        let now = Timestamp(self.at);
+        if self.leader().is_none() {
+            let able: Vec<HostNo> =
+                self.cluster.voters.iter().copied().filter(|it| self.can_lead(*it)).collect();
+            let elected = (!able.is_empty()).then(|| *self.chance.pick(&able));
+            self.cluster.leader = elected.map(|host| (host, Sightings::new(SILENT_AFTER, now)));
+            self.cluster.wake = 0;
+        }
+        for host in 0..self.nodes.len() {
+            if self.reaches_leader(host)
+                && self.nodes[host].agent.as_ref().is_some_and(|agent| agent.is_enrolled)
+                && let Some((_, sightings)) = &mut self.cluster.leader
+            {
+                let name = &self.cluster.names[host];
+                if !sightings.heard(name) || sightings.is_silent(name, now) {
+                    self.cluster.wake = 0;
+                }
+                sightings.hear(name, now);
+            }
+            if !self.cluster.is_plan_due {
+                self.send_assignment(host);
+            }
+            self.step_guard(host, None);
+            self.step_agent(host);
+            self.check_trial_ends(host);
+        }
+        if self.cluster.wake <= self.at {
+            self.plan_soon();
+        }
+        self.later(TICK, Self::tick);
+    }
+
+    /// Proposes until the fleet answers. A proposal on its way can outlive its agent.
+    pub(super) fn propose(
+        &mut self,
+        host: HostNo,
+        act: Act,
+        answered: impl FnOnce(&mut Self, bool) + 'static,
+    ) {
+        let run = move |world: &Self| world.nodes[host].agent.as_ref().map(|agent| agent.run);
+        let (sender, is_sent) = (run(self), self.reaches_leader(host));
+        let takes = if is_sent { self.latency() } else { TICK / 2 };
+        self.later(takes, move |world| {
+            let is_alive = run(world) == sender;
+            // A real agent enrols again after a late enrolment of an earlier run, which `world` covers.
+            if is_sent && world.leader().is_some() && (is_alive || !matches!(act, Act::Enrol(_))) {
+                let is_accepted = !matches!(world.commit(act), Reply::Refused(_));
+                let back = world.latency();
+                if is_alive {
+                    world.later_in_run(host, back, move |world| answered(world, is_accepted));
+                }
+            } else if is_alive {
+                world.propose(host, act, answered);
+            }
+        });
+    }
+
+    pub(super) fn commit(&mut self, act: Act) -> Reply {
+        let revision = Revision(self.fleet.revision.0 + 1);
+        self.check_proposal(&act);
+        let command = Command { proposer: String::new(), sequence: revision.0, at: WallTime(0), act };
+        let reply = self.fleet.apply(revision, &command);
+        self.tell(|| {
+            format!("#{revision} {} -> {reply:?}", serde_json::to_string(&command.act).unwrap_or_default())
+        });
+        self.check_entry();
+        self.plan_soon();
+        reply
+    }
+
+    fn plan_soon(&mut self) {
+        self.cluster.is_idle = false;
+        if !std::mem::replace(&mut self.cluster.is_plan_due, true) {
+            self.later(BATCH, |world| {
+                world.cluster.is_plan_due = false;
+                world.plan();
+                (0..world.nodes.len()).for_each(|host| world.send_assignment(host));
+            });
+        }
+    }
+
+    fn plan(&mut self) {
+        let (now, leads) = (Timestamp(self.at), self.leader().is_some());
+        let Cluster { names, voters, leader, wake, .. } = &mut self.cluster;
+        *wake = 0;
+        let Some((leader, sightings)) = leader.as_mut().filter(|_| leads) else { return };
+        sightings
+            .set_voters(names[*leader].clone(), voters.iter().map(|voter| names[*voter].clone()).collect());
+        sightings.observe(&self.fleet, now);
+        let plan = planner::plan(&self.fleet, sightings, now);
+        *wake = plan.wake.map_or(At::MAX, |wake| wake.0);
+        self.cluster.holds = plan.holds.into_iter().map(|(hold, _)| hold).collect();
+        self.cluster.is_idle = plan.acts.is_empty();
+        self.check_holds();
+        for act in plan.acts {
+            self.commit(act);
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Fleets that take system releases: the shipped fleet machine, planner, system machine, guard and host machines on simulated hosts.
+//!
+//! Services, the balancer and the log are simpler than in `world`, so that a seed spends its time on system changes.
+
+mod agent;
+mod checks;
+mod cluster;
+mod guard;
+mod node;
+mod operator;
+mod scenario;
+mod service;
+
+use std::collections::BTreeMap;
+
+use model::{ServiceName, fleet::Fleet};
+
+pub(crate) use self::checks::NAMES;
+use self::{
+    checks::History,
+    cluster::Cluster,
+    node::Node,
+    scenario::{Crash, Scenario},
+};
+use crate::{
+    At, Chance, Coverage,
+    coverage::Group,
+    world::{Broken, Ended},
+};
+
+/// A run with more events is in a loop that takes no time.
+const MAX_EVENTS: u64 = 1_000_000;
+
+type Task = Box<dyn FnOnce(&mut World)>;
+
+struct World {
+    at: At,
+    queue: BTreeMap<(At, u64), Task>,
+    events: u64,
+    chance: Chance,
+    scenario: Scenario,
+    /// The name `@system`.
+    system: ServiceName,
+    fleet: Fleet,
+    cluster: Cluster,
+    nodes: Vec<Node>,
+    /// Crashes that are due after so many more writes.
+    crashes: Vec<(u64, Crash)>,
+    /// Whether faults are being injected.
+    is_faulty: bool,
+    is_done: bool,
+    history: History,
+    coverage: Coverage,
+    broken: Option<Broken>,
+    story: Option<Vec<String>>,
+}
+
+/// Plays one seed. With `narrates`, the result has a line for each step.
+pub(crate) fn run(seed: u64, narrates: bool) -> Ended {
+    // New systems can then bring an agent with a higher level.
+    model::fleet::support_next_level();
+    let mut chance = Chance::new(seed, 0);
+    let scenario = Scenario::draw(&mut chance);
+    let mut world = World {
+        at: 0,
+        queue: BTreeMap::new(),
+        events: 0,
+        chance,
+        story: narrates.then(|| vec![format!("{scenario:?}")]),
+        cluster: Cluster::new(scenario.voters),
+        scenario,
+        system: ServiceName::system(),
+        fleet: Fleet::default(),
+        nodes: Vec::new(),
+        crashes: Vec::new(),
+        is_faulty: false,
+        is_done: false,
+        history: History::default(),
+        coverage: Coverage::default(),
+        broken: None,
+    };
+    world.begin();
+    while !world.is_done
+        && let Some(((at, _), task)) = world.queue.pop_first()
+    {
+        world.at = at;
+        task(&mut world);
+        world.require(world.events < MAX_EVENTS, "P10", || "the fleet is in a busy loop".into());
+    }
+    Ended {
+        broken: world.broken,
+        coverage: world.coverage,
+        rollouts: world.fleet.services.values().map(|service| service.rollouts.len() as u64).sum(),
+        entries: world.fleet.revision.0,
+        events: world.events,
+        lasted: world.at,
+        story: world.story.unwrap_or_default(),
+    }
+}
+
+impl World {
+    fn later(&mut self, ms: u64, task: impl FnOnce(&mut Self) + 'static) {
+        self.events += 1;
+        self.queue.insert((self.at + ms, self.events), Box::new(task));
+    }
+
+    /// The travel time of a message, in milliseconds.
+    fn latency(&mut self) -> u64 {
+        let is_slow = self.is_faulty && self.chance.per_mille(self.scenario.slow_messages);
+        self.chance.between(5, if is_slow { 7000 } else { 40 })
+    }
+
+    fn tell(&mut self, text: impl FnOnce() -> String) {
+        if let Some(story) = &mut self.story {
+            story.push(format!("{:>4}.{:03} {}", self.at / 1000, self.at % 1000, text()));
+        }
+    }
+
+    fn met(&mut self, name: &'static str) {
+        self.coverage.met(Group::System, name);
+    }
+
+    fn require(&mut self, holds: bool, promise: &'static str, text: impl FnOnce() -> String) {
+        if !holds && self.broken.is_none() {
+            (self.broken, self.is_done) = (Some(Broken { promise, text: text(), at: self.at }), true);
+        }
+    }
+}

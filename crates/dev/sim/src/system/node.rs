@@ -1,0 +1,197 @@
+//! A machine: its power, its boot loader and its disk.
+
+use model::{
+    HostId, Timestamp,
+    system::{
+        ledger::Ledger,
+        trial::{Signal, Stage, Trial},
+    },
+};
+
+use super::{
+    World,
+    agent::Agent,
+    checks::TrialHistory,
+    guard::GuardProcess,
+    scenario::{Crash, Flaw, SystemNo},
+    service::Service,
+};
+use crate::{At, HostNo};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Power {
+    #[default]
+    Booting,
+    Up,
+    Hung,
+    Terminated,
+}
+
+#[derive(Default)]
+pub(super) struct Node {
+    pub(super) power: Power,
+    pub(super) boot_id: String,
+    pub(super) booted_at: At,
+    pub(super) kernel: usize,
+    pub(super) running: SystemNo,
+    pub(super) default: SystemNo,
+    /// The entry for the next boot only.
+    pub(super) once: Option<SystemNo>,
+    /// The system that the last kept trial replaced.
+    pub(super) previous: Option<SystemNo>,
+    pub(super) has_leftover: bool,
+    /// A flawed system that an operator has repaired on this machine.
+    pub(super) repaired: Vec<SystemNo>,
+    /// It was switched by hand, and no trial has been kept since.
+    pub(super) has_drifted: bool,
+    pub(super) cut_off_until: At,
+    pub(super) lock_busy_until: At,
+    pub(super) ledger: Ledger,
+    pub(super) trial: Option<Trial>,
+    pub(super) signal: Option<Signal>,
+    pub(super) guard: Option<GuardProcess>,
+    pub(super) agent: Option<Agent>,
+    pub(super) services: Vec<Service>,
+    pub(super) history: TrialHistory,
+}
+
+impl Node {
+    pub(super) fn open_trial(&self) -> Option<&Trial> {
+        self.trial.as_ref().filter(|trial| trial.outcome().is_none())
+    }
+}
+
+pub(super) fn host_number(host: &HostId) -> HostNo {
+    host.as_str()[1..].parse().expect("hosts are named by their number")
+}
+
+impl World {
+    pub(super) fn add_node(&mut self, image: SystemNo) -> HostNo {
+        let host = self.nodes.len();
+        let services = self.scenario.services.iter().map(|_| Service::default()).collect();
+        self.nodes.push(Node { default: image, services, ..Node::default() });
+        self.cluster.names.push(format!("h{host}").parse().expect("a valid name"));
+        self.boot(host);
+        host
+    }
+
+    /// The host's boot-time clock.
+    pub(super) fn now(&self, host: HostNo) -> Timestamp {
+        Timestamp(self.at - self.nodes[host].booted_at)
+    }
+
+    pub(super) fn flaw_of(&self, host: HostNo, system: SystemNo) -> Option<Flaw> {
+        self.scenario.systems[system].flaw.filter(|_| !self.nodes[host].repaired.contains(&system))
+    }
+
+    pub(super) fn flaw(&self, host: HostNo) -> Option<Flaw> {
+        self.flaw_of(host, self.nodes[host].running)
+    }
+
+    /// Whether its agent runs and has a network.
+    pub(super) fn is_connected(&self, host: HostNo) -> bool {
+        let node = &self.nodes[host];
+        node.agent.is_some()
+            && node.cut_off_until <= self.at
+            && !node.has_leftover
+            && self.flaw(host) != Some(Flaw::Network)
+    }
+
+    /// Runs `task` later, unless the machine goes down first.
+    pub(super) fn later_in_boot(&mut self, host: HostNo, ms: u64, task: impl FnOnce(&mut Self) + 'static) {
+        let boot = self.nodes[host].booted_at;
+        self.later(ms, move |world| {
+            if (world.nodes[host].power, world.nodes[host].booted_at) == (Power::Up, boot) {
+                task(world);
+            }
+        });
+    }
+
+    pub(super) fn power_off(&mut self, host: HostNo, power: Power) {
+        self.tell(|| format!("h{host} is {power:?}"));
+        self.kill_agent(host);
+        let node = &mut self.nodes[host];
+        (node.power, node.guard) = (power, None);
+        node.services.iter_mut().for_each(Service::lose_processes);
+    }
+
+    pub(super) fn reboot(&mut self, host: HostNo) {
+        self.power_off(host, Power::Booting);
+        let takes = self.chance.between(1000, 5000);
+        self.later(takes, move |world| world.boot(host));
+    }
+
+    fn boot(&mut self, host: HostNo) {
+        let node = &mut self.nodes[host];
+        if node.power != Power::Booting {
+            return;
+        }
+        let system = node.once.take().unwrap_or(node.default);
+        (node.power, node.booted_at, node.boot_id) = (Power::Up, self.at, self.at.to_string());
+        (node.kernel, node.has_leftover) = (self.scenario.systems[system].kernel, false);
+        self.switch(host, system);
+        match self.flaw(host) {
+            Some(Flaw::Panics) if self.nodes[host].default == system => self.hang(host),
+            Some(Flaw::Panics) => self.reboot(host),
+            _ => (),
+        }
+        // The two units start in either order.
+        let (guard, agent) = (self.chance.below(300), self.chance.below(300));
+        self.later_in_boot(host, guard, move |world| world.start_guard(host));
+        self.later_in_boot(host, agent, move |world| world.start_agent(host));
+    }
+
+    pub(super) fn switch(&mut self, host: HostNo, system: SystemNo) {
+        let traits = self.scenario.systems[system];
+        self.tell(|| format!("h{host} runs system {system}: {traits:?}"));
+        self.nodes[host].running = system;
+        match self.flaw(host) {
+            Some(Flaw::Leftover) => self.nodes[host].has_leftover = true,
+            Some(Flaw::Fatal) => self.hang(host),
+            _ => (),
+        }
+    }
+
+    fn hang(&mut self, host: HostNo) {
+        self.check_loss(host);
+        self.power_off(host, Power::Hung);
+        let noticed = self.chance.between(2000, 50_000);
+        self.later(noticed, move |world| world.rescue(host));
+    }
+
+    /// Follows each durable write of a system change. The caller must check that its process has survived.
+    pub(super) fn wrote(&mut self, host: HostNo) {
+        let Some((left, crash)) = self.crashes.last_mut() else { return };
+        if let Some(fewer) = left.checked_sub(1) {
+            *left = fewer;
+        } else {
+            let crash = *crash;
+            self.crashes.pop();
+            self.crash(host, crash);
+        }
+    }
+
+    pub(super) fn crash(&mut self, host: HostNo, crash: Crash) {
+        if self.nodes[host].power != Power::Up {
+            return;
+        }
+        self.tell(|| format!("h{host} crashes: {crash:?}"));
+        match crash {
+            Crash::Power => {
+                let stage: Option<Stage> = self.nodes[host].trial.as_ref().map(|trial| trial.stage);
+                stage.iter().for_each(|stage| self.met(super::checks::cut_word(stage)));
+                self.reboot(host);
+            }
+            Crash::Guard => {
+                self.nodes[host].guard = None;
+                self.later_in_boot(host, 500, move |world| world.start_guard(host));
+            }
+            Crash::Agent => {
+                self.kill_agent(host);
+                self.nodes[host].history.is_ambiguous = true;
+                let down = *self.chance.pick(&[100, 100, 2000, 20_000]);
+                self.later_in_boot(host, down, move |world| world.start_agent(host));
+            }
+        }
+    }
+}

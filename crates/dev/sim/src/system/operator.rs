@@ -1,0 +1,297 @@
+//! The course of a seed: services are deployed, requests and faults are drawn, and then an operator lets the fleet settle.
+
+use model::{
+    Policy, Release, ServiceName,
+    fleet::{Act, Availability, Evidence, Halt, Operator, PushOptions, Request, RolloutPhase, Verdict},
+    planner::Why,
+    system::{Kind, Reboot},
+};
+
+use super::{
+    World,
+    node::Power,
+    scenario::{Crash, NEW_IMAGE, OLD_IMAGE, draw_policy, release},
+};
+use crate::{At, HostNo};
+
+/// The time that a fleet without faults gets to settle, in milliseconds.
+const SETTLE_LIMIT: u64 = 600_000;
+
+fn operator() -> Operator {
+    Operator::new("ann", "a test")
+}
+
+impl World {
+    pub(super) fn begin(&mut self) {
+        for _ in 0..self.scenario.hosts {
+            self.add_node(OLD_IMAGE);
+        }
+        self.later(300, Self::tick);
+        self.later(2000, |world| {
+            for name in world.fleet.services.keys().cloned().collect::<Vec<_>>() {
+                let policy = draw_policy(&mut world.chance);
+                world.ask(&name, Request::SetPolicy { policy });
+                if !name.is_system() {
+                    world.push(&name, release(name.as_str(), false));
+                }
+            }
+            // Most scripts should have a previous one to go back to.
+            if world.scenario.kind == Kind::Script && !world.chance.one_in(3) {
+                let release = world.scenario.good_release();
+                world.push(&ServiceName::system(), release);
+            }
+            world.settle(world.at, Self::disturb);
+        });
+    }
+
+    fn disturb(&mut self) {
+        self.is_faulty = self.scenario.has_faults;
+        self.later(0, if self.events.is_multiple_of(6) { Self::draw_request } else { Self::push_system });
+        let mut end = 0;
+        for _ in 0..self.chance.between(1, 5) {
+            let longest = *self.chance.pick(&[500, 4000, 16_000]);
+            end += self.chance.below(longest);
+            self.later(end, Self::draw_request);
+        }
+        if self.is_faulty {
+            for _ in 0..self.chance.below(3) {
+                let at = self.chance.below(end + 3000);
+                self.later(at, Self::draw_fault);
+            }
+            // The last one comes first. The others follow closely, to hit the way back.
+            for writes in [8, 12, 40].into_iter().skip(self.chance.index(4)) {
+                let crash = *self.chance.pick(&[Crash::Power, Crash::Power, Crash::Guard, Crash::Agent]);
+                self.crashes.push((self.chance.below(writes), crash));
+            }
+        }
+        self.later(end + 3000, |world| {
+            world.tell(|| "the calm begins".into());
+            world.is_faulty = false;
+            world.settle(world.at, Self::finish);
+        });
+    }
+
+    /// Some seeds go on to show that a good release still reaches every host.
+    fn finish(&mut self) {
+        self.crashes.clear();
+        self.check_converged();
+        if !self.chance.one_in(5) {
+            self.is_done = true;
+            return;
+        }
+        let release = self.scenario.good_release();
+        self.push(&ServiceName::system(), release);
+        self.settle(self.at, |world| {
+            let last = world.scenario.systems.len() - 1;
+            let has_it = world.nodes.iter().all(|it| it.power == Power::Terminated || it.default == last);
+            world.require(has_it, "settles", || "a good release did not reach every host".into());
+            world.is_done = true;
+        });
+    }
+
+    fn ask(&mut self, service: &ServiceName, request: Request) {
+        if self.leader().is_some() {
+            self.commit(Act::Ask { service: service.clone(), by: operator(), request });
+        }
+    }
+
+    fn push(&mut self, service: &ServiceName, release: Release) {
+        let (provenance, options) = Default::default();
+        self.ask(service, Request::Push { release, policy: None, provenance, options });
+    }
+
+    fn push_system(&mut self) {
+        let current = self.nodes.get(1).map_or(OLD_IMAGE, |node| node.default);
+        let release = self.scenario.draw_release(&mut self.chance, current);
+        self.push(&ServiceName::system(), release);
+    }
+
+    fn draw_request(&mut self) {
+        let (system, service) = (self.system.clone(), self.chance.pick(&self.scenario.services).clone());
+        let host = self.chance.pick(&self.cluster.names).clone();
+        match self.chance.below(24) {
+            0..=4 => self.push_system(),
+            5..=8 => {
+                let release = release(&format!("{service}-{}", self.events), self.chance.one_in(2));
+                self.push(&service, release);
+                // A paused rollout lets the system go first.
+                if self.chance.one_in(3) {
+                    let after = self.chance.below(4000);
+                    self.later(after, move |world| world.ask(&service, Request::Pause));
+                }
+            }
+            9 => self.ask(&system, Request::Reboot(Reboot::Always)),
+            10 => self.ask(&system, Request::Reboot(Reboot::IfNeeded)),
+            11 | 12 => self.ask(&system, Request::Abort { leave: false }),
+            13 => self.ask(&system, Request::Abort { leave: true }),
+            14 => self.ask(&system, Request::Rollback),
+            15 => self.ask(&system, Request::Pause),
+            16 => self.ask(&system, Request::Resume),
+            17 => self.ask(&system, Request::AllowLevel),
+            18 => drop(self.add_node(NEW_IMAGE)),
+            19 => self.ask(&service, Request::Stop),
+            20 => {
+                let release = release(&format!("{service}-{}", self.events), true);
+                let options = PushOptions { downtime: true, also: Vec::new() };
+                self.ask(
+                    &service,
+                    Request::Push { release, policy: None, provenance: Default::default(), options },
+                );
+            }
+            21 => {
+                if let Some(release) = self.fleet.services[&system].last_completed().cloned() {
+                    self.push(&system, release);
+                }
+            }
+            _ if self.leader().is_some() => {
+                let services = self.scenario.services.iter().filter(|it| service <= **it).cloned().collect();
+                self.commit(Act::DrainHost { host, services, by: operator() });
+            }
+            _ => (),
+        }
+    }
+
+    fn draw_fault(&mut self) {
+        let on_trial = self.nodes.iter().position(|node| node.ledger.change.is_some());
+        let host = on_trial.filter(|_| self.chance.one_in(2)).unwrap_or(self.chance.index(self.nodes.len()));
+        let until = self.at + self.chance.pick(&[2000, 8000, 40_000]);
+        let is_nixos = self.scenario.kind == Kind::Nixos;
+        match self.chance.below(8) {
+            0 => self.crash(host, Crash::Power),
+            1 => self.crash(host, Crash::Agent),
+            2 => drop(self.replace(host)),
+            3 if is_nixos => self.nodes[host].lock_busy_until = until,
+            4 if is_nixos => self.drift(host),
+            _ => {
+                self.tell(|| format!("h{host} is cut off until {until}"));
+                self.nodes[host].cut_off_until = until;
+            }
+        }
+    }
+
+    fn drift(&mut self, host: HostNo) {
+        let is_granted =
+            self.fleet.hosts.get(&self.cluster.names[host]).is_some_and(|it| it.system_change().is_some());
+        if self.nodes[host].power == Power::Up && !is_granted {
+            self.met("drift");
+            (self.nodes[host].default, self.nodes[host].has_drifted) = (NEW_IMAGE, true);
+            self.switch(host, NEW_IMAGE);
+        }
+    }
+
+    /// Auto Scaling terminates the host and starts another one, if the cluster can record that.
+    fn replace(&mut self, host: HostNo) -> bool {
+        let voters = &self.cluster.voters;
+        let others = voters.iter().filter(|voter| **voter != host && self.is_connected(**voter)).count();
+        if 2 * others <= voters.len()
+            || self.leader().is_none()
+            || self.nodes[host].power == Power::Terminated
+        {
+            return false;
+        }
+        self.met("replaced");
+        self.power_off(host, Power::Terminated);
+        self.commit(Act::Depart { host: self.cluster.names[host].clone(), evidence: Evidence::Terminated });
+        let new = self.add_node(NEW_IMAGE);
+        self.cluster.voters.iter_mut().filter(|voter| **voter == host).for_each(|voter| *voter = new);
+        true
+    }
+
+    /// Replaces or resets a machine that hangs.
+    pub(super) fn rescue(&mut self, host: HostNo) {
+        if self.nodes[host].power == Power::Hung && (self.chance.one_in(3) || !self.replace(host)) {
+            self.repair(host);
+        }
+    }
+
+    fn repair(&mut self, host: HostNo) {
+        self.tell(|| format!("h{host} is repaired at its console"));
+        let node = &mut self.nodes[host];
+        node.repaired.push(node.default);
+        self.reboot(host);
+    }
+
+    /// Does what the holds ask of an operator until the fleet is at rest, and then goes on with `next`.
+    fn settle(&mut self, since: At, next: fn(&mut Self)) {
+        if self.is_at_rest() {
+            return next(self);
+        }
+        if since + SETTLE_LIMIT < self.at {
+            let holds: Vec<_> =
+                self.cluster.holds.iter().map(|it| format!("{}: {}", it.service, it.why)).collect();
+            return self.require(false, "P10", || format!("the fleet does not settle; holds: {holds:?}"));
+        }
+        for host in 0..self.nodes.len() {
+            // The checks of each trial decide whether the host may be left like this.
+            let node = &self.nodes[host];
+            let is_flawed = self.flaw(host).is_some() || node.has_leftover;
+            if node.power == Power::Up && node.open_trial().is_none() && is_flawed {
+                self.repair(host);
+            }
+        }
+        for (service, request) in self.remedies() {
+            self.ask(&service, request);
+        }
+        self.later(900, move |world| world.settle(since, next));
+    }
+
+    fn remedies(&mut self) -> Vec<(ServiceName, Request)> {
+        let mut requests = Vec::new();
+        for (name, service) in &self.fleet.services {
+            let drained = self.fleet.declaring(name).filter(|(_, here)| here.parked.is_some());
+            requests.extend(drained.map(|(host, _)| (name.clone(), Request::Admit { host: host.clone() })));
+            requests.extend(service.stopped.iter().map(|_| (name.clone(), Request::Start)));
+            let Some(active) = service.active() else { continue };
+            let request = match &active.phase {
+                RolloutPhase::Halted { why: Halt::MigrationUnknown { .. }, .. } => {
+                    let Some(target) = &active.target else { continue };
+                    Request::ResolveMigration { release: target.id.clone(), verdict: Verdict::Succeeded }
+                }
+                RolloutPhase::Halted { .. } if self.chance.one_in(4) => Request::Resume,
+                RolloutPhase::Halted { .. } => {
+                    Request::Abort { leave: name.is_system() && self.chance.one_in(4) }
+                }
+                _ if active.paused.is_some() && self.chance.one_in(4) => Request::Resume,
+                _ => continue,
+            };
+            requests.push((name.clone(), request));
+        }
+        for hold in &self.cluster.holds {
+            let service = &self.fleet.services[&hold.service];
+            let request = match &hold.why {
+                Why::MigrationUnknown { release, .. } => {
+                    Request::ResolveMigration { release: release.clone(), verdict: Verdict::Succeeded }
+                }
+                // Stopped hosts outside the wave can spend the budget of a push that supersedes a downtime.
+                Why::BudgetSpent { .. } if service.is_down() && self.chance.one_in(8) => {
+                    let max_unavailable = service.policy.max_unavailable.saturating_add(1);
+                    Request::SetPolicy { policy: Policy { max_unavailable, ..service.policy.clone() } }
+                }
+                Why::NoHosts if self.chance.one_in(8) => Request::Abort { leave: false },
+                _ => continue,
+            };
+            requests.push((hold.service.clone(), request));
+        }
+        requests
+    }
+
+    fn is_at_rest(&self) -> bool {
+        let rests = |host: HostNo| {
+            let (node, record) = (&self.nodes[host], self.fleet.hosts.get(&self.cluster.names[host]));
+            let mut services = record.iter().flat_map(|record| record.services.values());
+            self.is_connected(host)
+                && self.flaw(host).is_none()
+                && node.lock_busy_until <= self.at
+                && node.ledger.change.is_none()
+                && record.and_then(|it| it.system()).is_some_and(|it| it.current == node.ledger.current)
+                && services.all(|it| {
+                    it.change.is_none() && it.parked.is_none() && it.availability == Availability::In
+                })
+                && (0..node.services.len()).all(|service| self.serves(host, service))
+        };
+        self.cluster.is_idle
+            && self.leader().is_some()
+            && self.fleet.services.values().all(|service| service.active.is_none())
+            && (0..self.nodes.len()).all(|host| self.nodes[host].power == Power::Terminated || rests(host))
+    }
+}

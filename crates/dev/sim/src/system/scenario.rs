@@ -1,0 +1,196 @@
+//! Draws the fleet, its policies and its systems.
+
+use std::{collections::BTreeMap, num::NonZeroU32, time::Duration};
+
+use model::{
+    Policy, Release, ReleaseId, ServiceName,
+    fleet::SUPPORTED_LEVEL,
+    policy::{Deadlines, OnFailure},
+    system::Kind,
+};
+
+use crate::{Chance, coverage::words};
+
+/// A system's place in [`Scenario::systems`]. Its name is this number.
+pub(super) type SystemNo = usize;
+
+/// The system of the first hosts.
+pub(super) const OLD_IMAGE: SystemNo = 0;
+/// The system of later hosts and of changes by hand. Its agent supports every level.
+pub(super) const NEW_IMAGE: SystemNo = 1;
+/// The services' soak, in milliseconds.
+pub(super) const SOAK: u64 = 300;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Flaw {
+    Network,
+    /// Like `Network`, until the next boot on another system.
+    Leftover,
+    /// Only witnesses fail: a closed firewall, a removed SSH key or a dead sshd.
+    LockedOut,
+    /// The same, but only after the first confirmation.
+    LockedOutLate,
+    ActivationFails,
+    ActivationHangs,
+    BootLoader,
+    NoAgent,
+    BreaksService,
+    Panics,
+    /// The machine hangs.
+    Fatal,
+    /// Hosts refuse it.
+    Wrong,
+}
+
+words! {
+    pub(super) fn flaw_word(Flaw), FLAWS:
+    Flaw::Network => "broken network",
+    Flaw::Leftover => "leftover",
+    Flaw::LockedOut => "locked out",
+    Flaw::LockedOutLate => "locked out late",
+    Flaw::ActivationFails => "activation fails",
+    Flaw::ActivationHangs => "activation hangs",
+    Flaw::BootLoader => "boot loader fails",
+    Flaw::NoAgent => "no agent",
+    Flaw::BreaksService => "service fails",
+    Flaw::Panics => "kernel panics",
+    Flaw::Fatal => "fatal system",
+    Flaw::Wrong => "wrong system",
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Crash {
+    Power,
+    Guard,
+    Agent,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct System {
+    pub(super) flaw: Option<Flaw>,
+    pub(super) kernel: usize,
+    /// The fleet level that its agent supports.
+    pub(super) level: u32,
+}
+
+#[derive(Debug)]
+pub(super) struct Scenario {
+    pub(super) kind: Kind,
+    pub(super) hosts: usize,
+    pub(super) voters: usize,
+    /// The first is behind a balancer. The second starts after it.
+    pub(super) services: Vec<ServiceName>,
+    pub(super) always_drains: bool,
+    /// Without faults of the surroundings, the result of each trial is known.
+    pub(super) has_faults: bool,
+    /// Per thousand.
+    pub(super) slow_messages: u64,
+    pub(super) systems: Vec<System>,
+    /// The system of each of the two host roles.
+    pub(super) indexes: BTreeMap<ReleaseId, [Option<SystemNo>; 2]>,
+}
+
+pub(super) fn release(name: &str, migrates: bool) -> Release {
+    Release { id: name.parse().expect("a valid id"), source: String::new(), migrates, schema: None }
+}
+
+pub(super) fn number(system: &str) -> SystemNo {
+    system.parse().expect("systems are named by their number")
+}
+
+pub(super) fn draw_policy(chance: &mut Chance) -> Policy {
+    let mut one_or_two = |odds| NonZeroU32::MIN.saturating_add(chance.one_in(odds).into());
+    let limit = Duration::from_secs(4);
+    Policy {
+        max_unavailable: one_or_two(2),
+        canary: one_or_two(4),
+        failure_tolerance: chance.one_in(8).into(),
+        on_failure: if chance.one_in(6) { OnFailure::Pause } else { OnFailure::Rollback },
+        soak: Duration::from_millis(SOAK),
+        stop_grace: Duration::from_secs(1),
+        deadlines: Deadlines {
+            stage: limit * 3,
+            migrate: limit * 3,
+            drain: limit,
+            healthy: limit,
+            join: limit,
+        },
+        ..Policy::default()
+    }
+}
+
+impl Scenario {
+    pub(super) fn draw(chance: &mut Chance) -> Self {
+        let (hosts, voters) = *chance.pick(&[(1, 1), (2, 1), (2, 2), (3, 1), (3, 3), (3, 3), (4, 3)]);
+        let services = ["web", "worker"].into_iter().take(1 + usize::from(chance.one_in(3)));
+        let image = |level| System { flaw: None, kernel: 0, level };
+        Self {
+            kind: if chance.one_in(4) { Kind::Script } else { Kind::Nixos },
+            hosts,
+            voters,
+            services: services.map(|name| name.parse().expect("a valid name")).collect(),
+            always_drains: !chance.one_in(3),
+            has_faults: !chance.one_in(4),
+            slow_messages: *chance.pick(&[0, 0, 20, 100]),
+            systems: vec![image(SUPPORTED_LEVEL), image(SUPPORTED_LEVEL + 1)],
+            indexes: BTreeMap::new(),
+        }
+    }
+
+    fn draw_system(&mut self, chance: &mut Chance) -> SystemNo {
+        use Flaw::{
+            ActivationFails, ActivationHangs, BootLoader, BreaksService, Fatal, Leftover, LockedOut,
+            LockedOutLate, Network, NoAgent, Panics, Wrong,
+        };
+        let flaws = [
+            Network,
+            Leftover,
+            LockedOut,
+            LockedOutLate,
+            ActivationFails,
+            ActivationHangs,
+            BootLoader,
+            NoAgent,
+            BreaksService,
+            BreaksService,
+            Panics,
+            Fatal,
+            Wrong,
+        ];
+        let flaw = chance.per_mille(400).then(|| *chance.pick(&flaws));
+        let (next, last) = (self.systems.len(), self.systems[self.systems.len() - 1]);
+        let kernel = if flaw == Some(Panics) || chance.one_in(4) { next } else { 0 };
+        let is_newer = chance.one_in(2) || NEW_IMAGE + 1 < next && SUPPORTED_LEVEL < last.level;
+        self.systems.push(System { flaw, kernel, level: SUPPORTED_LEVEL + u32::from(is_newer) });
+        next
+    }
+
+    /// A new release. In an index, the second role has another system, its `current` one, or none.
+    pub(super) fn draw_release(&mut self, chance: &mut Chance, current: SystemNo) -> Release {
+        let first = Some(self.draw_system(chance));
+        let second = match chance.below(8) {
+            _ if self.kind == Kind::Script => first,
+            0 | 1 => Some(self.draw_system(chance)),
+            2 => Some(current),
+            3 => None,
+            _ => first,
+        };
+        self.add_release([first, second])
+    }
+
+    /// A new release that works on every host.
+    pub(super) fn good_release(&mut self) -> Release {
+        self.systems.push(self.systems[NEW_IMAGE]);
+        self.add_release([Some(self.systems.len() - 1); 2])
+    }
+
+    fn add_release(&mut self, index: [Option<SystemNo>; 2]) -> Release {
+        let release = release(&format!("system-{}", self.indexes.len()), false);
+        self.indexes.insert(release.id.clone(), index);
+        release
+    }
+
+    pub(super) fn system_of(&self, release: &Release, host: usize) -> Option<SystemNo> {
+        self.indexes[&release.id][host % 2]
+    }
+}

@@ -1,0 +1,242 @@
+//! A service on one host: its real host machine, with a keeper, a store and a balancer that never fail.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use model::{
+    Fence, ReleaseId,
+    fleet::{Act, Report},
+    host::{
+        Answer, Denied, Effect, Event, Exit, Host, Ledger, MigrationRun, Miss, Observation, Outlook, Process,
+        ReportId, Setup, TargetHealth,
+    },
+};
+
+use super::{World, scenario::Flaw};
+use crate::{At, HostNo, ServiceNo};
+
+/// The balancer's deregistration delay, in milliseconds.
+const DRAIN: u64 = 200;
+/// The duration of each call, in milliseconds. Faster answers make the host machine poll more often.
+const CALL: u64 = 60;
+
+/// The state that outlives an agent.
+#[derive(Default)]
+pub(super) struct Service {
+    pub(super) ledger: Ledger,
+    /// With the time of its start.
+    pub(super) process: Option<(ReleaseId, Fence, At)>,
+    /// The balancer's requests end at this time; never while it is registered.
+    pub(super) requests_until: At,
+    staged: BTreeSet<ReleaseId>,
+    migration: Option<(ReleaseId, MigrationRun)>,
+    fence: Option<Fence>,
+    observations: u64,
+}
+
+impl Service {
+    pub(super) fn lose_processes(&mut self) {
+        self.process = None;
+        self.end_migration(Exit::Unknown);
+    }
+
+    fn end_migration(&mut self, exit: Exit) {
+        if let Some((_, run)) = &mut self.migration
+            && let MigrationRun::Running { fence, .. } = *run
+        {
+            *run = MigrationRun::Ended { fence, exit };
+        }
+    }
+
+    fn observe(&mut self) -> Observation {
+        self.observations += 1;
+        let process = self.process.clone().map_or(Process::Stopped, |(release, fence, _)| Process::Running {
+            release,
+            fence,
+            pid: 1,
+            restarts: 0,
+            ready: true,
+            status: None,
+            unheard: false,
+        });
+        let (change, migration) = (self.observations, self.migration.clone());
+        Observation { change, process, migration, fence: self.fence, instances: Vec::new(), beside: None }
+    }
+
+    /// Starts a release, or stops the process.
+    fn set_process(
+        &mut self,
+        fence: Fence,
+        release: Option<ReleaseId>,
+        at: At,
+    ) -> Result<Observation, Denied> {
+        if let Some(newest) = self.fence.filter(|newest| fence < *newest) {
+            return Err(Denied::Stale { newest });
+        }
+        match (&self.process, release) {
+            (Some((runs, under, _)), Some(release)) if (runs, *under) == (&release, fence) => (),
+            (Some((runs, ..)), Some(_)) => return Err(Denied::Occupied { text: format!("{runs} runs") }),
+            (_, release) => self.process = release.map(|release| (release, fence, at)),
+        }
+        self.fence = Some(fence);
+        Ok(self.observe())
+    }
+
+    fn health(&self, is_healthy: bool, at: At) -> TargetHealth {
+        match self.requests_until {
+            At::MAX if is_healthy => TargetHealth::InService,
+            At::MAX => TargetHealth::Unhealthy { reason: String::new() },
+            until if at < until => TargetHealth::Draining,
+            _ => TargetHealth::Absent,
+        }
+    }
+}
+
+/// The agent's part of a service.
+pub(super) struct Driver {
+    machine: Host,
+    wake: At,
+    /// The last [`Event::Suspend`] of this run.
+    pub(super) suspension: Option<Option<Fence>>,
+}
+
+impl Driver {
+    pub(super) fn new(number: ServiceNo, service: &Service) -> Self {
+        let setup = Setup {
+            headful: number == 0,
+            probe: true,
+            asks_ready: false,
+            instances: 1,
+            instances_at_once: None,
+            beside: None,
+            seed: 0,
+        };
+        Self { machine: Host::new(setup, service.ledger.clone()), wake: 0, suspension: None }
+    }
+}
+
+impl World {
+    pub(super) fn is_healthy(&self, host: HostNo, service: ServiceNo) -> bool {
+        let node = &self.nodes[host];
+        let fails =
+            self.flaw(host) == Some(Flaw::BreaksService) && service == node.running % node.services.len();
+        node.services[service].process.is_some() && !fails
+    }
+
+    pub(super) fn feed(&mut self, host: HostNo, service: ServiceNo, event: Event) {
+        let now = self.now(host);
+        let Some(agent) = &mut self.nodes[host].agent else { return };
+        let driver = &mut agent.drivers[service];
+        let effects = driver.machine.handle(event, now);
+        let due = driver.machine.deadline().map(|due| self.at + due.0.saturating_sub(now.0));
+        let due = due.filter(|due| *due < driver.wake || driver.wake <= self.at);
+        driver.wake = due.unwrap_or(driver.wake);
+        let (name, status) = (&self.scenario.services[service], driver.machine.status());
+        if let Some(known) = agent.statuses.get_mut(name).filter(|known| **known != status) {
+            known.clone_from(&status);
+            self.tell(|| format!("h{host} service {service}: {status:?}"));
+            self.wake_agent(host);
+        }
+        if let Some(due) = due {
+            self.later_in_run(host, due - self.at, move |world| {
+                if world.nodes[host].agent.as_ref().is_some_and(|agent| agent.drivers[service].wake == due) {
+                    world.feed(host, service, Event::DeadlinePassed);
+                }
+            });
+        }
+        for effect in effects {
+            self.check_service_effect(host, service, &effect);
+            if let Some(answer) = self.call(host, service, effect) {
+                if let Event::Started { result: Ok(seen), .. } | Event::Stopped { result: Ok(seen), .. } =
+                    &answer
+                {
+                    let news = Event::ProcessChanged(seen.clone());
+                    self.later_in_run(host, CALL, move |world| world.feed(host, service, news));
+                }
+                self.later_in_run(host, CALL, move |world| world.feed(host, service, answer));
+            }
+        }
+    }
+
+    fn call(&mut self, host: HostNo, service: ServiceNo, effect: Effect) -> Option<Event> {
+        let (at, is_healthy) = (self.at, self.is_healthy(host, service));
+        let here = &mut self.nodes[host].services[service];
+        Some(match effect {
+            Effect::Persist(ledger) => {
+                here.ledger = *ledger;
+                return None;
+            }
+            Effect::Propose { id, report } => {
+                self.report(host, service, id, report);
+                return None;
+            }
+            Effect::Log(_) | Effect::Beside(_) | Effect::Only(..) => return None,
+            Effect::Observe { ticket } => Event::Observed { ticket, result: Ok(here.observe()) },
+            Effect::QueryStanding { ticket, .. } => {
+                Event::StandingRead { ticket, age: Duration::ZERO, result: Ok(here.health(is_healthy, at)) }
+            }
+            Effect::QueryStaged { ticket } => Event::StagedRead { ticket, result: Ok(here.staged.clone()) },
+            Effect::Stage { ticket, release, .. } => {
+                here.staged.insert(release.id);
+                Event::StageEnded { ticket, result: Ok(()) }
+            }
+            Effect::Collect { ticket, .. } => Event::Collected { ticket, result: Ok(Vec::new()) },
+            Effect::LookAhead { ticket, .. } => Event::LookedAhead { ticket, outlook: Outlook::default() },
+            Effect::Leave { ticket, .. } => {
+                here.requests_until = here.requests_until.min(at + DRAIN);
+                Event::Left { ticket, result: Ok(Some(Duration::from_millis(DRAIN))) }
+            }
+            Effect::Join { ticket } => {
+                here.requests_until = At::MAX;
+                Event::Joined { ticket, result: Ok(()) }
+            }
+            Effect::Stop { ticket, fence, .. } => {
+                Event::Stopped { ticket, result: here.set_process(fence, None, at) }
+            }
+            Effect::VerifyAndStart { ticket, fence, release } => {
+                Event::Started { ticket, result: here.set_process(fence, Some(release.id), at) }
+            }
+            Effect::KeepRunning { ticket, .. } => Event::Kept { ticket, result: Ok(()) },
+            Effect::Probe { ticket } => {
+                let result = is_healthy.then_some(()).ok_or_else(|| Miss::Service("status 503".into()));
+                Event::Probed { ticket, result }
+            }
+            Effect::Migrate { ticket, fence, release, .. } => {
+                Event::MigrateCalled { ticket, result: Ok(self.migrate(host, service, fence, release.id)) }
+            }
+            Effect::StopMigration { ticket, .. } => {
+                here.end_migration(Exit::Signal(15));
+                Event::MigrationStopped { ticket, result: Ok(here.observe()) }
+            }
+            Effect::ReadTail { ticket, .. } => Event::TailRead { ticket, result: Ok(String::new()) },
+        })
+    }
+
+    fn report(&mut self, host: HostNo, service: ServiceNo, id: ReportId, report: Report) {
+        let (name, began) = (self.scenario.services[service].clone(), self.at);
+        let act = Act::Report { host: self.cluster.names[host].clone(), service: name, report };
+        self.propose(host, act, move |world, is_accepted| {
+            let answer = if is_accepted { Answer::Accepted } else { Answer::Refused(String::new()) };
+            let took = Duration::from_millis(world.at - began);
+            world.feed(host, service, Event::ReportAnswered { id, answer, took });
+        });
+    }
+
+    fn migrate(&mut self, host: HostNo, service: ServiceNo, fence: Fence, release: ReleaseId) -> Observation {
+        match self.history.migrations.insert(release.clone(), fence) {
+            Some(first) => self.require(first == fence, "P2", || format!("{release} migrates twice")),
+            None => {
+                self.met("migration");
+                self.nodes[host].services[service].migration =
+                    Some((release, MigrationRun::Running { fence, pid: 2 }));
+                let takes = self.chance.between(100, 4000);
+                self.later_in_boot(host, takes, move |world| {
+                    let here = &mut world.nodes[host].services[service];
+                    here.end_migration(Exit::Code(0));
+                    let event = Event::ProcessChanged(here.observe());
+                    world.feed(host, service, event);
+                });
+            }
+        }
+        self.nodes[host].services[service].observe()
+    }
+}
