@@ -258,12 +258,13 @@ impl World {
         }
         for hold in &self.cluster.holds {
             let service = &self.fleet.services[&hold.service];
+            let had_downtime = service.rollouts.values().any(|it| it.downtime.stopped);
             let request = match &hold.why {
                 Why::MigrationUnknown { release, .. } => {
                     Request::ResolveMigration { release: release.clone(), verdict: Verdict::Succeeded }
                 }
-                // Stopped hosts outside the wave can spend the budget of a push that supersedes a downtime.
-                Why::BudgetSpent { .. } if service.is_down() && self.chance.one_in(8) => {
+                // Hosts that a downtime has stopped can be outside the wave of the next push, and spend its budget.
+                Why::BudgetSpent { .. } if had_downtime && self.chance.one_in(8) => {
                     let max_unavailable = service.policy.max_unavailable.saturating_add(1);
                     Request::SetPolicy { policy: Policy { max_unavailable, ..service.policy.clone() } }
                 }

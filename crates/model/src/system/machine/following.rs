@@ -58,7 +58,8 @@ impl Machine {
         if self.step.id != Some((trial.fence, trial.step)) {
             self.step = Step { id: Some((trial.fence, trial.step)), since: facts.now, ..Step::default() };
         }
-        self.suspended = Some((trial.fence, suspended(trial, facts)));
+        self.suspended =
+            Some((trial.fence, suspended(trial, self.suspended.as_ref().map(|(_, before)| before), facts)));
         if let Some(outcome) = trial.outcome() {
             return self.conclude(&change, trial, outcome, facts);
         }
@@ -93,7 +94,8 @@ impl Machine {
                 Some(Err(Fault::new(Blame::Asked, "the rollout is being rolled back")))
             }
             Stage::Preparing if !trial.suspends_services() => Some(Ok(())),
-            Stage::Preparing | Stage::DrainingToReboot | Stage::DrainingToRevert => drained(trial, facts),
+            Stage::Preparing | Stage::DrainingToReboot | Stage::DrainingToRevert => drained(trial, facts)
+                .filter(|_| facts.services.keys().all(|name| self.suspension(name).is_some())),
             // The old system needs no leader: a lost majority must not make hosts reboot.
             Stage::Confirming => {
                 (self.is_witnessed(trial, facts) && (is_back || facts.enrolled)).then_some(Ok(()))
@@ -196,7 +198,7 @@ impl Machine {
             return miss.map(|why| Err(format!("the host is still not confirmed: {why}")));
         }
         if change.required.is_subset(&facts.serving()) {
-            return Some(Ok(()));
+            return change.required.iter().all(|name| self.suspension(name).is_none()).then_some(Ok(()));
         }
         // Services that were not suspended get time to recover by themselves.
         let is_overdue = trial.plan.limits.soak <= facts.now.since(self.step.since);
@@ -219,7 +221,13 @@ fn describe(change: &Change, trial: &Trial, stage: Stage, fault: &Fault) -> Stri
 }
 
 /// The services that must be down. They resume in the order of their `after` keys.
-fn suspended(trial: &Trial, facts: &Facts<'_>) -> BTreeSet<ServiceName> {
+///
+/// A request stands until its service has acknowledged it. Otherwise an old status could pass for the answer to the next request.
+fn suspended(
+    trial: &Trial,
+    before: Option<&BTreeSet<ServiceName>>,
+    facts: &Facts<'_>,
+) -> BTreeSet<ServiceName> {
     let is_starting = |status: &ServiceStatus| {
         matches!(status.presence, Presence::Unknown | Presence::Suspended | Presence::Changing)
             && status.failure.is_none()
@@ -228,8 +236,11 @@ fn suspended(trial: &Trial, facts: &Facts<'_>) -> BTreeSet<ServiceName> {
         let mut before = facts.after.get(name).into_iter().flatten().filter_map(|it| facts.services.get(it));
         status.presence == Presence::Suspended && status.suspension.is_some() && before.any(is_starting)
     };
-    let down =
-        facts.services.iter().filter(|(name, status)| trial.suspends_services() || waits(name, status));
+    let down = facts.services.iter().filter(|(name, status)| {
+        let pending =
+            before.map(|it| it.contains(*name)).filter(|is_down| *is_down != status.suspension.is_some());
+        pending.unwrap_or_else(|| trial.suspends_services() || waits(name, status))
+    });
     down.map(|(name, _)| name.clone()).collect()
 }
 
