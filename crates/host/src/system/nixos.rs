@@ -8,7 +8,7 @@ use std::{
 };
 
 use config::Settings;
-use model::system::Kind;
+use model::{ReleaseId, system::Kind};
 use serde::Deserialize;
 use supervisor::guard;
 
@@ -23,9 +23,11 @@ pub(super) struct Manifest {
     pub(super) agent: PathBuf,
 }
 
-/// Why this host would refuse the system at `root`, as far as its files show.
+/// Why this host would refuse a system that is in its store, as far as the files show.
 #[must_use]
-pub fn precheck(settings: &Settings, root: &Path) -> Option<String> {
+pub fn precheck(settings: &Settings, release: &ReleaseId) -> Option<String> {
+    // Not the release's source, which is no path after an upload.
+    let root = &Path::new(nixstore::USUAL_STORE).join(release.to_string());
     let system = settings
         .system
         .as_ref()

@@ -133,10 +133,10 @@ async fn local_obstacle(
 ) -> Option<(HostId, String)> {
     let settings = dispatcher.context().settings.clone();
     let (service, root, migrates) = (service.clone(), PathBuf::from(&release.source), release.migrates);
-    let host = settings.agent.host.clone();
+    let (host, id) = (settings.agent.host.clone(), release.id.clone());
     let check = move || {
         if service.is_system() {
-            host::system::precheck(&settings, &root)
+            host::system::precheck(&settings, &id)
         } else {
             host::checks::service::obstacle(&settings, &service, &root, migrates)
         }
