@@ -50,7 +50,8 @@ async fn s32_a_single_server_takes_back_a_system_that_cuts_its_network() -> Resu
         let (release, pids) = (block(REMOTE_SERVER, "Release")?, fleet.service_pids()?);
         let traffic = fleet.traffic();
         let good = edit_flake(fleet, "good", &fleet.system())?;
-        contains(&fleet.user.shell(&release.replace(" --witness", ""), 5).await?, &["--witness"])?;
+        contains(&fleet.user.shell(&release.replace(" --witness", ""), 3).await?, &["--witness"])?;
+        fleet.abort().await?;
         fleet.user.shell(release, 0).await?;
         fleet.is_on(&good).await?;
         ensure!(fleet.service_pids()? == pids, "the service was restarted");
@@ -82,20 +83,17 @@ async fn s33_droplets_follow_their_channel_and_refuse_a_default_configuration() 
         let identities = || fleet.hosts.iter().map(|host| host.shell(IDENTITY)).collect::<Result<Vec<_>>>();
         let (traffic, before) = (fleet.traffic(), identities()?);
         let release = async |label, system: Definition, code| {
-            let path = edit_flake(fleet, label, &system)?;
-            let (cache, job) = (fleet.user.cache.folder.display(), block(CHANNEL, "Publish from CI")?);
-            fleet
-                .user
-                .shell(&format!("FLEET=nightly CACHE=file://{cache} WEB_ROOT={SHARED}\n{job}"), 0)
-                .await?;
-            fleet.shows("system history --output json", &format!("nixos-system-{label}")).await?;
+            let path = publish_from_ci(fleet, label, &system).await?;
+            // `watch` shows the previous rollout until this one has replaced it.
+            fleet.shows("system watch | head -n 1", &format!("nixos-system-{label}, by channel")).await?;
             anyhow::Ok((path, fleet.user.shell(block(CHANNEL, "See the result")?, code).await?))
         };
 
         let (monday, _) = release("monday", fleet.system(), 0).await?;
         let pids = fleet.service_pids()?;
         contains(&release("default", default_configuration(fleet), 3).await?.1, &["deployinator.json"])?;
-        contains(&release("other", fleet.system().named("stable"), 3).await?.1, &["stable"])?;
+        publish_from_ci(fleet, "other", &fleet.system().named("stable")).await?;
+        fleet.shows("system status", "it is the system stable").await?;
         fleet.is_on(&monday).await?;
         ensure!(fleet.service_pids()? == pids, "a service was restarted");
 
@@ -105,6 +103,13 @@ async fn s33_droplets_follow_their_channel_and_refuse_a_default_configuration() 
         traffic.none_failed().await
     })
     .await
+}
+
+async fn publish_from_ci(fleet: &Fleet, label: &str, system: &Definition) -> Result<String> {
+    let path = edit_flake(fleet, label, system)?;
+    let (cache, job) = (fleet.user.cache.folder.display(), block(CHANNEL, "Publish from CI")?);
+    fleet.user.shell(&format!("FLEET=nightly CACHE=file://{cache} WEB_ROOT={SHARED}\n{job}"), 0).await?;
+    Ok(path)
 }
 
 fn droplets_with_fake_doctl() -> String {

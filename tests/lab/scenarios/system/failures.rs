@@ -1,9 +1,12 @@
 //! Systems that a host takes back by itself.
 
-use anyhow::Result;
+use std::fs;
+
+use anyhow::{Result, ensure};
+use model::system::trial::Stage;
 
 use super::{Failure, without_network};
-use crate::system::{AGENT_OVERRIDES, AUTHORIZED_KEYS, play};
+use crate::system::{AGENT_OVERRIDES, AUTHORIZED_KEYS, Fleet, SHARED, play};
 
 /// Drops only new inbound connections, so the host still reports to the leader.
 const FIREWALL: &str = "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStop=nft flush ruleset\n\
@@ -19,16 +22,30 @@ async fn s23_an_unreachable_host_goes_back() -> Result<()> {
         let leftover = fleet.system().on_activation("ip route add blackhole 10.77.1.0/24");
         for failure in [
             Failure::new("no-network", without_network(fleet), "not confirmed"),
-            Failure::new("firewall", fleet.system().unit("firewall", FIREWALL), "not confirmed"),
-            Failure::new("removed-key", fleet.system().file(AUTHORIZED_KEYS, ""), "not confirmed"),
-            Failure::new("no-sshd", fleet.system().without("sshd.service"), "not confirmed"),
+            Failure::new("firewall", fleet.system().unit("firewall", FIREWALL), "cannot reach the agent"),
+            Failure::new("removed-key", fleet.system().file(AUTHORIZED_KEYS, ""), "accepts no key"),
+            Failure::new("no-sshd", fleet.system().without("sshd.service"), "Connection refused"),
             Failure { boots: 1, ..Failure::new("leftover-route", leftover, "not confirmed") },
         ] {
             failure.goes_back_to(&image, fleet).await?;
         }
-        Ok(())
+        second_host_fails(fleet, &image).await
     })
     .await
+}
+
+/// The canary has already kept the system, and must return to one that was never a release.
+async fn second_host_fails(fleet: &Fleet, image: &str) -> Result<()> {
+    let (traffic, flag) = (fleet.traffic(), format!("{SHARED}/fail"));
+    let system = fleet.system().on_activation(&format!("[ ! -e {flag} ]"));
+    let path = fleet.user.publish("second-fails", &system)?;
+    tokio::try_join!(fleet.push(&path, 1), async {
+        fleet.host_at(&path, Stage::Soaking).await?;
+        Ok(fs::write(&flag, "")?)
+    })?;
+    ensure!(fleet.hosts.iter().filter(|host| host.has_tried(&path)).count() == 2);
+    fleet.is_on(image).await?;
+    traffic.none_failed().await
 }
 
 #[tokio::test(flavor = "multi_thread")]

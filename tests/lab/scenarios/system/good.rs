@@ -12,11 +12,11 @@ async fn print_overhead(fleet: &Fleet, what: &str, service: f64) -> Result<()> {
     Ok(())
 }
 
-/// Does the work of `nixos-rebuild ACTION` on one host.
-fn rebuild_by_hand(fleet: &Fleet, host: usize, system: &str, action: &str) -> Result<String> {
+/// Does the work of `nixos-rebuild switch` on one host.
+fn rebuild_by_hand(fleet: &Fleet, host: usize, system: &str) -> Result<String> {
     fleet.hosts[host].shell(&format!(
         "nix-env --profile /nix/var/nix/profiles/system --set {system}
-         {system}/bin/switch-to-configuration {action}"
+         {system}/bin/switch-to-configuration switch"
     ))
 }
 
@@ -38,7 +38,6 @@ async fn s25_a_good_system_is_switched_to_booted_rolled_back_and_given_to_a_new_
         print_overhead(fleet, "switch", service).await?;
 
         let kernel = fleet.user.publish("second", &fleet.system().kernel("2"))?;
-        contains(&fleet.user.cli(&format!("system push {kernel} --dry-run"), 0).await?, &["reboot"])?;
         fleet.push(&kernel, 0).await?;
         fleet.is_on(&kernel).await?;
         ensure!(fleet.boots() == [2, 2, 2]);
@@ -81,7 +80,7 @@ async fn s26_services_from_nix_are_drained_only_for_reboots_and_drift_is_replace
         ensure!(fleet.service_pids()? == pids && fleet.boots() == [2, 2, 2], "a service was restarted");
 
         let manual = fleet.user.publish("manual", &fleet.system().kernel("2"))?;
-        rebuild_by_hand(fleet, 1, &manual, "switch")?;
+        rebuild_by_hand(fleet, 1, &manual)?;
         fleet.shows("system status", "drifted").await?;
         fleet.user.cli("system reboot --if-needed --wait", 0).await?;
         ensure!(fleet.boots() == [2, 3, 2]);

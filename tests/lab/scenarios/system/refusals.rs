@@ -33,9 +33,9 @@ async fn s28_a_wrong_system_is_refused_before_any_drain() -> Result<()> {
             contains(&fleet.push(&path, 3).await?, &[reason])?;
             fleet.abort().await?;
         }
-        let path = fleet.user.publish("default", &default_configuration(fleet))?;
+        let path = fleet.user.build("default", &default_configuration(fleet))?;
         contains(
-            &fleet.user.cli(&format!("system push {path} --dry-run"), 3).await?,
+            &fleet.user.cli(&format!("system push {path} --nix-key nix.secret --dry-run"), 3).await?,
             &["deployinator.json"],
         )?;
 
