@@ -73,6 +73,7 @@ impl Stand {
             obeyed: None,
             migrated: Default::default(),
             migrated_before: Default::default(),
+            system: None,
         }));
         self.sightings.hear(host, self.now);
     }
