@@ -42,6 +42,7 @@ mod output;
 mod state;
 mod turns;
 
+pub(crate) use acts::number as signal_number;
 use desk::{ClientCount, Desk};
 use door::Door;
 pub use notify::FOLDER as NOTIFY_FOLDER;

@@ -283,7 +283,7 @@ impl Keeper {
     }
 }
 
-fn number(signal: StopSignal) -> Signal {
+pub(crate) fn number(signal: StopSignal) -> Signal {
     match signal {
         StopSignal::Hup => Signal::HUP,
         StopSignal::Int => Signal::INT,
