@@ -41,7 +41,11 @@ let
   # Not a default within `settings`: there, one free-form key cannot depend on another.
   transport = cfg.settings.transport or { };
   defaultsToAws = (cfg.settings.inventory.kind or null) == "ec2" && !(transport.insecure or false);
-  settings = cfg.settings // (if defaultsToAws then { transport = { tls = "aws"; } // transport; } else { });
+  systemDefaults = import ./system-defaults.nix { inherit config lib; };
+  settings =
+    cfg.settings
+    // (if defaultsToAws then { transport = { tls = "aws"; } // transport; } else { })
+    // (if cfg.settings ? system then { system = systemDefaults // cfg.settings.system; } else { });
   isAdmin = person: (person.role or null) == "admin" && !(person ? services);
   hasAdmin = builtins.any isAdmin (builtins.attrValues (settings.people or { }));
 
@@ -86,6 +90,8 @@ let
   };
 in
 {
+  imports = [ ./system.nix ];
+
   options.services.deployinator = {
     enable = lib.mkEnableOption "the Deployinator agent, which rolls out releases of services to a fleet";
 
@@ -101,6 +107,7 @@ in
       description = ''
         The host's configuration, written to {file}`/etc/deployinator/10-nixos.toml`. All keys are in docs/configuration.md.
         With `inventory.kind = "ec2"`, `transport.tls` defaults to `"aws"`, unless `transport.insecure` is true.
+        `system = { }` enables system releases, also if another file has the rest of that table.
         It is world-readable in the Nix store, so put secrets in a file listed, in quotes, in `service.NAME.environment_files`.
       '';
       example = lib.literalExpression ''
@@ -154,10 +161,11 @@ in
   config = lib.mkIf cfg.enable {
     assertions = [
       {
-        assertion = cfg.settings.service != { } || cfg.requiredFiles != [ ];
+        assertion = cfg.settings.service != { } || cfg.settings ? system || cfg.requiredFiles != [ ];
         message =
           "services.deployinator has no service to run. Declare one in services.deployinator.settings.service, "
-          + "or name the file of /etc/deployinator that declares it in services.deployinator.requiredFiles.";
+          + "enable system releases with services.deployinator.settings.system, "
+          + "or name the file of /etc/deployinator that declares a service in services.deployinator.requiredFiles.";
       }
       {
         assertion = !(settings ? transport.tls) || hasAdmin || cfg.requiredFiles != [ ];

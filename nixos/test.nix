@@ -30,6 +30,8 @@ let
       nix.enable = true;
       virtualisation.writableStore = true;
       system.switch.enable = true;
+      # Test machines boot their kernel directly.
+      boot.loader.grub.enable = false;
       networking.firewall.allowedTCPPorts = [ 8080 ];
       services.deployinator = {
         enable = true;
@@ -47,6 +49,7 @@ let
             address = "${nodes.${name}.networking.primaryIPAddress}:7100";
           }) hosts;
           store.kind = "nix";
+          system.deadlines.confirm = "30s";
           service.web = {
             port = 8080;
             probe = {
@@ -58,6 +61,8 @@ let
         };
       };
       specialisation.changed.configuration.services.deployinator.settings.agent.log = "debug";
+      specialisation.good.configuration.environment.etc.released.text = "good";
+      specialisation.unreachable.configuration.services.deployinator.openFirewall = lib.mkForce false;
     };
 in
 {
@@ -92,6 +97,7 @@ in
 
       for host in [h1, h2, h3]:
           host.wait_for_unit("multi-user.target")
+          host.succeed("nix-env --profile /nix/var/nix/profiles/system --set $(readlink -f /run/current-system)")
           host.fail("systemctl is-active deployinatord")
           host.succeed(f"echo '{late}' > /etc/deployinator/${late}")
           host.succeed("systemctl restart deployinatord")
@@ -114,5 +120,17 @@ in
           h2.wait_for_unit("deployinatord.service")
           assert agent() != agent_before, f"{act}: the agent is the same"
           assert h2.succeed(state) == before, f"{act}: the service is another one, or has lost its limit"
+
+      def specialisation(name):
+          return h3.succeed(f"readlink -f /run/booted-system/specialisation/{name}").strip()
+
+      # The index names only h3, which has both systems in its store. The first is kept, and the second reverted.
+      for name, expected in [("good", 0), ("unreachable", 1)]:
+          index = h3.succeed(f"deployinator system pack h3={specialisation(name)}").strip()
+          code, output = h3.execute(f"{agents} deployinator system push {index} --wait 2>&1")
+          assert code == expected, f"{name}: exit code {code}: {output}"
+          for link in ["/run/current-system", "/nix/var/nix/profiles/system"]:
+              assert h3.succeed(f"readlink -f {link}").strip() == specialisation("good"), f"{name}: {link}"
+          assert "serves 1" in cache.succeed("curl --fail http://h3:8080/index.html")
     '';
 }

@@ -26,8 +26,18 @@ let
       serviceConfig = section;
     };
   };
+  user = types.submodule ({ name, ... }: {
+    freeformType = types.attrsOf types.raw;
+    options = {
+      name = option types.str name;
+      extraGroups = list;
+      openssh.authorizedKeys = { keys = list; keyFiles = list; };
+    };
+  });
   nixos.options = {
     assertions = list;
+    boot.kernelParams = list;
+    boot.loader.grub.enable = option types.bool false;
     environment.systemPackages = list;
     environment.etc = option (types.attrsOf (types.submodule { options.source = lib.mkOption { type = types.path; }; })) { };
     networking.firewall.allowedTCPPorts = list;
@@ -36,10 +46,17 @@ let
     nix.extraOptions = option types.lines "";
     nix.package = option types.package pkgs.nix;
     nix.settings = section;
+    services.openssh = {
+      enable = option types.bool false;
+      listenAddresses = list;
+      ports = option (types.listOf types.int) [ 22 ];
+      settings = section;
+    };
+    system.systemBuilderCommands = option types.lines "";
     systemd.packages = list;
     systemd.services = option (types.attrsOf unit) { };
     systemd.tmpfiles.rules = list;
-    users.users = section;
+    users.users = option (types.attrsOf user) { };
     users.groups = section;
     # Set by Terraform's builder.
     nix.gc = section;

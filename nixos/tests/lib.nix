@@ -69,7 +69,7 @@ let
             inherit name;
             value =
               let further = path ++ [ name ]; own = below name definitions;
-              in if hasAttr name options then value further options.${name} (if free == null then null else free.within) own else merge further free.within own;
+              in if hasAttr name options then value further options.${name} (free.within or null) own else merge further free.within own;
           };
         in
         if isOption options then merge path options.type (definitions ++ (if options ? default then [ (lib.mkOverride 1500 options.default) ] else [ ]))

@@ -70,5 +70,5 @@ in
   nftables = "nft";
   nix = "nix nix-build nix-env nix-instantiate nix-store";
   openssh = "ssh ssh-keygen";
-  systemd = "journalctl systemctl systemd-notify";
+  systemd = "journalctl systemctl systemd-notify systemd-run";
 }

@@ -12,4 +12,5 @@ pkgs.runCommandLocal "nixos-system" { } ''
   ln -s ${programs}/bin $out/sw/bin
   cp ${inhibitors} $out/switch-inhibitors
   install -D ${./switch.sh} $out/bin/switch-to-configuration
+  ${host.system.systemBuilderCommands}
 ''

@@ -4,6 +4,7 @@
 mod builder;
 mod settings;
 mod switch;
+mod system;
 
 use std::{env, fs, os::unix::fs::PermissionsExt as _, path::Path, process::Output};
 

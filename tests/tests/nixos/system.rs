@@ -1,0 +1,88 @@
+//! The module with `settings.system`.
+
+use std::{fs, path::Path};
+
+use anyhow::Result;
+use serde_json::{Value, json};
+
+use super::{Bench, FILE, LISTEN, STORE, WEB, host};
+
+/// A host without services.
+fn system_host(keys: &str, beside: &str) -> String {
+    host(&format!("{LISTEN} {STORE} system = {{ {keys} }};"), beside)
+}
+
+#[test]
+fn a_system_has_its_manifest_and_resumes_the_guard() -> Result<()> {
+    let bench = Bench::new()?;
+    let agent = bench.nixery.path("programs/bin/deployinatord");
+    let userdata = "services.deployinator.requiredFiles = [ \"20-fleet.toml\" ];";
+    for (keys, beside, name) in
+        [("", "", Some("h1")), ("name = \"web\";", userdata, Some("web")), ("", userdata, None)]
+    {
+        let system = bench.system(&system_host(keys, beside))?;
+        let manifest: Value = serde_json::from_slice(&fs::read(format!("{system}/deployinator.json"))?)?;
+        assert_eq!(manifest, json!({ "name": name, "agent": agent }));
+    }
+
+    let settings = format!("{LISTEN} {STORE} system = {{ }}; agent.state_dir = \"/srv/state\";");
+    let module = host(&settings, "");
+    assert_eq!(bench.evaluated(&module, "boot.kernelParams")?, json!(["panic=1", "boot.panic_on_fail"]));
+    let units = format!("{}/etc/systemd/system", bench.system(&module)?);
+    let unit = fs::read_to_string(format!("{units}/sysinit.target.wants/deployinator-guard-resume.service"))?;
+    for expected in [
+        r#"ExecStart="/srv/state/system/guard" guard --dir "/srv/state/system""#,
+        "DefaultDependencies=no",
+        "IgnoreOnIsolate=yes",
+        "X-RestartIfChanged=no",
+        "RemainAfterExit=yes",
+    ] {
+        assert!(unit.contains(expected), "{expected} is not in {unit}");
+    }
+
+    let plain = host(&[LISTEN, STORE, WEB].concat(), "system.autoUpgrade.enable = true;");
+    assert!(!Path::new(&bench.system(&plain)?).join("deployinator.json").exists());
+    assert_eq!(bench.evaluated(&plain, "boot.kernelParams")?, json!([]));
+    Ok(())
+}
+
+#[test]
+fn the_default_logins_are_the_administrators_plain_keys() -> Result<()> {
+    let bench = Bench::new()?;
+    let users = r##"users.users = {
+        root.openssh.authorizedKeys.keys = [ "ssh-rsa AAAAroot a comment" "from=\"10.0.0.9\" ssh-rsa AAAAfrom" ];
+        ann.openssh.authorizedKeys.keyFiles = [ (builtins.toFile "keys" "# ssh-rsa AAAAold\nssh-rsa AAAAann\n") ];
+        git.openssh.authorizedKeys.keys = [ "ssh-rsa AAAAgit" ];
+    };"##;
+    let (wheel, no_root) =
+        ("users.users.ann.extraGroups = [ \"wheel\" ];", "settings.PermitRootLogin = \"no\";");
+    for (keys, sshd, more, logins, port) in [
+        ("", "ports = [ 2222 ];", wheel, "ann root", 2222),
+        ("", no_root, wheel, "ann", 22),
+        ("", no_root, "", "ann git", 22),
+        ("ssh = [ ];", "listenAddresses = [ { port = 23; } ];", "", "", 23),
+    ] {
+        let beside = format!("{users} {more} services.openssh = {{ enable = true; {sshd} }};");
+        let written = fs::read_to_string(bench.built(&system_host(keys, &beside), FILE)?)?;
+        let login = |user| format!(r#"{{ "key" = "ssh-rsa AAAA{user}", "user" = "{user}" }}"#);
+        let logins = logins.split_whitespace().map(login).collect::<Vec<_>>().join(", ");
+        assert!(written.contains(&format!(r#""ssh" = [{logins}], "ssh_port" = {port} "#)), "{written}");
+    }
+    let without_sshd = fs::read_to_string(bench.built(&system_host("", users), FILE)?)?;
+    assert!(without_sshd.contains(r#""system" = { "kind" = "nixos" }"#), "{without_sshd}");
+    Ok(())
+}
+
+#[test]
+fn settings_that_defeat_system_releases_are_refused() -> Result<()> {
+    let bench = Bench::new()?;
+    for (keys, beside, expected) in [
+        ("", "system.autoUpgrade.enable = true;", "system.autoUpgrade would replace"),
+        ("", "systemd.services.deployinatord.serviceConfig.User = \"web\";", "system releases need root"),
+        ("kind = \"script\";", "", "takes only NixOS systems"),
+        ("channel.url = \"https://example.com/system\";", "", "set system.signatures"),
+    ] {
+        bench.refuses(&system_host(keys, beside), &[expected])?;
+    }
+    Ok(())
+}
