@@ -37,7 +37,7 @@ pub use disturbed::{Disturbed, steps};
 pub use files::Files;
 pub use follower::Follower;
 pub use mischief::{Blow, Victim};
-pub use namespaces::{ahead_by_secs, skipped, with_own_mounts};
+pub use namespaces::{ahead_by_secs, as_pid_1, skipped, with_own_mounts};
 pub use output::Output;
 pub use packing::packed;
 pub use processes::{keeper_of, memory_mib, service_pid, service_pids, signal};

@@ -49,8 +49,22 @@ pub fn ahead_by_secs(seconds: u64) -> Option<Vec<String>> {
         skipped("this machine allows no time namespaces");
         return None;
     };
+    Some(words(&command))
+}
+
+/// A command prefix that runs a program as PID 1 of a new PID namespace, if this machine allows that.
+#[must_use]
+pub fn as_pid_1() -> Option<Vec<String>> {
+    let Some(command) = namespace(&["--pid", "--fork", "--kill-child", "--mount-proc"]) else {
+        skipped("this machine allows no PID namespaces");
+        return None;
+    };
+    Some(words(&command))
+}
+
+fn words(command: &Command) -> Vec<String> {
     let words = std::iter::once(command.get_program()).chain(command.get_args());
-    Some(words.map(|word| word.to_string_lossy().into_owned()).collect())
+    words.map(|word| word.to_string_lossy().into_owned()).collect()
 }
 
 /// `unshare` with these arguments, as far as this user may.

@@ -145,3 +145,37 @@ async fn an_outage_at_github_is_unavailability_and_spares_a_job_that_is_known() 
     ensure!(output.status.code() == Some(69) && said.contains("retrying in 8 s"), "{output:?}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_action_passes_services_and_downtime_to_the_cli() -> Result<()> {
+    let mut stage = Stage::headless(1, "[service.worker]\nport = 8180\n")?;
+    stage.fleet.start_all()?;
+    stage.fleet.formed().await?;
+    tests::says(&stage, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+    let (files, cli) = (Files::start().await?, stage.fleet.cli());
+    let tls = cli.get_envs().find(|(name, _)| *name == "DEPLOYINATOR_TLS");
+    let tls = tls.and_then(|(_, folder)| folder?.to_str()).context("a person's certificate")?;
+    let (program, policy) = (stage.dir().join("deployinator"), stage.dir().join("policy.toml"));
+    fs::write(&program, format!("#!/bin/sh\necho \"$*\"\nexec '{}' \"$@\"\n", cli.get_program().display()))?;
+    fs::write(&policy, "soak = '200ms'")?;
+    for service in ["web", "worker"] {
+        tests::done(&stage, &[0], &format!("policy set {} {service}", policy.display())).await?;
+    }
+    let job = Job::default()
+        .fetching(&files, &program)?
+        .with("agents", &stage.fleet.agents[0].address.to_string())
+        .with("tls", tls);
+
+    for (name, services, downtime, options) in [
+        ("one", "web, worker", "false", "--service=web --service=worker -- "),
+        ("two", "worker\nweb\n", "true", "--service=worker --service=web --downtime -- "),
+    ] {
+        let job = job.with("release", &stage.release(&Recipe::good(name))?);
+        job.with("service", services).with("downtime", downtime).ends(0, &[options]).await?;
+        assert_eq!(stage.migrations_of(name), 1);
+    }
+    let job = job.with("release", &stage.release(&Recipe::good("three"))?);
+    job.with("downtime", "yes").ends(64, &["downtime must be true or false"]).await?;
+    // The name is valid, so the refusal is the fleet's: it has no [system].
+    job.with("service", "@system").ends(5, &["--service=@system -- "]).await
+}

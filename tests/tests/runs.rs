@@ -142,3 +142,13 @@ async fn detached_output_is_limited() -> Result<()> {
     assert!(output.len() < 66_000 && output.contains("\n200000\n") && !output.contains('\0'));
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drained_host_runs_a_command_without_a_leader() -> Result<()> {
+    let (mut stage, _) = Stage::serving(3).await?;
+    done(&stage, &[0], "hosts drain h1 --wait").await?;
+    stage.fleet.kill(1)?;
+    stage.fleet.kill(2)?;
+    stage.wait_at(0, "there is no leader", |status| status.stale).await?;
+    ends_with(&stage, &[], 0, "run --host h1 -- cat NAME", (0, "release-1")).await.map(drop)
+}

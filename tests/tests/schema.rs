@@ -255,3 +255,37 @@ async fn a_joint_push_rolls_both_back_when_the_second_service_fails() -> Result<
     assert_eq!((stage.migrations_of("g1"), stage.migrations_of("g2")), (1, 1));
     refused(&stage, &format!("push {bad} {BOTH}"), "quarantined").await.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_joint_push_of_an_archive_migrates_once() -> Result<()> {
+    let (stage, files) = (started(Stage::headless(1, WORKER)?).await?, tests::Files::start().await?);
+    set_policy(&stage, "worker", "").await?;
+    for (generation, is_uploaded) in [(1, true), (2, false)] {
+        let pack = format!("pack {} -o {}", release(&stage, generation, 0)?, stage.dir().display());
+        let archive = done(&stage, &[], &pack).await?.trim_end().to_owned();
+        let source = if is_uploaded { archive } else { files.put(archive.as_ref())? };
+        done(&stage, &[0], &format!("push {source} {BOTH}")).await?;
+        assert_eq!(
+            take_starts(&stage, 2).await?,
+            ["serve", "worker"].map(|it| format!("h1 {it} g{generation}"))
+        );
+        assert_eq!(stage.migrations_of(&format!("g{generation}")), 1);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_joint_rollback_leaves_a_service_that_is_already_back() -> Result<()> {
+    let stage = started(Stage::headless(1, WORKER)?).await?;
+    set_policy(&stage, "worker", "").await?;
+    for generation in 1..=3 {
+        done(&stage, &[0], &format!("push {} {BOTH}", release(&stage, generation, 0)?)).await?;
+    }
+    take_starts(&stage, 6).await?;
+    done(&stage, &[0], "rollback worker --wait").await?;
+    assert_eq!(take_starts(&stage, 1).await?, ["h1 worker g2"]);
+    refused(&stage, &format!("rollback {BOTH}"), "cannot roll back together").await?;
+    done(&stage, &[0], &format!("rollback {BOTH} --to {}", release(&stage, 2, 0)?)).await?;
+    assert_eq!(take_starts(&stage, 1).await?, ["h1 serve g2"]);
+    Ok(())
+}

@@ -271,3 +271,35 @@ async fn a_system_that_takes_a_boot_is_booted_once() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn changed_userdata_does_not_undo_a_system_release() -> Result<()> {
+    let variables =
+        [("config", CONFIG), ("system", "s3://ci/system"), ("substituters", ""), ("trusted_public_keys", "")];
+    let unused = serde_json::to_string(&model::system::ledger::Ledger::default())?;
+    for script in [script("s3://ci/package.tar.gz", "0")?, userdata("nixos.sh.tftpl", &variables)?] {
+        for (field, state, setting) in [
+            ("current", "var/lib/deployinator", ""),
+            ("change", "srv/the state", "[agent]\nstate_dir = '/srv/the state'\n"),
+        ] {
+            let host = Host::new(Some("host")).await?;
+            let (etc, system) = (host.path("etc/deployinator"), host.path(state).join("system"));
+            fs::create_dir_all(&etc)?;
+            fs::create_dir_all(&system)?;
+            fs::write(etc.join("10-image.toml"), setting)?;
+            fs::write(system.join("ledger.json"), &unused)?;
+            let retrying = host.start(&script)?;
+            host.says("answered 404").await?;
+            let released = unused.replace(&format!("\"{field}\":null"), &format!("\"{field}\":{{}}"));
+            fs::write(system.join("ledger.json"), released)?;
+            host.ends(retrying).await?;
+
+            fs::write(etc.join("20-fleet.toml"), "# released")?;
+            host.ends(host.start(&script)?).await?;
+            assert_eq!(host.said().matches("system releases manage this host").count(), 2);
+            assert_eq!(fs::read_to_string(etc.join("20-fleet.toml"))?, "# released");
+            assert_eq!(host.calls(), "");
+        }
+    }
+    Ok(())
+}
