@@ -7,10 +7,12 @@ use crate::system::{Definition, Fleet, SETTINGS, contains, play};
 /// Writes a release that installs its own agent and configuration, and then runs `last`. Its name is appended to the agent's file.
 fn write_release(fleet: &Fleet, name: &str, system: Definition, last: &str) -> Result<String> {
     let programs = fleet.user.programs.display();
+    // The programs are moved into place, because systemd may start the agent at any time.
     let apply = format!(
         "#!/bin/sh -e
-         install '{programs}/deployinatord' '{programs}/deployinatord-keeper' /usr/local/bin
-         printf '\\n{name}' >>/usr/local/bin/deployinatord
+         install '{programs}/deployinatord' '{programs}/deployinatord-keeper' /usr/local
+         printf '\\n{name}' >>/usr/local/deployinatord
+         mv /usr/local/deployinatord* /usr/local/bin
          cp settings.toml /{SETTINGS}
          {last}\n"
     );
