@@ -92,7 +92,7 @@ async fn the_system_stays_out_of_the_way_of_a_service() -> Result<()> {
         ("system status", (0, "halted")),
         ("events --output json", (0, "wrong_system")),
         ("history", (0, "no rollouts yet")),
-        ("logs @system", (5, "journalctl -u deployinator-guard")),
+        ("logs @system", (5, "journalctl -t deployinator-guard")),
         ("run @system -- true", (5, "deployinator system history")),
         ("hosts drain h1", (0, "draining h1 (web)")),
         ("hosts drain h1 --service @system", (5, "not to @system")),

@@ -60,7 +60,7 @@ pub(crate) fn migrates(entries: &[Entry], target: Target) -> Result<bool, String
     let has = |path: &str| entries.iter().any(|entry| entry.path == Path::new(path));
     let problem = match target {
         Target::Service if has("bin/apply") => {
-            "has no bin/serve, but bin/apply: it is a system release, for `deployinator system push`"
+            "has no bin/serve, but bin/apply: it is a system release, for `deployinator system push PATH`"
         }
         Target::Service => "has no bin/serve; a release is a directory with an executable file bin/serve",
         Target::System if has("bin/serve") => {

@@ -27,7 +27,7 @@ pub(crate) fn release(root: &Path, limits: &Limits, target: Target) -> Result<(V
     if root.join("bin/switch-to-configuration").exists() && !root.join(content::entry_point(target)).exists()
     {
         let problem =
-            "is a NixOS system, for `deployinator system push` to hosts with system.kind = \"nixos\"";
+            "is a NixOS system, for `deployinator system push PATH` to hosts with system.kind = \"nixos\"";
         return Err(Trouble::Unfit(problem.into()));
     }
     let entries = scan(root, limits)?;

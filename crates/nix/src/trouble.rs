@@ -191,11 +191,11 @@ impl Trouble {
             Self::NotAPath(_) => Some("push a store path, or a link to one such as ./result"),
             Self::Unfit { .. } => Some("push a store path with an executable bin/serve"),
             Self::NotASystem { .. } => Some(
-                "push a NixOS configuration's system.build.toplevel, or an index from `deployinator system pack`",
+                "push a NixOS configuration's system.build.toplevel, or an index from `deployinator system pack NAME=PATH`",
             ),
             Self::OtherTarget { actual: Target::Service, .. } => Some("push it with `deployinator push`"),
             Self::OtherTarget { actual: Target::System, .. } => {
-                Some("push it with `deployinator system push`")
+                Some("push it with `deployinator system push PATH`")
             }
             Self::Manifest(error) => Some(error.next),
             Self::NotInCache { .. } => {

@@ -5,7 +5,8 @@ pub(crate) mod witness;
 use std::{
     collections::{BTreeMap, BTreeSet},
     error::Error,
-    sync::Arc, time::Duration,
+    sync::Arc,
+    time::Duration,
 };
 
 use host::{
@@ -44,7 +45,13 @@ async fn drive(services: Services) -> Result<(), Box<dyn Error + Send + Sync>> {
     };
     let ledger = host::system::load_ledger(state_dir)?;
     let deps = SystemDeps {
-        store: SystemStore::open(&context.store, &settings, &ledger, assignments.clone(), Some(distribution))?,
+        store: SystemStore::open(
+            &context.store,
+            &settings,
+            &ledger,
+            assignments.clone(),
+            Some(distribution),
+        )?,
         settings,
         system,
         config_path: context.configuration.path().to_owned(),
@@ -63,7 +70,11 @@ impl Agent for Services {
     }
 
     fn services(&self) -> BTreeMap<ServiceName, BTreeSet<ServiceName>> {
-        self.roster.borrow().iter().map(|(name, it)| (name.clone(), it.table.settings.after.clone())).collect()
+        self.roster
+            .borrow()
+            .iter()
+            .map(|(name, it)| (name.clone(), it.table.settings.after.clone()))
+            .collect()
     }
 
     fn publish(&self, sighting: Sighting) {

@@ -168,7 +168,7 @@ impl SystemStore {
         }
         let why = format!(
             "its closure has the digest {found}, but the index says {expected}: this host has another build of some of its paths; \
-             run `deployinator system pack` on a machine with the same builds as the hosts"
+             run `deployinator system pack NAME=PATH` on a machine with the same builds as the hosts"
         );
         Err(Fault::new(FaultKind::Permanent, format!("check {}", member.source), why))
     }

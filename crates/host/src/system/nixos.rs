@@ -44,7 +44,7 @@ pub(super) fn check_files(name: &str, old: &Path, new: &Path) -> Result<Manifest
         serde_json::from_slice(&text).map_err(|error| format!("its {MANIFEST} is invalid: {error}"))?;
     if let Some(other) = manifest.name.as_ref().filter(|other| *other != name) {
         return Err(format!(
-            "it is the system {other}, but this host takes {name}; combine several with `deployinator system pack`"
+            "it is the system {other}, but this host takes {name}; combine several with `deployinator system pack NAME=PATH`"
         ));
     }
     let (ours, theirs) = (read(old, "system"), read(new, "system"));

@@ -66,7 +66,7 @@ async fn packed_releases_are_uploaded_only_to_their_own_kind_of_store() {
     };
     let uploaded = upload(&archive, Target::System).await.unwrap();
     assert_eq!(site.stage(&uploaded).await.unwrap().unwrap(), site.resolve(&system).await.id.as_str());
-    assert_fails(upload(&archive, Target::Service).await, "for `deployinator system push`");
+    assert_fails(upload(&archive, Target::Service).await, "for `deployinator system push PATH`");
     assert_fails(upload(Path::new(&service), Target::Service).await, "for `deployinator push`");
     assert_fails(upload(&nixery.path("web/bin/serve"), Target::System).await, "a single executable");
     assert_fails(site.store().resolve(&service).await, "for `deployinator push`");

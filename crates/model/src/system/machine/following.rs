@@ -70,7 +70,7 @@ impl Machine {
         // A guard that starts later changes nothing, because it gets no signal.
         if trial.stage == Stage::Created && trial.plan.limits.confirm <= facts.now.since(self.step.since) {
             let reason =
-                "the guard did not start; see the agent's log and `journalctl -u deployinator-guard`";
+                "the guard did not start; see the agent's log and `journalctl -t deployinator-guard`";
             return self.end(change.fence, End::Abandoned(reason.into()));
         }
         if trial.boot == facts.boot

@@ -56,6 +56,6 @@ pub(crate) fn check_is_service(name: &str) -> Result<(), Status> {
         return Ok(());
     }
     let next = "see its rollouts with `deployinator system history`, and a change's output on its host with \
-                `journalctl -u deployinator-guard`";
+                `journalctl -t deployinator-guard`";
     Err(refusal::rejected("@system has no logs, and runs no commands".to_owned(), Some(next)))
 }

@@ -41,7 +41,7 @@ pub(super) fn after_halt(known: &Service, rollout: &Rollout, halt: &Halt) -> Str
             "no host has changed. Push a correct system, or give up: `deployinator system abort`".to_owned()
         }
         Halt::Trial { host, .. } => {
-            format!("read `journalctl -u deployinator-guard` on {host}. The halt lasts until {ends}")
+            format!("read `journalctl -t deployinator-guard` on {host}. The halt lasts until {ends}")
         }
         // The hold's text continues the word "until".
         Halt::NoWayBack { .. } => ends.trim_start_matches("you ").to_owned(),

@@ -58,7 +58,7 @@ impl Local {
             Failure::new(
                 Exit::Rejected,
                 Chain(&fault).to_string(),
-                Some("create it with `deployinator system pack`"),
+                Some("create it with `deployinator system pack NAME=PATH`"),
             )
         })?;
         let members = index.unwrap_or_default().systems.into_iter().map(|(name, member)| (member.path, name));
