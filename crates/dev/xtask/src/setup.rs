@@ -62,9 +62,10 @@ const PARTS: [Part; 10] = [
     },
     Part {
         name: "test",
-        about: "OpenSSH's client, curl, jq, nftables, zstd, and Python with gRPC, for the tests of signatures, access, userdata, examples and benchmarks",
+        about: "OpenSSH, curl, jq, nftables, zstd, and Python with gRPC, for the tests of signatures, access, userdata, examples and benchmarks",
         packages: &[
             "openssh-client",
+            SSH_SERVER,
             "curl",
             "iproute2",
             "jq",
@@ -77,7 +78,7 @@ const PARTS: [Part; 10] = [
             "python3-protobuf",
             "zstd",
         ],
-        programs: &["ssh-keygen", "curl", "ip", "jq", "nft", "openssl", "protoc", "python3", "zstd"],
+        programs: &["ssh-keygen", SSHD, "curl", "ip", "jq", "nft", "openssl", "protoc", "python3", "zstd"],
         works: &["/usr/bin/python3", "-c", "import cryptography, google.protobuf, grpc"],
     },
     Part {

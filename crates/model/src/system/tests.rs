@@ -1,5 +1,7 @@
 //! The guard and the agent are of different releases in every upgrade, so their files must stay readable.
 
+mod guard;
+
 use std::{fmt::Debug, time::Duration};
 
 use serde::{Serialize, de::DeserializeOwned};

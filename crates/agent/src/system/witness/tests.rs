@@ -50,6 +50,9 @@ async fn serve(listener: TcpListener, dir: std::path::PathBuf) {
 
 #[tokio::test]
 async fn ssh_passes_only_with_a_listed_key_and_the_same_host_key() {
+    if !Path::new("/usr/sbin/sshd").exists() {
+        return eprintln!("skipped: it needs openssh-server");
+    }
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let (host, listed, other) =

@@ -26,7 +26,11 @@ pub(crate) enum Suite {
 
 /// The other suites, with their programs and the beginnings of their sources' paths.
 const SUITES: [(Suite, &[&str], &[&str]); 5] = [
-    (Suite::Nix, &["nix/real", "tests/nix"], &["crates/nix/tests/real/", "tests/tests/nix"]),
+    (
+        Suite::Nix,
+        &["host/real", "nix/real", "tests/nix"],
+        &["crates/host/tests/real/", "crates/nix/tests/real/", "tests/tests/nix"],
+    ),
     (
         Suite::Aws,
         &["aws/sdk", "tests/aws"],

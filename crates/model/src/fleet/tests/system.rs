@@ -184,3 +184,28 @@ fn previews_play_through_a_system_change() {
         assert_eq!(ahead.waves.iter().flat_map(|wave| &wave.turns).count(), 3, "{name}");
     }
 }
+
+#[test]
+fn a_voter_waits_until_the_others_are_a_majority() {
+    let mut lab = staged(&["x", "x"]);
+    for _ in 0..10 {
+        let mut sightings = sightings(&lab);
+        sightings.set_voters(h(2), [h(1), h(2), h(9)].into());
+        for act in planner::plan(&lab.fleet, &sightings, NOW).acts {
+            lab.apply(act);
+        }
+    }
+    assert!(lab.fleet.hosts.values().all(|host| host.system_change().is_none()));
+    assert_eq!(granted(&mut lab), [1]);
+}
+
+#[test]
+fn a_host_that_is_terminated_on_trial_halts_the_rollout() {
+    let mut lab = staged(&["x", "x"]);
+    assert_eq!(granted(&mut lab), [1]);
+    let fence = lab.fence(1);
+    lab.apply(report(1, SystemReport::Begin { fence, silence_limit: Duration::from_secs(60) }));
+    lab.terminate(1);
+    let phase = &lab.fleet.services[&ServiceName::system()].active().unwrap().phase;
+    assert!(matches!(phase, crate::fleet::RolloutPhase::Halted { why: Halt::Trial { .. }, .. }), "{phase}");
+}
