@@ -1,6 +1,6 @@
 //! What a push would do, played ahead and changed nowhere.
 //!
-//! Promise: what is shown comes from the shipped [`Fleet::apply`] and the shipped [`plan`], on a copy of the fleet, so it cannot drift
+//! Promise: what is shown comes from the shipped [`Fleet::apply`] and the shipped [`super::plan`], on a copy of the fleet, so it cannot drift
 //! from what is done. Only the hosts are imagined: whoever is heard fetches, migrates and changes at once, and nothing fails.
 //! Absent on purpose: guesses of how long things take, and of what will go wrong.
 
