@@ -71,6 +71,7 @@ fn the_example_means_what_it_says() {
         log_limit_bytes: 16 * 1024 * 1024,
     };
     let expected = Settings {
+        system: None,
         access: crate::Access::default(),
         headers: Vec::new(),
         agent: Agent {

@@ -82,6 +82,7 @@ impl Site {
     /// A new run of the agent. The store has the release, and the fleet says that it is staged and runs.
     async fn start(&self, ledger: &Ledger, signatures: Vec<Signature>) -> Guarded<FakeStore> {
         let assignment = ServiceAssignment {
+            held_by_system: false,
             overlap: None,
             signatures: [(release().id, signatures)].into(),
             stage: vec![release()],

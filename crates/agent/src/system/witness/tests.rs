@@ -71,7 +71,7 @@ async fn ssh_passes_only_with_a_listed_key_and_the_same_host_key() {
     assert_eq!(seen, [host]);
     assert_eq!(check(&[&other, &other, &other, &other, &listed], &seen).await.unwrap(), seen);
     let fails = |result: Result<_, String>, why| {
-        assert!(result.as_ref().is_err_and(|it| it.contains(why)), "{result:?}")
+        assert!(result.as_ref().is_err_and(|it| it.contains(why)), "{result:?}");
     };
     fails(check(&[&other], &seen).await, "accepts no key");
     fails(check(&[&listed], &[other]).await, "the host key has changed");
