@@ -151,7 +151,7 @@ fn the_reference_names_the_keys_that_are_read_and_no_others() {
     // The program and its arguments are one value.
     read.remove("service.NAME.probe.command[]");
     read.remove("people.NAME.oidc.claims.project_id");
-    let written: BTreeSet<String> = [host(), fleet(), store::keys(), timers(), services()]
+    let written: BTreeSet<String> = [host(), fleet(), store::keys(), timers(), services(), system::keys()]
         .into_iter()
         .flatten()
         .map(|key| key.name.to_owned())
