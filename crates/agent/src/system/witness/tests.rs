@@ -43,6 +43,8 @@ async fn serve(listener: TcpListener, dir: std::path::PathBuf) {
         let stream = OwnedFd::from(listener.accept().await.unwrap().0.into_std().unwrap());
         let mut sshd = unprivileged("/usr/sbin/sshd", &dir);
         sshd.args(["-i", "-e", "-f", "/dev/null", "-h", "host", "-oStrictModes=no", &authorized]);
+        // Without PAM, sshd rejects accounts whose password is locked, such as `nobody`.
+        sshd.arg("-oUsePAM=yes");
         sshd.stdin(stream.try_clone().unwrap()).stdout(stream).stderr(Stdio::null());
         servers.push(sshd.spawn().expect("openssh-server is installed"));
     }
