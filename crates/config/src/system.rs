@@ -27,7 +27,7 @@ pub struct System {
     pub deadlines: SystemDeadlines,
     /// The channel to follow.
     pub channel: Option<Channel>,
-    /// Who must sign a system release.
+    /// The required signatures.
     pub signatures: Option<Signatures>,
     /// The locations below which its releases must lie; any if empty.
     pub sources: Vec<String>,
@@ -60,7 +60,7 @@ pub struct SystemDeadlines {
 pub struct ReleaseRules<'a> {
     /// The channel to follow.
     pub channel: Option<&'a Channel>,
-    /// Who must sign a release.
+    /// The required signatures.
     pub signatures: Option<&'a Signatures>,
     /// The locations below which releases must lie; any if empty.
     pub sources: &'a [String],

@@ -39,7 +39,7 @@ pub(super) trait Bounds {
     fn problem(&self, entries: usize, bytes: u64, name_bytes: u64) -> Option<String>;
     /// The store that receives the tree. `None` on a client, which unpacks a release only to upload it.
     fn shelf(&self) -> Option<&Shelf>;
-    /// What the release is for.
+    /// The target of the release: a service or the system.
     fn target(&self) -> Target {
         self.shelf().map_or(Target::Service, |shelf| shelf.target)
     }

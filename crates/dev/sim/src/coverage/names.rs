@@ -42,7 +42,7 @@ pub(crate) enum Group {
     Blow,
     /// What happens to the log.
     Consensus,
-    /// What happens with `--systems`.
+    /// The events of `--systems`.
     System,
 }
 

@@ -14,7 +14,7 @@ use crate::{
 /// The last releases that completed count as in use, whatever failed since: the present one, and the one that `rollback` goes to.
 const LAST_COMPLETED: usize = 2;
 
-/// What `rollback` may go back to, the last one last.
+/// The possible targets of `rollback`, oldest first.
 fn good(service: &Service) -> impl DoubleEndedIterator<Item = &Release> {
     service.completed.iter().filter(|release| !service.quarantine.contains_key(&release.id))
 }
@@ -25,7 +25,7 @@ fn queued_upload(service: &Service) -> Option<&Release> {
 }
 
 impl Fleet {
-    /// What `host` is to do now.
+    /// The current assignment of `host`.
     #[must_use]
     pub fn assignment(&self, host: &HostId) -> Assignment {
         let Some(record) = self.hosts.get(host).filter(|record| record.departed.is_none()) else {
@@ -106,7 +106,7 @@ impl Fleet {
         spares
     }
 
-    /// What a host with these services must not collect: what each of them runs, is to run, or may go back to.
+    /// The releases that a host must keep: those that its services run, will run, or may roll back to.
     fn kept(&self, services: &BTreeMap<ServiceName, Box<HostService>>) -> BTreeSet<ReleaseId> {
         let mut kept = BTreeSet::new();
         for (name, here) in services {

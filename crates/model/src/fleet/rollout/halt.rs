@@ -56,7 +56,7 @@ pub enum Halt {
         /// Which, and why.
         hosts: Vec<(HostId, String)>,
     },
-    /// Nobody saw the end of the migration.
+    /// The result of the migration is unknown.
     #[error("the result of the migration on {host} is unknown")]
     MigrationUnknown {
         /// Where it was started.

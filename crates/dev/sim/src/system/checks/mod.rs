@@ -16,7 +16,7 @@ use crate::{
     coverage::{Group, Names, words},
 };
 
-/// What the checks remember about the fleet.
+/// The history of the fleet, for the checks.
 #[derive(Default)]
 pub(super) struct History {
     pub(super) migrations: BTreeMap<ReleaseId, Fence>,
@@ -27,7 +27,7 @@ pub(super) struct History {
     has_flawed_host: bool,
 }
 
-/// What the checks remember about a host's last trial.
+/// The history of the last trial on a host, for the checks.
 #[derive(Default)]
 pub(super) struct TrialHistory {
     /// The system on which a witness last reached the host.
@@ -67,7 +67,7 @@ words! {
     Outcome::Unconfirmed => "trial unconfirmed",
 }
 
-/// What enough seeds must reach.
+/// The required coverage.
 pub(crate) const NAMES: Names = &[
     (Group::System, FLAWS),
     (Group::System, CUTS),
