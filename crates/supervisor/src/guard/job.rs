@@ -57,9 +57,13 @@ impl Finished {
             Exit::TimedOut(limit) => format!("{name} did not finish within {} s", limit.as_secs_f64()),
             Exit::NotStarted(reason) => format!("{name} cannot be run: {reason}"),
         };
-        let start = self.output.ceil_char_boundary(self.output.len().saturating_sub(TAIL_BYTES));
-        Fault { blame: Blame::Release, reason, output: self.output[start..].to_owned() }
+        Fault { blame: Blame::Release, reason, output: tail(&self.output) }
     }
+}
+
+/// The end of `output`, for a [`Fault`].
+pub(super) fn tail(output: &str) -> String {
+    output[output.ceil_char_boundary(output.len().saturating_sub(TAIL_BYTES))..].to_owned()
 }
 
 pub(super) struct Job<'a> {

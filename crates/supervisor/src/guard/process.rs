@@ -74,12 +74,15 @@ impl Record<'_> {
         if self.is_saved && !has_changed {
             return;
         }
+        let was_forward = before.fault.is_none();
+        if was_forward {
+            self.attach_agent_log();
+        }
         let written = files::write_trial(self.dir, self.guard.trial());
         self.is_saved = written.is_ok();
         if !has_changed {
             return;
         }
-        let was_forward = before.fault.is_none();
         if let Err(error) = written {
             log(&error);
             if self.guard.trial().fault.is_none() && self.guard.trial().outcome().is_none() {
@@ -91,6 +94,17 @@ impl Record<'_> {
             log(format_args!("going back: {}", fault.reason));
         }
         log(format_args!("step {step}: {stage:?}"));
+    }
+
+    /// Explains a missed confirmation. The old agent could not, because the journal may not survive the way back.
+    fn attach_agent_log(&mut self) {
+        let mut trial = self.guard.trial().clone();
+        if let Some((Stage::Confirming, Fault { blame: Blame::Release, output, .. })) = &mut trial.fault
+            && let Some(lines) = log_failure(units::agent_log(self.guard.trial()))
+        {
+            *output = lines;
+            self.guard = Guard::new(trial);
+        }
     }
 }
 

@@ -55,6 +55,10 @@ impl Tools {
 
     /// Runs a program and returns its standard output.
     pub(super) fn run(&self, name: &str, arguments: &[&str]) -> io::Result<String> {
+        self.run_within(TIME_LIMIT, name, arguments)
+    }
+
+    pub(super) fn run_within(&self, limit: Duration, name: &str, arguments: &[&str]) -> io::Result<String> {
         let program = self.0.iter().map(|dir| dir.join(name)).find(|path| path.is_file());
         let program = program.ok_or_else(|| io::Error::other(format!("{name} is not installed")))?;
         let (stdout, stderr) = (memory_file()?, memory_file()?);
@@ -62,7 +66,7 @@ impl Tools {
         command.args(arguments).stdin(Stdio::null()).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?);
         let mut child = command.spawn().map_err(cannot("run", &program))?;
         let (started, line) = (Instant::now(), format!("`{name} {}`", arguments.join(" ")));
-        while started.elapsed() < TIME_LIMIT {
+        while started.elapsed() < limit {
             match child.try_wait()? {
                 Some(status) if status.success() => return content(stdout),
                 Some(status) => {
@@ -74,7 +78,7 @@ impl Tools {
         child.kill()?;
         // A process that hangs in the kernel does not die at once.
         thread::Builder::new().spawn(move || child.wait())?;
-        Err(io::Error::new(ErrorKind::TimedOut, format!("{line} did not finish within {TIME_LIMIT:?}")))
+        Err(io::Error::new(ErrorKind::TimedOut, format!("{line} did not finish within {limit:?}")))
     }
 
     /// Runs `systemctl`, and retries failures. As root it uses systemd's private socket, and so needs no D-Bus daemon.

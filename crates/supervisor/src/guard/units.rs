@@ -11,7 +11,7 @@ use std::{
 
 use model::system::{Kind, trial::Trial};
 
-use super::{POLL_INTERVAL, cannot, files, tools::Tools};
+use super::{POLL_INTERVAL, cannot, files, job, tools::Tools};
 
 pub(super) const AGENT_UNIT: &str = "deployinatord.service";
 const GUARD_UNIT: &str = "deployinator-guard.service";
@@ -20,6 +20,8 @@ const UNIT_DIR: &str = "/etc/systemd/system";
 const RESUME_TARGETS: [&str; 2] = ["sysinit.target", "emergency.target"];
 const PROGRAM: &str = "guard";
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+/// Short, because reading the journal delays the way back.
+const JOURNAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The unit runs in emergency mode, and during a shutdown, which it may have to force.
 const UNIT_PROPERTIES: [&str; 3] =
@@ -109,6 +111,16 @@ fn check_runnable(program: &str) -> io::Result<()> {
         return Err(io::Error::other(format!("cannot run {program}: {status}")));
     }
     Ok(())
+}
+
+/// The last lines from the agent, and from systemd about its unit.
+pub(super) fn agent_log(trial: &Trial) -> io::Result<String> {
+    // `--unit` would miss the agent's own lines, because it moves to the cgroup of the services.
+    let matches = ["SYSLOG_IDENTIFIER=deployinatord", "+", &format!("UNIT={AGENT_UNIT}")];
+    let arguments = [&["--quiet", "--boot", "--lines=20", "--no-hostname"][..], &matches].concat();
+    let tools = Tools::new(trial.plan.old.as_deref().map(Path::new));
+    let lines = tools.run_within(JOURNAL_TIMEOUT, "journalctl", &arguments)?;
+    Ok(job::tail(&model::output::redact(&lines)))
 }
 
 /// Removes the guard's program, and the resume unit if it was written for this directory.

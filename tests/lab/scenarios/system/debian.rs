@@ -50,8 +50,8 @@ async fn s31_debian_hosts_change_their_agent_and_go_back_with_the_previous_apply
         let broken = write_release(fleet, "broken", fleet.system(), destroys)?;
         ensure!(!fleet.user.cli(&format!("system push {broken} --dry-run"), 0).await?.contains(NOTICE));
         let misspelt = write_release(fleet, "misspelt", fleet.system().set("service.web.prot", 80), "")?;
-        for release in [broken, misspelt] {
-            contains(&fleet.push(&release, 1).await?, &["the agent did not start"])?;
+        for (release, logged) in [(broken, "status=1/FAILURE"), (misspelt, "service.web.prot")] {
+            contains(&fleet.push(&release, 1).await?, &["the agent did not start", logged])?;
             has_applied(fleet, "first").await?;
         }
         ensure!(fleet.boots() == [1, 1, 1]);
