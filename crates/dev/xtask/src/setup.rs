@@ -83,9 +83,9 @@ const PARTS: [Part; 10] = [
     },
     Part {
         name: "nix",
-        about: "Nix, for the tests of releases that are store paths (`cargo xtask nix`)",
-        packages: &["nix-bin", "shellcheck"],
-        programs: &["nix", "nix-store", "nix-build", "nix-daemon", "shellcheck"],
+        about: "Nix and OpenSSH's client, for the tests of releases that are store paths (`cargo xtask nix`)",
+        packages: &["nix-bin", "openssh-client", "shellcheck"],
+        programs: &["nix", "nix-store", "nix-build", "nix-daemon", "ssh-keygen", "shellcheck"],
         works: &[],
     },
     Part {
