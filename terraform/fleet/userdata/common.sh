@@ -3,11 +3,17 @@
 
 say() { echo "deployinator: $*" >&2; }
 
-# Exits once a system release is kept or on trial: any step could undo it.
-exit_if_released() {
+# Whether a system release is kept or on trial.
+is_released() {
     { echo /var/lib/deployinator; sed -n "s/.*state_dir\"* *= *[\"']\([^\"']*\).*/\1/p" "$DESTDIR"/etc/deployinator/*.toml; } 2> /dev/null |
         while read -r dir; do cat "$DESTDIR$dir/system/ledger.json"; done 2> /dev/null |
-        grep -Eq '"(current|change)": *[^n ]' || return 0
+        grep -Eq '"(current|change)": *[^n ]'
+}
+
+# Any step could undo a system release, except a repair that switches to it.
+is_repair=false
+exit_if_released() {
+    if $is_repair || ! is_released; then return 0; fi
     say "system releases manage this host; skipping the setup"
     exit 0
 }
