@@ -336,8 +336,14 @@ impl Fleet {
     /// They do not in time.
     pub async fn formed(&mut self) -> Result<()> {
         let hosts = self.agents.len();
+        // The level rises one entry after the last voter has enrolled. Released agents may keep it at 1.
+        let may_stay = self.agents.iter().any(|agent| agent.program.is_some());
         let all = |status: &StatusResponse| {
-            status.services.iter().any(|service| service.service == SERVICE && service.hosts.len() == hosts)
+            (may_stay || status.fleet_level != 1)
+                && status
+                    .services
+                    .iter()
+                    .any(|service| service.service == SERVICE && service.hosts.len() == hosts)
         };
         self.wait_for("every host has enrolled", Duration::from_secs(60), all).await.map(drop)
     }

@@ -64,7 +64,10 @@ pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
         && let level = level.min(fleet.level_limit())
         && fleet.level < level
     {
-        plan.acts.push(Act::RaiseLevel { level });
+        match sightings.awaits_voters(fleet, now) {
+            Some(deadline) => plan.wake = earliest(plan.wake, Some(deadline)),
+            None => plan.acts.push(Act::RaiseLevel { level }),
+        }
     }
     let planner = |(name, service)| ServicePlanner::new(fleet, name, service, sightings, &silent, now);
     let mut planners: Vec<ServicePlanner> = fleet.services.iter().map(planner).collect();

@@ -67,6 +67,13 @@ impl Sightings {
         &self.voters
     }
 
+    /// The time until which the fleet level waits for voters to enrol. An older agent would stop at the entry that raises it.
+    pub(super) fn awaits_voters(&self, fleet: &Fleet, now: Timestamp) -> Option<Timestamp> {
+        let deadline = self.led_since + self.silent_after;
+        (now < deadline && self.voters.iter().any(|voter| !fleet.hosts.contains_key(voter)))
+            .then_some(deadline)
+    }
+
     pub(super) fn is_leader(&self, host: &HostId) -> bool {
         self.leader.as_ref() == Some(host)
     }

@@ -23,6 +23,9 @@ use crate::grpc::auth::{principal::Principal, scope};
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
+/// A cluster that has just formed raises its fleet level once its voters have enrolled.
+const LEVEL_WAIT: std::time::Duration = std::time::Duration::from_secs(2);
+
 impl Dispatcher {
     /// Handles an operation whose response is only a revision.
     async fn serve(&self, request: Request<Operation>) -> RpcResult<v1::OperateResponse> {
@@ -47,7 +50,12 @@ impl Dispatcher {
         let Some((what, level)) = act.needs() else { return Ok(()) };
         let membership = self.membership()?;
         if membership.link.has_replica() {
-            let fleet = membership.link.node().state().borrow().clone();
+            let mut state = membership.link.node().state();
+            let is_settled = state.wait_for(|fleet| {
+                level <= fleet.level || fleet.present().any(|(_, host)| host.level < level)
+            });
+            let _ = tokio::time::timeout(LEVEL_WAIT, is_settled).await;
+            let fleet = state.borrow().clone();
             return fleet.check_readable(act).map_err(|refused| refusal::refused(&refused));
         }
         if self

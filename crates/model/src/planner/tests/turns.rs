@@ -204,6 +204,18 @@ fn a_level_that_every_host_supports_is_proposed() {
 }
 
 #[test]
+fn the_level_waits_for_a_voter_that_has_not_enrolled() {
+    let mut play = played("fleet hosts=2 running=r1");
+    play.fleet.level = 0;
+    let interval = std::time::Duration::from_secs(10);
+    play.sightings = crate::planner::Sightings::new(interval, play.now);
+    play.sightings.set_voters(host("h1"), ["h1", "h2", "h3"].map(host).into());
+    assert_eq!(now(&play).acts, []);
+    play.now = play.now + interval;
+    assert_eq!(now(&play).acts, [Act::RaiseLevel { level: crate::fleet::SUPPORTED_LEVEL }]);
+}
+
+#[test]
 fn a_host_that_is_on_its_way_to_maintenance_is_named_and_one_that_rests_is_not() {
     let named = |play: &Play| play.holds.iter().any(|(hold, _)| matches!(hold.why, Why::Changing { .. }));
     assert!(named(&played("fleet hosts=2 running=r1\nhost h1 drain=30s\ndrain h1\nadvance 5s")));
