@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{ServicePlanner, Why};
 use crate::{
     HostId, Release,
-    fleet::{Contract, MigrationState, Obstacle, Rollout, RolloutPhase, Step, Task, Timer},
+    fleet::{Availability, Contract, MigrationState, Obstacle, Rollout, RolloutPhase, Step, Task, Timer},
     policy::MigratePer,
 };
 
@@ -13,6 +13,33 @@ use crate::{
 const CONTRACT_CHECKPOINT: Duration = Duration::from_secs(60);
 
 impl ServicePlanner<'_> {
+    /// Leaves serving hosts out of `wave` while stopped hosts outside it spend the budget. Those start only in a later wave, so this one
+    /// would never end.
+    pub(super) fn affordable_wave<'h>(
+        &mut self,
+        rollout: &Rollout,
+        mut wave: Vec<&'h HostId>,
+        pending: &[&HostId],
+    ) -> Vec<&'h HostId> {
+        let counted = |host: &HostId| self.here(host).filter(|here| here.counts_toward_capacity());
+        let is_stopped = |host: &HostId| counted(host).is_some_and(|here| here.current.is_none());
+        let stopped: Vec<&HostId> =
+            pending.iter().copied().filter(|host| is_stopped(host) && !wave.contains(host)).collect();
+        if self.name.is_system() || stopped.len() < self.service.policy.max_unavailable.get() as usize {
+            return wave;
+        }
+        wave.retain(|host| {
+            is_stopped(host) || counted(host).is_none_or(|it| it.availability != Availability::In)
+        });
+        if wave.is_empty() {
+            for host in stopped {
+                self.answers(Some(rollout), host);
+                self.has_drained(Some(rollout), host, rollout.target.as_ref());
+            }
+        }
+        wave
+    }
+
     /// Returns whether there is no obstacle; otherwise shows it as a hold.
     pub(super) fn is_clear(&mut self, rollout: Option<&Rollout>, checked: Result<(), Obstacle>) -> bool {
         checked.map_err(|obstacle| self.hold(rollout, Why::Blocked { obstacle })).is_ok()

@@ -115,7 +115,10 @@ impl ServicePlanner<'_> {
             self.answers(Some(rollout), unheard);
             return;
         }
-        let hosts: Vec<&HostId> = there.into_iter().take(size).collect();
+        let hosts = self.affordable_wave(rollout, there.into_iter().take(size).collect(), &later);
+        if hosts.is_empty() {
+            return;
+        }
         self.steps.push(Step::StartWave {
             rollout: rollout.id,
             hosts: hosts.iter().map(|host| (*host).clone()).collect(),

@@ -1,7 +1,7 @@
 //! The course of a seed: services are deployed, requests and faults are drawn, and then an operator lets the fleet settle.
 
 use model::{
-    Policy, Release, ServiceName,
+    Release, ServiceName,
     fleet::{Act, Availability, Evidence, Halt, Operator, PushOptions, Request, RolloutPhase, Verdict},
     planner::Why,
     system::{Kind, Reboot},
@@ -257,16 +257,9 @@ impl World {
             requests.push((name.clone(), request));
         }
         for hold in &self.cluster.holds {
-            let service = &self.fleet.services[&hold.service];
-            let had_downtime = service.rollouts.values().any(|it| it.downtime.stopped);
             let request = match &hold.why {
                 Why::MigrationUnknown { release, .. } => {
                     Request::ResolveMigration { release: release.clone(), verdict: Verdict::Succeeded }
-                }
-                // Hosts that a downtime has stopped can be outside the wave of the next push, and spend its budget.
-                Why::BudgetSpent { .. } if had_downtime && self.chance.one_in(8) => {
-                    let max_unavailable = service.policy.max_unavailable.saturating_add(1);
-                    Request::SetPolicy { policy: Policy { max_unavailable, ..service.policy.clone() } }
                 }
                 Why::NoHosts if self.chance.one_in(8) => Request::Abort { leave: false },
                 _ => continue,

@@ -79,3 +79,23 @@ fn an_irreversible_downtime_cannot_be_left() {
     rig.ask(WEB, push_with(plain("m"), &[], true));
     assert!(rig.refusal(WEB, Request::Abort { leave: true }).to_string().contains("migrated database"));
 }
+
+#[test]
+fn a_stopped_host_that_was_silent_goes_first_in_the_next_push() {
+    let mut rig = Rig::new();
+    rig.hangs = "h1 m";
+    rig.ask(WEB, push_with(plain("m"), &[], true));
+    rig.ask(WEB, Request::Pause);
+    rig.hangs = "";
+    rig.ask(WEB, push(plain("b")));
+    rig.silence(2);
+    assert_eq!(rig.ask(WEB, Request::Resume), "");
+    rig.assert_held("host_silent");
+    rig.play.silent.clear();
+    let (availability, cause) = (Availability::Out, Cause::Surroundings);
+    rig.report(
+        2,
+        Report::Availability { availability, cause, reason: String::new(), tail: "".into(), of: None },
+    );
+    assert_eq!(rig.run(), "h2 b, h1 b");
+}
