@@ -24,7 +24,8 @@ pub struct InvalidId {
 /// Longest name of a host, service or cluster, in bytes.
 pub const NAME_LIMIT_BYTES: usize = 63;
 
-const SYSTEM: &str = "@system";
+/// The name of the service that stands for the hosts' systems.
+pub const SYSTEM: &str = "@system";
 
 fn check(kind: &'static str, value: &str) -> Result<(), InvalidId> {
     if (kind, value) == ("service", SYSTEM) {

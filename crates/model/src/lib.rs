@@ -26,7 +26,7 @@ pub mod text;
 pub mod time;
 
 pub use backoff::Backoff;
-pub use ids::{ClusterId, Fence, HostId, Incarnation, Revision, RolloutId, ServiceName};
+pub use ids::{ClusterId, Fence, HostId, Incarnation, Revision, RolloutId, SYSTEM, ServiceName};
 pub use policy::Policy;
 pub use release::{Release, ReleaseId, Schema, StageProgress};
 pub use role::Role;

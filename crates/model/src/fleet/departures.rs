@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{
-    Fleet, PhaseKind,
+    Fleet,
     command::{Evidence, Refusal, Reply},
     context::{EventWriter, ServiceContext},
     event::EventKind,
@@ -34,16 +34,13 @@ impl Fleet {
                 return Ok(Reply::Done);
             }
         }
+        let trial = self.context(&ServiceName::system(), writer).ok().and_then(|it| it.suspect_of_loss(host));
         let record = self.hosts.get_mut(host).ok_or_else(|| Refusal::UnknownHost { host: host.clone() })?;
         if record.departed.is_some() {
             return Ok(Reply::Done);
         }
         let record = Arc::make_mut(record);
         record.departed = Some(evidence.clone());
-        let trial = record
-            .system_change()
-            .filter(|it| it.phase != PhaseKind::Granted)
-            .and_then(|it| it.purpose.rollout());
         record.services.clear();
         writer.note(None, None, Some(host), EventKind::Departed { evidence: evidence.clone() });
         let names: Vec<ServiceName> = self.services.keys().cloned().collect();

@@ -352,6 +352,8 @@ impl ServiceContext<'_> {
             let reason = format!("left service after its change: {reason}");
             let failure = Failure { phase: PhaseKind::Steady, cause, reason, tail: tail.clone() };
             self.count_failure(rollout, host, &failure);
+        } else if condemns {
+            self.suspect_system(host, reason);
         }
         self.already_there(host);
         self.recall_unaffordable();

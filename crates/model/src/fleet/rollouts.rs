@@ -220,10 +220,10 @@ impl ServiceContext<'_> {
     pub(super) fn count_failure(&mut self, id: RolloutId, host: &HostId, failure: &Failure) {
         self.set_part(id, host, PartState::Failed);
         let tolerance = self.service.policy.failure_tolerance as usize;
+        let hope = [PartState::Pending, PartState::Changing, PartState::Changed];
+        let hopeless = !self.peer_states(id, host).iter().any(|state| hope.contains(state));
         let Some(rollout) = self.service.rollouts.get_mut(&id).map(Arc::make_mut) else { return };
         rollout.failures.push((host.clone(), failure.clone()));
-        let hope = [PartState::Pending, PartState::Changing, PartState::Changed];
-        let hopeless = !rollout.parts.values().any(|part| hope.contains(&part.state));
         if tolerance < rollout.failures.len() || hopeless {
             self.fail(id, host, &failure.reason);
         }

@@ -1,6 +1,6 @@
 //! The durable state of a host's system machine. An older agent reads it after going back, so new fields need defaults.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +45,8 @@ pub struct Change {
     pub witness: Option<Result<(), String>>,
     /// The old system did not work either.
     pub was_stuck: bool,
+    /// The policy's `soak`. A restarted agent has no policy until it finds a leader.
+    pub soak: Duration,
 }
 
 impl Ledger {

@@ -1,6 +1,7 @@
 //! The guard and the agent are of different releases in every upgrade, so their files must stay readable.
 
 mod guard;
+mod machine;
 
 use std::{fmt::Debug, time::Duration};
 
@@ -59,6 +60,7 @@ fn the_ledger_keeps_its_format() {
             level: 3,
             witness: Some(Err("no route".into())),
             was_stuck: true,
+            soak: Duration::from_secs(30),
         }),
         ended: Some((Fence { revision: Revision(30), ..FENCE }, End::Changed)),
     };

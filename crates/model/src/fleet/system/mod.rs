@@ -1,5 +1,6 @@
 //! The fleet's rules for `@system`, where they differ from those of a service. They need fleet level 3.
 
+mod canaries;
 mod reports;
 mod requests;
 mod slot;

@@ -186,7 +186,11 @@ impl ServiceContext<'_> {
             self.service.mixed = true;
             self.finish(rollout, &Outcome::RollbackFailed);
         } else {
-            self.stop_for(host, Some(rollout), "it was terminated or removed during its trial");
+            self.stop_for(
+                host,
+                Some(rollout),
+                "it was terminated or removed during its trial, or as the only host with this system",
+            );
         }
     }
 

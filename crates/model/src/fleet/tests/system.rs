@@ -206,6 +206,37 @@ fn a_host_that_is_terminated_on_trial_halts_the_rollout() {
     let fence = lab.fence(1);
     lab.apply(report(1, SystemReport::Begin { fence, silence_limit: Duration::from_secs(60) }));
     lab.terminate(1);
+    assert_halted(&lab);
+}
+
+#[test]
+fn a_canary_that_is_lost_or_whose_service_fails_after_its_trial_halts_the_rollout() {
+    for is_lost in [true, false] {
+        let mut lab = staged(&["x", "x"]);
+        assert_eq!(granted(&mut lab), [1]);
+        keep(&mut lab, 1);
+        if is_lost {
+            lab.terminate(1);
+        } else {
+            lab.falls_out(1, Cause::Release);
+        }
+        assert_halted(&lab);
+    }
+}
+
+#[test]
+fn a_system_that_works_on_none_of_its_hosts_is_not_tolerated() {
+    let mut lab = staged(&["x", "old"]);
+    lab.apply(ask(Request::SetPolicy { policy: Policy { failure_tolerance: 1, ..policy(1) } }));
+    assert_eq!(granted(&mut lab), [1]);
+    let state = lab.fleet.hosts[&h(1)].system().unwrap().system_state().unwrap().clone();
+    let (fence, end) = (lab.fence(1), End::Failed(failure(Cause::Release)));
+    lab.apply(report(1, SystemReport::Ended { fence, end, state, serving: [web()].into() }));
+    assert!(lab.fleet.services[&ServiceName::system()].quarantine.contains_key(&id("s")));
+}
+
+#[track_caller]
+fn assert_halted(lab: &Lab) {
     let phase = &lab.fleet.services[&ServiceName::system()].active().unwrap().phase;
     assert!(matches!(phase, crate::fleet::RolloutPhase::Halted { why: Halt::Trial { .. }, .. }), "{phase}");
 }

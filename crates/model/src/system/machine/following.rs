@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use super::{Effect, Facts, Machine, reports::phase_of};
 use crate::{
     Fence, ServiceName, Timestamp,
-    fleet::{Cause, Failure},
+    fleet::{Cause, ChangeGrant, Failure, PhaseKind},
     host::{Presence, ServiceStatus},
     system::{
         End,
@@ -53,7 +53,7 @@ impl Machine {
     pub(super) fn follow(&mut self, facts: &Facts<'_>) {
         let Some(change) = self.ledger.change.clone() else { return };
         let Some(trial) = facts.trial.filter(|trial| trial.fence == change.fence) else {
-            return self.end(change.fence, End::Abandoned("the agent restarted before the trial".into()));
+            return self.end_without_record(&change, facts);
         };
         if self.step.id != Some((trial.fence, trial.step)) {
             self.step = Step { id: Some((trial.fence, trial.step)), since: facts.now, ..Step::default() };
@@ -86,6 +86,22 @@ impl Machine {
         }
     }
 
+    fn end_without_record(&mut self, change: &Change, facts: &Facts<'_>) {
+        let is_moved = |grant: &ChangeGrant| grant.fence == change.fence && PhaseKind::Draining < grant.phase;
+        if change.witness.is_none() && !facts.grant().is_some_and(is_moved) {
+            return self.end(change.fence, End::Abandoned("the agent restarted before the trial".into()));
+        }
+        // A running guard writes the record again at its next step.
+        if facts.guard_runs {
+            return;
+        }
+        self.ledger.damaged = true;
+        let reason = "system/trial.json was removed during the trial, so the host's system is unknown".into();
+        let failure =
+            Failure { phase: PhaseKind::Starting, cause: Cause::Surroundings, reason, tail: "".into() };
+        self.end(change.fence, End::Failed(failure));
+    }
+
     fn answer(&mut self, change: &Change, trial: &Trial, facts: &Facts<'_>) -> Answer {
         let is_back = trial.fault.is_some();
         let is_asked_back = !is_back && facts.grant().is_some_and(|it| it.fence == trial.fence && it.revert);
@@ -109,7 +125,8 @@ impl Machine {
         if let Err(reason) = required_services(change, facts)? {
             return Some(Err(Fault::new(Blame::Release, reason)));
         }
-        let soak = facts.assigned()?.0.policy.soak;
+        // The guard's deadline is fixed, so a new policy can only shorten the soak.
+        let soak = facts.assigned().map_or(change.soak, |(it, _)| it.policy.soak.min(change.soak));
         if facts.now.since(self.step.since) < soak {
             return None;
         }

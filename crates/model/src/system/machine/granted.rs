@@ -23,7 +23,7 @@ impl Machine {
     pub(super) fn take_grant(&mut self, facts: &Facts<'_>) {
         let grant = facts.grant().filter(|grant| self.ledger.fence() < Some(grant.fence));
         self.preparation.take_if(|(fence, _)| Some(*fence) != grant.map(|grant| grant.fence));
-        let (Some(grant), Some((_, assigned))) = (grant, facts.assigned()) else { return };
+        let (Some(grant), Some((service, assigned))) = (grant, facts.assigned()) else { return };
         // Until a service has been observed, it is not known whether it has to work afterwards.
         let is_observed = facts.services.values().all(|status| status.presence != Presence::Unknown);
         match &self.preparation {
@@ -41,6 +41,7 @@ impl Machine {
                     level: self.level,
                     witness: None,
                     was_stuck: false,
+                    soak: service.policy.soak,
                 });
                 self.effects.push(Effect::CreateTrial(Box::new(trial)));
             }

@@ -113,7 +113,9 @@ impl Machine {
         if let Some(fence) = facts.grant().map(|grant| grant.fence) {
             let end = match (&self.preparation, &self.ledger.ended) {
                 (Some((_, Preparation::Ready(plan, _))), _) => {
-                    return Some(SystemReport::Begin { fence, silence_limit: plan.limits.silence() });
+                    // A host that is cut off during its soak notices that only at the end.
+                    let silence_limit = plan.limits.silence() + assigned.policy.soak;
+                    return Some(SystemReport::Begin { fence, silence_limit });
                 }
                 (_, Some((ended, end))) if *ended == fence => end.clone(),
                 (_, Some((ended, _))) if fence < *ended => {

@@ -1,0 +1,52 @@
+//! Judges each system of a release by the hosts that get it.
+
+use crate::{
+    HostId, RolloutId, ServiceName,
+    fleet::{Halt, Halting, PartState, PhaseKind, RolloutKind, RolloutPhase, context::ServiceContext},
+    system::Verdict,
+};
+
+impl ServiceContext<'_> {
+    /// The states of the hosts that get the same system as `host`, its own included. For a service, those of all hosts.
+    pub(in crate::fleet) fn peer_states(&self, id: RolloutId, host: &HostId) -> Vec<PartState> {
+        let Some(rollout) = self.service.rollouts.get(&id) else { return Vec::new() };
+        let verdict = |host| self.host(host).ok()?.verdict(rollout.target.as_ref()?);
+        let own = verdict(host);
+        rollout.parts.iter().filter(|(other, _)| verdict(other) == own).map(|(_, part)| part.state).collect()
+    }
+
+    /// The push in progress, if `host` has kept its system.
+    fn push_kept_by(&self, host: &HostId) -> Option<RolloutId> {
+        let active = self.service.active()?;
+        let (part, here) = (active.parts.get(host)?, self.host(host).ok()?);
+        let has_kept = active.kind == RolloutKind::Push
+            && active.phase == RolloutPhase::Rolling
+            && part.state == PartState::Changed
+            && part.wave.is_some()
+            && matches!(here.verdict(active.target.as_ref()?)?, Verdict::Ready { .. });
+        has_kept.then_some(active.id)
+    }
+
+    /// The rollout whose system may be why `host` departs: it is on trial there, or no other host has kept it.
+    pub(in crate::fleet) fn suspect_of_loss(&self, host: &HostId) -> Option<RolloutId> {
+        if let Some(change) = self.hosts.get(host)?.system_change() {
+            return change.purpose.rollout().filter(|_| change.phase != PhaseKind::Granted);
+        }
+        let id = self.push_kept_by(host)?;
+        let kept = self.peer_states(id, host).into_iter().filter(|state| *state == PartState::Changed);
+        (kept.count() == 1).then_some(id)
+    }
+
+    /// Halts a system push if this service fails on a host that has kept it. The cause is open, so nothing is quarantined.
+    pub(in crate::fleet) fn suspect_system(&mut self, host: &HostId, reason: &str) {
+        if self.hosts.get(host).is_none_or(|record| record.system().is_none()) {
+            return;
+        }
+        let reason = format!("service {} failed after the system was kept: {reason}", self.name);
+        let _ = self.switch_to(&ServiceName::system(), |system| {
+            if let Some(id) = system.push_kept_by(host) {
+                system.halt(id, Halting::Rolling, Halt::Trial { host: host.clone(), reason });
+            }
+        });
+    }
+}
