@@ -51,7 +51,7 @@ pub mod v1 {
 }
 
 /// The name under which calls take the hosts' system.
-pub const SYSTEM: &str = "@system";
+pub use model::SYSTEM;
 
 /// The descriptors of all proto files, for server reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

@@ -157,6 +157,27 @@ async fn a_lagging_level_is_explained_and_can_be_raised() {
     assert!(matches!(&agent.script().operated[..], [Operated::Operation(api::Operation::RaiseLevel(_))]));
 }
 
+#[tokio::test]
+async fn removing_a_host_on_trial_announces_the_halt() {
+    let mut status = status();
+    status.system.as_mut().unwrap().hosts[1].change.as_mut().unwrap().rollout = Some(42);
+    let agent = crate::support::operators::agent().await;
+    agent.script().status = Some(Ok(status));
+    for (host, effect) in [("h2", "the system rollout halts"), ("h3", "rollouts continue without it")] {
+        contains(&run(&[&agent], &["hosts", "remove", host, "--reason", "lost", "--yes"]).await, &[effect]);
+    }
+}
+
+#[tokio::test]
+async fn resuming_in_a_fleet_of_one_asks_for_a_witness() {
+    for hosts in [1, 3] {
+        let mut status = status();
+        status.system.as_mut().unwrap().hosts.truncate(hosts);
+        let said = run(&[&with(vec![status]).await], &["system", "resume"]).await;
+        assert_eq!(said.err.contains("system watch --witness"), hosts == 1, "{}", said.err);
+    }
+}
+
 async fn until(is_met: impl Fn() -> bool) {
     let polling = async {
         while !is_met() {

@@ -194,7 +194,35 @@ fn is_past_canary(status: &StatusResponse, rollout: Option<RolloutId>) -> bool {
                 .parts
                 .iter()
                 .all(|part| matches!(part.state(), PartState::Changed | PartState::Dropped));
-        rolls && (has_soaked(active) || is_through)
+        rolls && !may_skip_first_wave(active) && (has_soaked(active) || is_through)
     };
     status.with_system().next().is_some() && status.with_system().all(has_passed)
+}
+
+/// Whether the first wave can pass without changing any host, and so proves nothing.
+fn may_skip_first_wave(rollout: &Rollout) -> bool {
+    let target = rollout.target.as_ref().and_then(|target| target.id.parse().ok());
+    rollout.reboot.is_some_and(|it| it.if_needed) || target.is_some_and(|id| nixstore::Index::is_named(&id))
+}
+
+#[cfg(test)]
+mod tests {
+    use api::v1::{Reboot, Release};
+
+    use super::*;
+
+    #[test]
+    fn a_first_wave_that_may_have_changed_nothing_is_no_canary() {
+        let has_passed = |name: Option<&str>, reboot| {
+            let id = name.map(|name| format!("mxgjd2a4zyan9szh09sv6kyxp21zyv6h-{name}"));
+            let target = id.map(|id| Release { id, ..Default::default() });
+            let active = Some(Rollout { id: 1, waves: 2, target, reboot, ..Default::default() });
+            let system = Some(ServiceStatus { active, ..Default::default() });
+            is_past_canary(&StatusResponse { system, ..Default::default() }, Some(RolloutId(1)))
+        };
+        assert!(has_passed(Some("nixos-system-web"), None));
+        assert!(has_passed(None, Some(Reboot { if_needed: false })));
+        assert!(!has_passed(Some("deployinator-index.json"), None));
+        assert!(!has_passed(None, Some(Reboot { if_needed: true })));
+    }
 }

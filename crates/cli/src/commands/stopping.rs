@@ -6,7 +6,7 @@ use api::{
 };
 use model::RolloutId;
 
-use super::{Context, follow::watching, operator};
+use super::{Context, follow::watching, operator, system::witness};
 use crate::{
     args::{Abort, Of},
     failure::Failure,
@@ -70,6 +70,7 @@ pub(super) async fn resume(context: &mut Context, args: Of) -> Result<u8, Failur
     let by = Some(operator(args.by).into());
     let resume = Operation::Resume(ResumeRequest { service: service.to_string(), by });
     let revision = context.client.operate(resume).await?;
+    witness::remind(context, &service).await;
     let now = context.look(&service).await;
     let active = now.as_ref().and_then(|now| now.active.as_ref());
     let (text, rollout) = match active {
@@ -102,7 +103,9 @@ pub(super) async fn abort(context: &mut Context, args: Abort) -> Result<u8, Fail
     done.rollout = given_up;
     done.rollback = back.map(|back| RolloutId(back.id));
     let (text, next) = if let Some(back) = back {
-        let to = back.target.as_ref().map_or_else(|| "no release".to_owned(), |to| short(&to.id));
+        witness::remind(context, &service).await;
+        let none = if service.is_system() { "the original system" } else { "no release" };
+        let to = back.target.as_ref().map_or_else(|| none.to_owned(), |to| short(&to.id));
         let left = all(back) - count(back, PartState::Changed);
         let hosts = if left == 1 { "1 host".to_owned() } else { format!("{left} hosts") };
         (

@@ -10,10 +10,20 @@ const SHORT_STORE_HASH: usize = 6;
 /// Enough of a release's id to recognise it. A store path has its name and version behind a long hash.
 pub(crate) fn short(release: &str) -> String {
     if let Some((hash, name)) = release.split_once('-').filter(|(hash, _)| hash.len() == STORE_HASH) {
-        let name: String = name.chars().take(20).collect();
+        let name = system_name(name).map_or_else(|| name.chars().take(20).collect(), str::to_owned);
         return format!("{}-{name}", hash.chars().take(SHORT_STORE_HASH).collect::<String>());
     }
     release.chars().take(12).collect()
+}
+
+/// A NixOS system's name without the NixOS version, or an index's without its extension.
+fn system_name(name: &str) -> Option<&str> {
+    if !name.starts_with("nixos-system-") {
+        return name.strip_suffix(".json").filter(|stem| *stem == "deployinator-index");
+    }
+    // A NixOS host name has no dot, and a version such as 25.05 has.
+    let before_version = name.split_once('.').and_then(|(start, _)| start.rsplit_once('-'));
+    Some(before_version.map_or(name, |(start, _)| start))
 }
 
 /// The part of a short id that is a prefix of the whole one.
@@ -82,6 +92,20 @@ mod tests {
         let long = format!("mxgjd2a4zyan9szh09sv6kyxp21zyv6h-{}", "n".repeat(40));
         assert_eq!(short(&long), format!("mxgjd2-{}", "n".repeat(20)));
         assert_eq!((prefix("mxgjd2-web-1.2"), prefix("dir-01234567")), ("mxgjd2", "dir-01234567"));
+    }
+
+    #[test]
+    fn a_system_keeps_its_whole_host_name() {
+        for (name, wanted) in [
+            ("nixos-system-database-2-25.05.20250601.abcdef0", "nixos-system-database-2"),
+            ("nixos-system-database-2", "nixos-system-database-2"),
+            ("deployinator-index.json", "deployinator-index"),
+        ] {
+            assert_eq!(
+                short(&format!("mxgjd2a4zyan9szh09sv6kyxp21zyv6h-{name}")),
+                format!("mxgjd2-{wanted}")
+            );
+        }
     }
 
     #[test]

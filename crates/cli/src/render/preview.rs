@@ -72,7 +72,7 @@ fn plan(ahead: &PreviewPushResponse, paint: Paint) -> String {
         );
     }
     if ahead.service == api::SYSTEM && !ahead.waves.is_empty() {
-        line("not previewed", "each host's own checks of the system, and whether it needs a reboot");
+        line("not checked", "whether every host accepts the system, and which hosts would reboot");
     }
     line("skipped", &reasons(&ahead.left_out));
     for hold in &ahead.holds {
@@ -166,6 +166,9 @@ fn end(ahead: &PreviewPushResponse, paint: Paint) -> String {
             paint.bad(&format!("would end: {}", word::<Outcome>(ahead.outcome)))
         }
         PreviewEnd::Over if ahead.waves.is_empty() => paint.good("nothing to do"),
+        PreviewEnd::Over if ahead.service == api::SYSTEM => {
+            paint.good("would complete, if every host accepts the system and passes its trial")
+        }
         PreviewEnd::Over => paint.good("would complete, if every host stages it and becomes healthy"),
         PreviewEnd::Cut => paint.busy("too many hosts to preview in full; the rest follows the same pattern"),
         PreviewEnd::Held => paint.bad("would be blocked there until an operator acts"),

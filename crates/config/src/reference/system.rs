@@ -21,7 +21,7 @@ pub(super) fn keys() -> Vec<Key> {
             "system.drain",
             "`\"always\"` or `\"when_needed\"`",
             quoted("always"),
-            "With `\"when_needed\"`, services keep running during a change, except for a reboot or after a failed soak.",
+            "With `\"when_needed\"`, services keep running during a change. They still drain for a reboot, and whenever the host goes back after their soak has begun.",
         ),
         key(
             "system.unguarded_boot",

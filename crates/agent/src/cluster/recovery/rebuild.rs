@@ -61,7 +61,8 @@ pub(crate) fn found(
     let lives = Incarnation(u64::try_from(predecessors.len()).unwrap_or(u64::MAX));
     let load = |name| ledger::load(&state.service_path(name));
     let ledgers: Vec<Ledger> = settings.services.keys().map(load).collect::<Result<_, _>>()?;
-    let obeyed = ledgers.iter().filter_map(Ledger::obeyed).max().unwrap_or_default();
+    let system = host::system::load_ledger(state.path())?.fence().map(|fence| fence.incarnation);
+    let obeyed = ledgers.iter().filter_map(Ledger::obeyed).chain(system).max().unwrap_or_default();
     let newest = obeyed.max(fleet.incarnation);
     let newest = if newest.lives() < lives.lives() { lives } else { newest };
     let nonce = Uuid::new_v4();

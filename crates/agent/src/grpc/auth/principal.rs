@@ -131,10 +131,17 @@ impl Principal {
             Self::Plaintext => Err(unauthenticated(PLAINTEXT_REFUSED)),
             Self::Person(person) => person.check(needs, service).map_err(|text| {
                 let scope = if service == Some(api::SYSTEM) { " for \"@system\"" } else { "" };
-denied(text, &format!("on each host, grant the role \"{needs}\"{scope} under `people` in the agent's configuration, and reload the agent"))
+                let next = format!(
+                    "on each host, grant the role \"{needs}\"{scope} under `people` in the agent's \
+                     configuration, and reload the agent"
+                );
+                denied(text, &next)
             }),
             _ if needs <= self.role() => Ok(()),
-            _ => Err(denied(format!("{self} is known here as viewer, and this needs {needs}"), api::SHOW_WHO_YOU_ARE)),
+            _ => Err(denied(
+                format!("{self} is known here as viewer, and this needs {needs}"),
+                api::SHOW_WHO_YOU_ARE,
+            )),
         }
     }
 

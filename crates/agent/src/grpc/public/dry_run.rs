@@ -1,6 +1,8 @@
 //! Previews a push. The leader simulates it, because only the leader knows which hosts are silent. Other agents forward
 //! the call.
 
+mod system;
+
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use api::{Push, Stale, reasons, refusal, v1};
@@ -37,9 +39,16 @@ pub(crate) async fn push(
         Some(resolved) => Release::try_from(resolved)?,
         None => dispatcher.resolve_release(&incoming, &push).await?,
     };
+    let is_system = push.service.is_system();
+    let finding =
+        if is_direct && is_system { system::check(dispatcher.context(), &release.id).await } else { None };
     let mut obstacles = Vec::new();
     for service in push.services() {
-        obstacles.push(if is_direct { local_obstacle(dispatcher, service, &release).await } else { None });
+        obstacles.push(if is_direct && !is_system {
+            local_obstacle(dispatcher, service, &release).await
+        } else {
+            None
+        });
     }
     let message = v1::PreviewPushRequest { release: Some(release.clone().into()), ..incoming.message };
     let incoming = Incoming { message, ..incoming };
@@ -49,6 +58,9 @@ pub(crate) async fn push(
         simulate(dispatcher, &membership, push, release, &view).await
     };
     let mut first = dispatcher.route(&incoming, forward, local).await?;
+    if let Some(finding) = finding {
+        finding.add_to(&mut first, &dispatcher.context().settings.agent.host);
+    }
     let also = std::mem::take(&mut first.also);
     let each = [first].into_iter().chain(also).zip(obstacles);
     Ok(combine(each.map(|(preview, obstacle)| with_obstacles(preview, obstacle)).collect()))
@@ -133,14 +145,8 @@ async fn local_obstacle(
 ) -> Option<(HostId, String)> {
     let settings = dispatcher.context().settings.clone();
     let (service, root, migrates) = (service.clone(), PathBuf::from(&release.source), release.migrates);
-    let (host, id) = (settings.agent.host.clone(), release.id.clone());
-    let check = move || {
-        if service.is_system() {
-            host::system::precheck(&settings, &id)
-        } else {
-            host::checks::service::obstacle(&settings, &service, &root, migrates)
-        }
-    };
+    let host = settings.agent.host.clone();
+    let check = move || host::checks::service::obstacle(&settings, &service, &root, migrates);
     Some((host, tokio::task::spawn_blocking(check).await.ok()??))
 }
 

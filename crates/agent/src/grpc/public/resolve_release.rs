@@ -171,6 +171,6 @@ pub(super) fn check_declared(membership: &Membership, push: &Push) -> Result<(),
     else {
         return Ok(());
     };
-    let declared = fleet.services.keys().cloned().collect();
+    let declared = fleet.services.keys().filter(|name| !name.is_system()).cloned().collect();
     Err(refusal::refused(&Refusal::UnknownService { service: service.clone(), declared }))
 }

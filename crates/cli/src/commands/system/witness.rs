@@ -29,6 +29,15 @@ pub(crate) async fn check(context: &Context, service: &ServiceName, is_witness: 
     Ok(())
 }
 
+/// For commands that set a rollout going, and have no `--witness`.
+pub(crate) async fn remind(context: &Context, service: &ServiceName) {
+    if service.is_system() && is_needed(context, service).await {
+        crate::render::warn(
+            "the fleet's only host needs a witness: run `deployinator system watch --witness` now",
+        );
+    }
+}
+
 async fn is_needed(context: &Context, system: &ServiceName) -> bool {
     context.look(system).await.is_some_and(|it| it.hosts.len() == 1)
         && context.client.witness(WitnessRequest::default()).await.is_ok()

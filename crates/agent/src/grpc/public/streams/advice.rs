@@ -1,7 +1,7 @@
 //! Suggests the next step after a rollout has ended.
 
 use model::{
-    fleet::{Failure, Halt, Outcome, PhaseKind, Rollout, Service},
+    fleet::{Failure, Fleet, Halt, Outcome, PhaseKind, Rollout, Service},
     planner::Hold,
 };
 
@@ -29,7 +29,7 @@ pub(super) fn next(rollout: &Rollout, outcome: &Outcome, quarantined: Option<&st
 }
 
 /// The suggested next step for a halted rollout.
-pub(super) fn after_halt(known: &Service, rollout: &Rollout, halt: &Halt) -> String {
+pub(super) fn after_halt(fleet: &Fleet, known: &Service, rollout: &Rollout, halt: &Halt) -> String {
     let service = &rollout.service;
     let ends = api::advised(&Hold::of_halt(service, known, rollout, halt).ends_when());
     match halt {
@@ -40,6 +40,9 @@ pub(super) fn after_halt(known: &Service, rollout: &Rollout, halt: &Halt) -> Str
         Halt::WrongSystem { .. } => {
             "no host has changed. Push a correct system, or give up: `deployinator system abort`".to_owned()
         }
+        Halt::Trial { host, .. } if fleet.present().all(|(present, _)| present != host) => format!(
+            "the system change may have killed {host}: check its console output, if you still can. The halt lasts until {ends}"
+        ),
         Halt::Trial { host, .. } => {
             format!("read `journalctl -t deployinator-guard` on {host}. The halt lasts until {ends}")
         }

@@ -1,6 +1,6 @@
 //! The result that ends a watch (P12).
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use api::{
     Exit, failed,
@@ -11,8 +11,9 @@ use model::{
     HostId, RolloutId, ServiceName,
     fleet::{
         Availability, EXIT_HALTED, EventKind, Fleet, Halt, HostService, MigrationState, Outcome, PhaseKind,
-        Rollout, RolloutKind, RolloutPhase, Task,
+        Rollout, RolloutKind, RolloutPhase, Settled, Task,
     },
+    system::Reboot,
 };
 
 use super::advice;
@@ -98,11 +99,11 @@ fn of_one(fleet: &Fleet, service: &ServiceName, id: RolloutId) -> Option<Ended> 
             let why = rollout.failures.first().map(|(host, failure)| format!("{host}: {}", failure.reason));
             let quarantined = quarantined(fleet, rollout);
             let next = advice::next(rollout, outcome, quarantined.as_deref());
-            let reason = why.or(quarantined).unwrap_or_default();
+            let reason = why.or(quarantined).or_else(|| skipped_reboots(fleet, rollout)).unwrap_or_default();
             (write_outcome(outcome), outcome.exit_code(), reason, next)
         }
         RolloutPhase::Halted { why, .. } => {
-            let next = advice::after_halt(fleet.services.get(service)?, rollout, why);
+            let next = advice::after_halt(fleet, fleet.services.get(service)?, rollout, why);
             ((v1::Outcome::Halted.into(), None), EXIT_HALTED, why.to_string(), next)
         }
         _ => return None,
@@ -124,6 +125,31 @@ fn of_one(fleet: &Fleet, service: &ServiceName, id: RolloutId) -> Option<Ended> 
         tail: halting_output(fleet, rollout).unwrap_or_default(),
         services: Vec::new(),
     })
+}
+
+/// Names the hosts that a completed `reboot --if-needed` has skipped.
+fn skipped_reboots(fleet: &Fleet, rollout: &Rollout) -> Option<String> {
+    if rollout.reboot != Some(Reboot::IfNeeded) || rollout.outcome() != Some(&Outcome::Completed) {
+        return None;
+    }
+    let events = fleet.events.iter().filter(|event| event.rollout == Some(rollout.id));
+    let hosts = untouched(events.filter_map(|event| Some((event.host.as_ref()?.as_str(), &event.kind))));
+    let more = if rollout.id.0 < fleet.forgotten.0 { " (earlier hosts are no longer on record)" } else { "" };
+    (!hosts.is_empty()).then(|| format!("skipped {}, which needed no reboot{more}", hosts.join(", ")))
+}
+
+/// The hosts whose change succeeded without any step after its grant.
+fn untouched<'a>(events: impl Iterator<Item = (&'a str, &'a EventKind)>) -> Vec<&'a str> {
+    let (mut granted, mut moved, mut done) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    for (host, kind) in events {
+        match kind {
+            EventKind::Granted { .. } => granted.insert(host),
+            EventKind::HostMoved { .. } => moved.insert(host),
+            EventKind::HostSettled { end: Settled::Changed, .. } => done.insert(host),
+            _ => continue,
+        };
+    }
+    granted.intersection(&done).copied().filter(|host| !moved.contains(host)).collect()
 }
 
 fn quarantined(fleet: &Fleet, rollout: &Rollout) -> Option<String> {
@@ -152,5 +178,23 @@ fn halting_output(fleet: &Fleet, rollout: &Rollout) -> Option<String> {
     match state {
         MigrationState::Failed { tail, .. } | MigrationState::Unknown { tail, .. } => Some(tail.to_string()),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::{Fence, Incarnation, Revision};
+
+    use super::*;
+
+    #[test]
+    fn a_host_is_skipped_only_if_its_whole_change_is_on_record_and_has_no_step() {
+        let fence = Fence { incarnation: Incarnation(0), revision: Revision(1) };
+        let granted = &EventKind::Granted { fence, to: None };
+        let moved = &EventKind::HostMoved { from: PhaseKind::Granted, to: PhaseKind::Draining, reason: None };
+        let done = &EventKind::HostSettled { release: None, end: Settled::Changed };
+        let hosts = ["h1", "h2", "h2", "h2", "h3", "h3", "h4"];
+        let kinds = [done, granted, moved, done, granted, done, granted];
+        assert_eq!(untouched(hosts.into_iter().zip(kinds)), ["h3"]);
     }
 }
