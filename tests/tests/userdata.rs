@@ -303,3 +303,31 @@ async fn changed_userdata_does_not_undo_a_system_release() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_released_host_that_boots_the_bare_image_returns_to_its_release() -> Result<()> {
+    let host = Host::new(None).await?;
+    let profile = "nix/var/nix/profiles/system";
+    let write = |file: &str, text: &str| {
+        let path = host.path(file);
+        fs::create_dir_all(path.with_file_name(""))?;
+        fs::write(&path, text)?;
+        fs::set_permissions(path, fs::Permissions::from_mode(0o755))
+    };
+    host.program("nix-env", NOTES)?;
+    write(&format!("{profile}/bin/switch-to-configuration"), NOTES)?;
+    write(&format!("{profile}/sw/bin/deployinatord"), "")?;
+    write("var/lib/deployinator/system/ledger.json", r#"{"current":{}}"#)?;
+    let variables =
+        [("config", CONFIG), ("system", "/nix/store/b"), ("substituters", ""), ("trusted_public_keys", "")];
+    let script = userdata("nixos.sh.tftpl", &variables)?;
+    host.ends(host.start(&script)?).await?;
+    let repair = "switch-to-configuration switch\ndeployinatord check\nsystemctl restart deployinatord\n";
+    assert_eq!(host.calls(), repair);
+
+    // A release without an agent is left to the guard.
+    write("run/current-system/deployinator.json", "{}")?;
+    host.ends(host.start(&script)?).await?;
+    assert_eq!(host.calls(), "");
+    Ok(())
+}

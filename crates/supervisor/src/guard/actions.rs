@@ -1,7 +1,6 @@
 //! Performs the guard's actions on the host.
 
 use std::{
-    fs::File,
     io,
     path::Path,
     sync::mpsc,
@@ -19,7 +18,7 @@ use rustix::{
 };
 
 use super::{
-    POLL_INTERVAL, boot, cannot,
+    POLL_INTERVAL, boot,
     job::{Exit, Job, is_alive},
     log, log_failure, needs_reboot, nixos, switch,
     tools::Tools,
@@ -104,7 +103,7 @@ impl<'a> Actions<'a> {
             return Ok(ActionResult::Failed(finished.failure("bin/apply")));
         }
         // After a power cut, the record must not be ahead of the files that the script wrote.
-        File::open("/").and_then(|root| Ok(rustix::fs::syncfs(root)?)).map_err(cannot("flush", "/"))?;
+        boot::sync(&["/", "/boot", "/boot/efi", "/opt", "/usr", "/var"])?;
         Ok(if needs_reboot() { ActionResult::NeedsReboot } else { ActionResult::Done })
     }
 

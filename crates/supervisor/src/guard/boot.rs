@@ -145,16 +145,16 @@ fn select_once(tools: &Tools, id: Option<&str>) -> io::Result<()> {
 
 fn install(tools: &Tools, trial: &Trial, default: &str) -> io::Result<ActionResult> {
     // Nix does not flush what it has fetched, and the menu must not reach the disk before the system does.
-    sync()?;
+    sync(&BOOT_DIRS)?;
     let result = switch::boot(tools, trial, default)?;
-    sync()?;
+    sync(&BOOT_DIRS)?;
     Ok(result)
 }
 
 /// Not `sync(2)`, which hangs on an unreachable network file system.
-fn sync() -> io::Result<()> {
+pub(super) fn sync(dirs: &[&'static str]) -> io::Result<()> {
     // A host has only some of them, and an unused automount may fail.
-    let mut dirs = BOOT_DIRS.into_iter().filter_map(|path| Some((path, File::open(path).ok()?)));
+    let mut dirs = dirs.iter().copied().filter_map(|path| Some((path, File::open(path).ok()?)));
     dirs.try_for_each(|(path, dir)| {
         rustix::fs::syncfs(dir).map_err(|error| cannot("flush", path)(error.into()))
     })
