@@ -30,6 +30,7 @@ impl ServiceContext<'_> {
             Step::GrantMigration { host, release } => self.grant_migration(host, release, false),
             Step::GrantContract { host } => self.grant_contract(host, false),
             Step::StopHost { rollout, host } => self.stop_host(*rollout, host),
+            Step::SwapIn { rollout, host, replaces } => self.swap_in(*rollout, host, replaces),
             Step::EndMigrating { rollout } => self.end_migrating(*rollout),
             Step::StartWave { rollout, hosts } => self.start_wave(*rollout, hosts),
             Step::EndWave { rollout } => self.end_wave(*rollout),

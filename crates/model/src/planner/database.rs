@@ -5,7 +5,9 @@ use std::time::Duration;
 use super::{ServicePlanner, Why};
 use crate::{
     HostId, Release,
-    fleet::{Availability, Contract, MigrationState, Obstacle, Rollout, RolloutPhase, Step, Task, Timer},
+    fleet::{
+        Contract, LEVEL_3, MigrationState, Obstacle, PhaseKind, Rollout, RolloutPhase, Step, Task, Timer,
+    },
     policy::MigratePer,
 };
 
@@ -13,31 +15,29 @@ use crate::{
 const CONTRACT_CHECKPOINT: Duration = Duration::from_secs(60);
 
 impl ServicePlanner<'_> {
-    /// Leaves serving hosts out of `wave` while stopped hosts outside it spend the budget. Those start only in a later wave, so this one
-    /// would never end.
-    pub(super) fn affordable_wave<'h>(
-        &mut self,
-        rollout: &Rollout,
-        mut wave: Vec<&'h HostId>,
-        pending: &[&HostId],
-    ) -> Vec<&'h HostId> {
-        let counted = |host: &HostId| self.here(host).filter(|here| here.counts_toward_capacity());
-        let is_stopped = |host: &HostId| counted(host).is_some_and(|here| here.current.is_none());
-        let stopped: Vec<&HostId> =
-            pending.iter().copied().filter(|host| is_stopped(host) && !wave.contains(host)).collect();
-        if self.name.is_system() || stopped.len() < self.service.policy.max_unavailable.get() as usize {
-            return wave;
+    /// Gives the turn of a host that waits for the budget to a stopped host outside the wave. That one spends the budget until its
+    /// turn, so the wave would never end.
+    pub(super) fn swap_in_stopped(&mut self, rollout: &Rollout) {
+        let Some(replaces) = self.next.hosts.last().filter(|_| !self.name.is_system()) else { return };
+        if self.here(replaces).is_none_or(|here| self.budget.check(here, u32::MAX).is_ok())
+            || self
+                .budget
+                .holders
+                .iter()
+                .any(|(_, phase)| !matches!(phase, PhaseKind::Parked | PhaseKind::Stuck))
+        {
+            return;
         }
-        wave.retain(|host| {
-            is_stopped(host) || counted(host).is_none_or(|it| it.availability != Availability::In)
+        let stopped = self.fleet.declaring(self.name).find(|(host, here)| {
+            rollout.may_swap_in(host, here) && self.sightings.heard(host) && !self.is_silent(host)
         });
-        if wave.is_empty() {
-            for host in stopped {
-                self.answers(Some(rollout), host);
-                self.has_drained(Some(rollout), host, rollout.target.as_ref());
-            }
+        if let Some((host, _)) = stopped.filter(|_| LEVEL_3 <= self.fleet.level) {
+            self.steps.push(Step::SwapIn {
+                rollout: rollout.id,
+                host: host.clone(),
+                replaces: replaces.clone(),
+            });
         }
-        wave
     }
 
     /// Returns whether there is no obstacle; otherwise shows it as a hold.

@@ -16,7 +16,7 @@ pub(super) fn wave_is_done(rollout: &Rollout) -> bool {
 impl ServicePlanner<'_> {
     pub(super) fn roll(&mut self, rollout: &Rollout) {
         self.changing(Some(rollout));
-        if self.halt_if_lost(rollout) {
+        if self.halt_if_lost(rollout) || self.halt_if_refused(rollout) {
             return;
         }
         let above_floor = rollout.target.as_ref().map_or(Ok(()), |target| self.view.check_floor(target));
@@ -36,6 +36,9 @@ impl ServicePlanner<'_> {
             let turn = self.in_order(rollout, pending(true).collect());
             let blocked = self.grant_each(rollout, &turn);
             self.give_up_if_spent(rollout, blocked);
+            if self.steps.is_empty() {
+                self.swap_in_stopped(rollout);
+            }
             if turn.is_empty() {
                 self.name_next_wave(rollout, later);
             }
@@ -115,10 +118,7 @@ impl ServicePlanner<'_> {
             self.answers(Some(rollout), unheard);
             return;
         }
-        let hosts = self.affordable_wave(rollout, there.into_iter().take(size).collect(), &later);
-        if hosts.is_empty() {
-            return;
-        }
+        let hosts: Vec<&HostId> = there.into_iter().take(size).collect();
         self.steps.push(Step::StartWave {
             rollout: rollout.id,
             hosts: hosts.iter().map(|host| (*host).clone()).collect(),

@@ -144,6 +144,24 @@ impl ServicePlanner<'_> {
         true
     }
 
+    /// Halts the rollout if a host refuses the system after staging has ended without it. Returns whether it did.
+    pub(super) fn halt_if_refused(&mut self, rollout: &Rollout) -> bool {
+        let Some(target) =
+            rollout.target.as_ref().filter(|_| self.name.is_system() && !rollout.is_rollback())
+        else {
+            return false;
+        };
+        for (host, _) in rollout.parts.iter().filter(|(_, part)| part.state == PartState::Pending) {
+            if let Some(Verdict::Refused(reason)) = self.here(host).and_then(|here| here.verdict(target)) {
+                let why =
+                    Halt::Trial { host: host.clone(), reason: format!("it refuses this system: {reason}") };
+                self.steps.push(Step::Halt { rollout: rollout.id, why });
+                return true;
+            }
+        }
+        false
+    }
+
     /// The halt for a system that one of `hosts` refuses, or that names none of them.
     pub(super) fn wrong_system(&self, hosts: &[&HostId], target: &Release) -> Option<Halt> {
         let verdict = |host: &HostId| self.here(host)?.verdict(target);

@@ -75,6 +75,9 @@ pub struct SystemState {
     pub damaged: bool,
     /// The fleet level that the agent of its previous system supports.
     pub fallback_level: Option<u32>,
+    /// The last grant that has ended. It tells a delayed report from a current one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_grant: Option<Fence>,
     /// Its verdicts on the releases that the fleet wants staged.
     pub verdicts: BTreeMap<ReleaseId, Verdict>,
 }

@@ -156,6 +156,7 @@ words! {
     Step::Grant { .. } => "grant",
     Step::Converge { .. } => "converge",
     Step::Park { .. } => "park",
+    Step::SwapIn { .. } => "swap in",
     Step::Adopt { .. } => "adopt",
     Step::Complete { .. } => "complete",
     Step::GiveUp { .. } => "give up",
@@ -333,6 +334,7 @@ pub(crate) const ALL: &[(Group, &[&str])] = &[
 /// What need not be met, and why: it cannot happen in here, or takes more seeds than are enough for all else.
 pub(crate) const UNMET: &[(Group, &str, &str)] = &[
     (Group::Command, "give way", "clusters that are rebuilt are not simulated"),
+    (Group::Step, "swap in", "about once in 2000 seeds"),
     (Group::Request, "reboot", NO_SYSTEMS),
     (Group::Request, "allow level", NO_SYSTEMS),
     (Group::Report, "system", NO_SYSTEMS),

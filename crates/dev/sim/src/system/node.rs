@@ -180,6 +180,8 @@ impl World {
             Crash::Power => {
                 let stage: Option<Stage> = self.nodes[host].trial.as_ref().map(|trial| trial.stage);
                 stage.iter().for_each(|stage| self.met(super::checks::cut_word(stage)));
+                // Before the guard has run on the new kernel, this looks like a panic.
+                self.nodes[host].history.is_ambiguous |= stage == Some(Stage::Rebooting);
                 self.reboot(host);
             }
             Crash::Guard => {

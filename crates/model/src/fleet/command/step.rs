@@ -18,6 +18,15 @@ pub enum Step {
         /// The host.
         host: HostId,
     },
+    /// Give a waiting host's place in the current wave to a stopped host.
+    SwapIn {
+        /// The rollout.
+        rollout: RolloutId,
+        /// The stopped host.
+        host: HostId,
+        /// The host that moves to a later wave.
+        replaces: HostId,
+    },
     /// Give a host the migration lock for the waiting `bin/contract`.
     GrantContract {
         /// The host.

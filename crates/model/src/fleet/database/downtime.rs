@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     HostId, Release, RolloutId,
     fleet::{
-        Change, HostService, MigrationState, Part, PartState, Purpose, Refusal, Rollout, RolloutPhase,
-        Service, Task, context::ServiceContext,
+        Availability, Change, HostService, LEVEL_3, MigrationState, Part, PartState, Purpose, Refusal,
+        Rollout, RolloutPhase, Service, Task, context::ServiceContext,
     },
 };
 
@@ -27,6 +27,20 @@ impl Change {
     /// Whether it only stops the host, as the grants of a downtime do.
     pub(in crate::fleet) fn is_stop(&self) -> bool {
         self.purpose == Purpose::Converge && self.to.is_none()
+    }
+}
+
+impl Rollout {
+    /// Whether the host runs nothing, spends the budget, and can start only in a later wave.
+    pub(crate) fn may_swap_in(&self, host: &HostId, here: &HostService) -> bool {
+        let waits = match self.parts.get(host) {
+            None | Some(Part { state: PartState::Dropped, .. }) => {
+                self.downtime.stopped && !self.takes_joiners() && !self.is_rollback()
+            }
+            Some(part) => *part == Part { wave: None, state: PartState::Pending },
+        };
+        let is_stopped = here.current.is_none() && here.availability == Availability::Out;
+        waits && is_stopped && here.counts_toward_capacity() && here.change.is_none() && here.parked.is_none()
     }
 }
 
@@ -96,6 +110,28 @@ impl ServiceContext<'_> {
         self.service.mixed = false;
         self.record_slot(host, Purpose::Converge, None)?;
         self.recall_unaffordable();
+        Ok(())
+    }
+
+    pub(in crate::fleet) fn swap_in(
+        &mut self,
+        id: RolloutId,
+        host: &HostId,
+        replaces: &HostId,
+    ) -> Result<(), Refusal> {
+        let rollout = self.rollout(id)?;
+        let in_turn = Part { wave: Some(rollout.waves.saturating_sub(1)), state: PartState::Pending };
+        if self.level < LEVEL_3
+            || rollout.phase != RolloutPhase::Rolling
+            || rollout.parts.get(replaces) != Some(&in_turn)
+            || !rollout.may_swap_in(host, self.host(host)?)
+        {
+            return Err(Refusal::NotNow(format!("{host} cannot take the turn of {replaces}")));
+        }
+        let parts = &mut self.rollout_mut(id)?.parts;
+        parts.insert(replaces.clone(), Part { wave: None, state: PartState::Pending });
+        parts.insert(host.clone(), in_turn);
+        self.touch();
         Ok(())
     }
 

@@ -26,6 +26,9 @@ impl ServiceContext<'_> {
                 if let Some(change) = &self.host(host)?.change {
                     return Err(Refusal::HostNotFree { host: host.clone(), state: change.phase.to_string() });
                 }
+                if self.host(host)?.system_state().is_some_and(|known| state.last_grant < known.last_grant) {
+                    return Err(Refusal::NotNow("the report is older than the host's last change".into()));
+                }
                 self.record_state(host, state)?;
                 self.review_part(host, state.current.as_ref());
                 Ok(())

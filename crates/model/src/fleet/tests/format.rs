@@ -121,6 +121,7 @@ fn database_acts() -> Vec<Act> {
     let rollout = RolloutId(30);
     let steps = vec![
         Step::StopHost { rollout, host: h(1) },
+        Step::SwapIn { rollout, host: h(1), replaces: h(2) },
         Step::GrantContract { host: h(1) },
         Step::Elapsed { rollout, timer: Timer::Contract, elapsed_ms: 60_000 },
     ];

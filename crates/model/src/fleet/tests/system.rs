@@ -101,7 +101,12 @@ fn granted(lab: &mut Lab) -> Vec<u32> {
 fn keep(lab: &mut Lab, host: u32) {
     let here = lab.fleet.hosts[&h(host)].system().unwrap();
     let (fence, before) = (here.change.as_ref().unwrap().fence, here.system_state().unwrap().clone());
-    let state = SystemState { current: Some(release("s")), fallback_level: Some(SUPPORTED_LEVEL), ..before };
+    let state = SystemState {
+        current: Some(release("s")),
+        fallback_level: Some(SUPPORTED_LEVEL),
+        last_grant: Some(fence),
+        ..before
+    };
     let ended = SystemReport::Ended { fence, end: End::Changed, state, serving: [web()].into() };
     assert_eq!(lab.apply(report(host, ended)), Reply::Done);
 }
@@ -233,6 +238,24 @@ fn a_system_that_works_on_none_of_its_hosts_is_not_tolerated() {
     let (fence, end) = (lab.fence(1), End::Failed(failure(Cause::Release)));
     lab.apply(report(1, SystemReport::Ended { fence, end, state, serving: [web()].into() }));
     assert!(lab.fleet.services[&ServiceName::system()].quarantine.contains_key(&id("s")));
+}
+
+#[test]
+fn a_delayed_report_does_not_undo_a_change() {
+    let mut lab = staged(&["x"]);
+    assert_eq!(granted(&mut lab), [1]);
+    keep(&mut lab, 1);
+    assert_refused(&lab.apply(report(1, SystemReport::State(SystemState::default()))), "not now");
+}
+
+#[test]
+fn a_refusal_after_staging_halts_the_rollout() {
+    let mut lab = staged(&["x", "x"]);
+    assert_eq!(granted(&mut lab), [1]);
+    let verdicts = [(id("s"), Verdict::Refused("another processor".into()))].into();
+    lab.apply(report(2, SystemReport::State(SystemState { verdicts, ..SystemState::default() })));
+    granted(&mut lab);
+    assert_halted(&lab);
 }
 
 #[track_caller]

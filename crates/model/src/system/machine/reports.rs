@@ -154,6 +154,8 @@ impl Machine {
         // A restarted agent repeats its earlier verdicts until it has new ones.
         let verdict = |id| facts.verdicts.get(id).or_else(|| facts.assigned()?.1.state.verdicts.get(id));
         let verdicts = wanted.filter_map(|release| Some((release.id.clone(), verdict(&release.id)?.clone())));
+        // The ledger may have been lost.
+        let recorded = facts.assigned().and_then(|(_, system)| system.state.last_grant);
         SystemState {
             kind: self.kind,
             current: ledger.current.clone(),
@@ -161,6 +163,7 @@ impl Machine {
             installed,
             damaged: ledger.damaged,
             fallback_level: ledger.fallback_level,
+            last_grant: ledger.fence().max(recorded),
             verdicts: verdicts.collect(),
         }
     }

@@ -90,7 +90,7 @@ fn a_stopped_host_that_was_silent_goes_first_in_the_next_push() {
     rig.ask(WEB, push(plain("b")));
     rig.silence(2);
     assert_eq!(rig.ask(WEB, Request::Resume), "");
-    rig.assert_held("host_silent");
+    rig.assert_held("budget_spent");
     rig.play.silent.clear();
     let (availability, cause) = (Availability::Out, Cause::Surroundings);
     rig.report(
