@@ -248,6 +248,7 @@ impl ServiceContext<'_> {
             ));
         }
         rollout.parts.insert(host.clone(), Part { wave: None, state: PartState::Pending });
+        self.resume_downtime(id);
         self.touch();
         Ok(())
     }

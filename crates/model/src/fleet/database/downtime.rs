@@ -135,6 +135,19 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
+    /// A rollout that lost all its hosts before it stopped any has skipped its downtime. That is due when it adopts a host.
+    pub(in crate::fleet) fn resume_downtime(&mut self, id: RolloutId) {
+        let is_due = self.rollout(id).is_ok_and(|it| {
+            it.downtime.requested
+                && !it.downtime.stopped
+                && it.waves == 0
+                && it.target.as_ref().is_some_and(|target| self.service.will_migrate(target))
+        });
+        if is_due {
+            self.set_phase(id, RolloutPhase::Migrating);
+        }
+    }
+
     /// Cancels a downtime that only the policy asked for, if the migration has succeeded since the push.
     pub(in crate::fleet) fn review_downtime(&mut self, id: RolloutId) {
         let target = self.rollout(id).ok().and_then(|it| it.target.as_ref());

@@ -99,3 +99,16 @@ fn a_stopped_host_that_was_silent_goes_first_in_the_next_push() {
     );
     assert_eq!(rig.run(), "h2 b, h1 b");
 }
+
+#[test]
+fn a_downtime_that_loses_all_its_hosts_stops_the_next_one() {
+    let mut rig = Rig::new();
+    rig.ask(WEB, Request::Drain { host: h(1) });
+    rig.silence(2);
+    rig.ask(WEB, push_with(plain("m"), &[], true));
+    rig.report(2, Report::Staged { release: plain("m").id });
+    assert_eq!((rig.run().as_str(), rig.phase(WEB)), ("", "migrating"));
+    rig.play.apply(Act::Depart { host: h(2), evidence: Evidence::Terminated });
+    rig.run();
+    assert_eq!(rig.ask(WEB, Request::Admit { host: h(1) }), "h1 a, h1 stops, h1 bin/migrate, h1 m");
+}
