@@ -105,6 +105,7 @@ impl ServiceContext<'_> {
             End::Changed => {
                 (here.abandoned, here.failed) = (0, None);
                 rollout.into_iter().for_each(|id| self.set_part(id, host, PartState::Changed));
+                self.retry_services(host)?;
                 Some(Settled::Changed)
             }
             End::Reverted => Some(Settled::Reverted),

@@ -117,6 +117,17 @@ impl ServiceContext<'_> {
         });
     }
 
+    /// Lets services that never started on the host try again, because the previous system may have been the cause.
+    pub(super) fn retry_services(&mut self, host: &HostId) -> Result<(), Refusal> {
+        self.for_services(host, |service| {
+            let here = service.host_mut(host)?;
+            if here.current.is_none() {
+                here.failed = None;
+            }
+            Ok(())
+        })
+    }
+
     fn for_services(
         &mut self,
         host: &HostId,
