@@ -147,7 +147,12 @@ impl ServiceContext<'_> {
             _ => (RolloutPhase::Staging, Halting::Staging),
         };
         self.in_phase(id, &phase)?;
-        self.halt(id, during, why.clone());
+        match why {
+            Halt::Trial { host, reason } if self.rollout(id)?.is_rollback() => {
+                self.skip_in_rollback(id, host, reason)?
+            }
+            _ => self.halt(id, during, why.clone()),
+        }
         Ok(())
     }
 

@@ -39,6 +39,14 @@ type HoldKey = (ServiceName, Option<RolloutId>, &'static str, Option<HostId>);
 struct Stopwatch {
     before: Duration,
     running_since: Option<Timestamp>,
+    /// The elapsed time that the fleet had at the last plan.
+    committed: Duration,
+}
+
+impl Stopwatch {
+    fn new(committed: Duration, running_since: Option<Timestamp>) -> Self {
+        Self { before: committed, running_since, committed }
+    }
 }
 
 impl Sightings {
@@ -113,22 +121,23 @@ impl Sightings {
             if let Some(contract) = &service.contract {
                 let key = (name.clone(), contract.rollout, Timer::Contract);
                 wanted.insert(key.clone());
-                self.watches
-                    .entry(key)
-                    .or_insert(Stopwatch { before: contract.waited, running_since: Some(now) });
+                self.watches.entry(key).or_insert(Stopwatch::new(contract.waited, Some(now)));
             }
             for rollout in [service.active(), service.next()].into_iter().flatten() {
                 for timer in timers(rollout) {
                     wanted.insert((name.clone(), rollout.id, timer));
                     let stops = rollout.paused.is_some()
                         || (timer == Timer::Staging && self.awaits_signatures(fleet, name, rollout, now));
-                    let fresh = Stopwatch { before: rollout.elapsed(timer), running_since: None };
+                    let fresh = Stopwatch::new(rollout.elapsed(timer), None);
                     let watch = self.watches.entry((name.clone(), rollout.id, timer)).or_insert(fresh);
+                    // The rollout was halted and resumed between two plans.
+                    if std::mem::replace(&mut watch.committed, fresh.committed) > fresh.committed {
+                        *watch = fresh;
+                    }
                     match (stops, watch.running_since) {
                         (false, None) => watch.running_since = Some(now),
                         (true, Some(since)) => {
-                            *watch =
-                                Stopwatch { before: watch.before + now.since(since), running_since: None }
+                            (watch.before, watch.running_since) = (watch.before + now.since(since), None);
                         }
                         _ => (),
                     }

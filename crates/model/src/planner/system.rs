@@ -144,11 +144,9 @@ impl ServicePlanner<'_> {
         true
     }
 
-    /// Halts the rollout if a host refuses the system after staging has ended without it. Returns whether it did.
+    /// Halts the rollout if a host refuses the system after staging; a rollback fails on that host instead. Returns whether one refuses.
     pub(super) fn halt_if_refused(&mut self, rollout: &Rollout) -> bool {
-        let Some(target) =
-            rollout.target.as_ref().filter(|_| self.name.is_system() && !rollout.is_rollback())
-        else {
+        let Some(target) = rollout.target.as_ref().filter(|_| self.name.is_system()) else {
             return false;
         };
         for (host, _) in rollout.parts.iter().filter(|(_, part)| part.state == PartState::Pending) {

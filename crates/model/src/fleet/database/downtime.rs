@@ -140,6 +140,7 @@ impl ServiceContext<'_> {
         let is_due = self.rollout(id).is_ok_and(|it| {
             it.downtime.requested
                 && !it.downtime.stopped
+                && it.phase == RolloutPhase::Rolling
                 && it.waves == 0
                 && it.target.as_ref().is_some_and(|target| self.service.will_migrate(target))
         });

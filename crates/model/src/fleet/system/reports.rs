@@ -183,6 +183,24 @@ impl ServiceContext<'_> {
         }
     }
 
+    /// Lets a rollback continue without a host that cannot go back. It then ends as failed.
+    pub(in crate::fleet) fn skip_in_rollback(
+        &mut self,
+        id: RolloutId,
+        host: &HostId,
+        reason: &str,
+    ) -> Result<(), Refusal> {
+        let failure = Failure {
+            phase: PhaseKind::Granted,
+            cause: Cause::Surroundings,
+            reason: reason.into(),
+            tail: "".into(),
+        };
+        self.rollout_mut(id)?.failures.push((host.clone(), failure));
+        self.set_part(id, host, PartState::Failed);
+        Ok(())
+    }
+
     /// P18: the system may have killed the host, and would then kill every other one.
     pub(in crate::fleet) fn lost_on_trial(&mut self, host: &HostId, rollout: RolloutId) {
         if self.rollout(rollout).is_ok_and(|it| it.is_rollback()) {
