@@ -149,7 +149,7 @@ impl ServiceContext<'_> {
         self.in_phase(id, &phase)?;
         match why {
             Halt::Trial { host, reason } if self.rollout(id)?.is_rollback() => {
-                self.skip_in_rollback(id, host, reason)?
+                self.skip_in_rollback(id, host, reason)?;
             }
             _ => self.halt(id, during, why.clone()),
         }
