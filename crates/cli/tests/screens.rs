@@ -36,7 +36,8 @@ async fn on_terminal(agent: &FakeAgent, arguments: &[&str]) -> String {
 }
 
 fn hold(why: Why) -> v1::Hold {
-    let hold = Hold { service: "web".parse().unwrap(), rollout: None, abortable: true, why };
+    let hold =
+        Hold { service: "web".parse().unwrap(), rollout: None, abortable: true, needs_person: false, why };
     v1::Hold {
         name: hold.why.name().into(),
         text: hold.why.to_string(),
@@ -159,4 +160,21 @@ async fn a_degraded_service_without_a_hold_says_what_to_type() {
     status.services[0].hosts.truncate(1);
     let said = run(&[&with(vec![status]).await], &["status"]).await;
     assert!(said.out.contains("web  running dir-1111") && !said.out.contains("next:"), "{}", said.out);
+}
+
+#[tokio::test]
+async fn a_followed_status_that_is_taller_than_the_screen_keeps_what_needs_a_person() {
+    let mut tall = troubled(DIR.0);
+    let quiet = |number| ServiceStatus { service: format!("app{number}"), ..ServiceStatus::default() };
+    tall.services.splice(0..0, (0..60).map(quiet));
+    let agent = crate::follow::playing(vec![tall, fleet::status()]).await;
+    let output = on_terminal(&agent, &["status", "--follow"]).await;
+    let [_, tall, small] = output.split("\x1b[H").collect::<Vec<_>>()[..] else { panic!("{output}") };
+    assert_eq!(tall.lines().count(), 50, "{tall}");
+    assert!(tall.lines().nth(1).unwrap().starts_with("web  "), "{tall}");
+    for expected in ["needs a person: halted", "deployinator abort --service web", "app0", "shortened to fit"]
+    {
+        assert!(tall.contains(expected), "no {expected:?} in {tall}");
+    }
+    assert!(small.contains("rollout slots") && !small.contains("shortened"), "{small}");
 }

@@ -6,7 +6,7 @@ use model::{ClusterId, HostId, ServiceName};
 use toml::Value;
 
 use crate::{
-    Access, HeaderFile, People, access, logged, people,
+    Access, HeaderFile, People, access, logged, monitoring, people,
     policy::POLICY_KEYS,
     problem::Place,
     section::{Field, Section},
@@ -33,6 +33,8 @@ pub(crate) struct Fragment {
     pub(crate) headers: Option<Vec<HeaderFile>>,
     pub(crate) services: Vec<(ServiceName, ServiceFragment)>,
     pub(crate) system: Field<system::SystemFragment>,
+    pub(crate) metrics: Field<SocketAddr>,
+    pub(crate) notify: Vec<(String, monitoring::NotifyFragment)>,
 }
 
 pub(crate) struct AgentFragment {
@@ -118,6 +120,8 @@ pub(crate) fn read(mut root: Section<'_>) -> Fragment {
         people: people::read(root.named_sections("people")),
         system: root.optional_section("system").map(system::read),
         services: root.named_sections("service").into_iter().filter_map(service).collect(),
+        metrics: monitoring::read_metrics(root.section("metrics")),
+        notify: root.named_sections("notify").into_iter().map(monitoring::read_notify).collect(),
     };
     root.finish(|key| (key == "policy" || is_policy(key)).then(policy_key_hint));
     fragment

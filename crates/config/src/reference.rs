@@ -12,6 +12,7 @@ use crate::{
 mod balancer;
 mod channel;
 mod fleet;
+mod monitoring;
 mod policy;
 mod programs;
 mod signatures;
@@ -58,6 +59,7 @@ pub fn reference() -> String {
         ("## The timers", timers()),
         ("## The services", services()),
         ("## The system", system::keys()),
+        ("## Monitoring", monitoring::keys()),
     ];
     for (title, keys) in sections {
         add(&mut page, title, &keys);

@@ -173,6 +173,12 @@ impl<'a> Section<'a> {
             .into_iter()
             .filter_map(|(name, node)| {
                 let place = parent.place_of(&name, Some(&node));
+                if let Content::Value(value) = &node.content {
+                    let kind = values::kind(value);
+                    self.sink
+                        .at(&place, format!("must be a table, not {kind}; keys belong under [{key}.NAME]"));
+                    return None;
+                }
                 Some((name, Self::of(node, place, self.sink).ok()?))
             })
             .collect()

@@ -11,6 +11,7 @@ use std::{
 use crate::{
     fragment::{AgentFragment, ClusterFragment, Fragment, TimersFragment, inventory::InventoryKind},
     instance::Instance,
+    monitoring,
     problem::{Place, Sink},
     section::Field,
     settings::{Agent, Cluster, DEFAULTS, Inventory, Program, Settings, Timers, Tls, Transport},
@@ -60,6 +61,8 @@ pub(crate) fn settle(fragment: Fragment, instance: Option<&Instance>, sink: &Sin
     let system = service::optional(fragment.system, |it| {
         system::system(it, (agent.as_ref(), system_store), is_plaintext_refused, sink)
     });
+    let metrics = monitoring::settle_metrics(fragment.metrics, agent.as_ref(), services.as_ref(), sink);
+    let notify = monitoring::settle_notify(fragment.notify, sink);
     let (mut agent, inventory) = (agent?, inventory?);
     if agent.zone.is_none() {
         agent.zone = match &inventory {
@@ -82,6 +85,8 @@ pub(crate) fn settle(fragment: Fragment, instance: Option<&Instance>, sink: &Sin
         headers: fragment.headers?,
         services: services?,
         system: system?,
+        metrics: metrics?,
+        notify: notify?,
     })
 }
 

@@ -72,6 +72,8 @@ fn the_example_means_what_it_says() {
     };
     let expected = Settings {
         system: None,
+        metrics: None,
+        notify: BTreeMap::new(),
         access: crate::Access::default(),
         headers: Vec::new(),
         agent: Agent {
@@ -283,7 +285,7 @@ fn a_table_and_a_value_are_told_apart() {
         "agent.host = { name = \"h1\" }\nstore = \"directory\"\nservice.web = 80\n",
         "20.toml: agent.host: must be a quoted string, not a table
          20.toml: store: must be a table, not a string
-         20.toml: service.web: must be a table, not a whole number
+         20.toml: service.web: must be a table, not a whole number; keys belong under [service.NAME]
          20.toml: store.kind: is required",
     );
 }
@@ -294,6 +296,7 @@ mod balancers;
 mod beside;
 mod channel;
 mod kinds;
+mod monitoring;
 mod relations;
 mod system;
 

@@ -17,7 +17,7 @@ use tracing::{error, info};
 use crate::adapters;
 
 /// Prefixes of the keys that a reload applies. All others need a restart of the agent.
-const RELOADABLE_PREFIXES: [&str; 4] = ["service.", "people.", "access.", "inventory.hosts"];
+const RELOADABLE_PREFIXES: [&str; 5] = ["service.", "people.", "access.", "notify.", "inventory.hosts"];
 
 /// Values by dotted key name.
 pub(crate) type Keys = BTreeMap<String, String>;
@@ -121,6 +121,7 @@ impl Configuration {
         let settings = Settings {
             people: new.people,
             access: new.access,
+            notify: new.notify,
             services: new.services,
             inventory,
             ..started.clone()
@@ -128,7 +129,7 @@ impl Configuration {
         Ok(Version { settings: Arc::new(settings), keys: files.keys() })
     }
 
-    /// Applies changes to services, people, access and the list of hosts.
+    /// Applies changes to services, people, access, notifications and the list of hosts.
     pub(crate) fn reload(&self) {
         match self.on_disk() {
             (_, Some(problem)) => error!("keeping the old settings: the configuration {problem}"),
@@ -166,4 +167,23 @@ impl Configuration {
 fn changed<'k>(old: &'k Keys, new: &'k Keys) -> impl Iterator<Item = &'k str> {
     let added = new.keys().filter(|key| !old.contains_key(*key));
     old.keys().filter(|key| old.get(*key) != new.get(*key)).chain(added).map(String::as_str)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reload_applies_notifications_but_not_the_metrics_address() {
+        let dir = tempfile::tempdir().unwrap();
+        let (host, _services) = config::EXAMPLE.split_once("[service.").unwrap();
+        std::fs::write(dir.path().join("1.toml"), host).unwrap();
+        let Ok(config::Loaded::Whole(settings)) = config::load(dir.path()) else { panic!("invalid") };
+        let configuration = Configuration::new(dir.path(), *settings);
+        let more = "metrics.listen = '127.0.0.1:7401'\nnotify.team = { url_file = '/url', format = 'slack' }";
+        std::fs::write(dir.path().join("2.toml"), more).unwrap();
+        configuration.reload();
+        assert_eq!(configuration.notices(), ["needs a restart of its agent for metrics.listen"]);
+        assert_eq!((configuration.settings().notify.len(), configuration.settings().metrics), (1, None));
+    }
 }

@@ -103,6 +103,7 @@ impl From<&TimedHold> for v1::Hold {
             text: hold.why.to_string(),
             ends_when: advised(&ends),
             remedies: remedies(&ends, &hold.service),
+            needs_person: Some(hold.needs_person),
             lasted_ms: millis(*lasted),
             ends_in_ms: ends_in.map(millis),
             host: hold.why.host().map(ToString::to_string),

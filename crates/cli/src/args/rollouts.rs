@@ -204,6 +204,9 @@ pub(crate) struct Status {
     /// Exit with 1 if a service is down or degraded.
     #[arg(long)]
     pub(crate) check: bool,
+    /// Keep the status up to date. A pipe gets only the changes.
+    #[arg(long, short, conflicts_with = "check")]
+    pub(crate) follow: bool,
 }
 
 #[derive(Debug, Args)]

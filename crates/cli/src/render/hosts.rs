@@ -110,7 +110,7 @@ fn is_quiet(host: &HostStatus) -> bool {
 }
 
 /// What is said of a host, but for its name.
-fn host_words(host: &HostStatus, service: &ServiceStatus, paint: Paint) -> String {
+pub(super) fn host_words(host: &HostStatus, service: &ServiceStatus, paint: Paint) -> String {
     let none = if service.is_system() { system::ORIGINAL } else { "-" };
     let release = host.current.as_ref().map_or_else(|| none.to_owned(), |release| short(&release.id));
     let mut parts = vec![pad(&availability(host, paint), 7), pad(&release, 12)];

@@ -141,6 +141,7 @@ fn service(service: &ServiceStatus) -> Value {
             // `policy show` prints it.
             ("policy", None),
             ("condition", Some(service.capacity().condition.word().into())),
+            ("needs_person", Some(service.needs_person().into())),
             ("active", maybe(service.active.as_ref(), rollout)),
             ("next", maybe(service.next.as_ref(), rollout)),
             ("migrations", each(&service.migrations, migration)),
@@ -152,7 +153,7 @@ fn service(service: &ServiceStatus) -> Value {
 }
 
 fn hold(hold: &v1::Hold) -> Value {
-    with(plain(hold), [("runbook", None)])
+    with(plain(hold), [("runbook", None), ("needs_person", Some(hold.waits_for_person().into()))])
 }
 
 fn migration(migration: &v1::Migration) -> Value {

@@ -76,14 +76,15 @@ pub(super) fn columns_of(terminal: impl AsFd) -> Option<usize> {
     Some(usize::from(size.ws_col)).filter(|columns| *columns != 0)
 }
 
-fn size() -> (usize, usize) {
+/// Columns and rows.
+pub(super) fn size() -> (usize, usize) {
     tcgetwinsize(std::io::stdout())
         .ok()
-        .filter(|size| size.ws_col != 0)
+        .filter(|size| size.ws_col != 0 && size.ws_row != 0)
         .map_or((WIDTH, 50), |size| (size.ws_col.into(), size.ws_row.into()))
 }
 
-fn write(text: &str) {
+pub(super) fn write(text: &str) {
     let mut out = std::io::stdout().lock();
     // A terminal that is gone cannot be told.
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());

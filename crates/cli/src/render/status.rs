@@ -38,6 +38,17 @@ pub(crate) struct How {
 }
 
 pub(crate) fn status(status: &StatusResponse, how: How) -> String {
+    let mut text = header(status, how) + &notices(status, how);
+    for service in status.with_system() {
+        let _ = write!(text, "\n{}", one(service, how));
+    }
+    if status.with_system().next().is_none() {
+        text.push_str("no services\n");
+    }
+    text
+}
+
+pub(super) fn header(status: &StatusResponse, how: How) -> String {
     let paint = how.paint;
     let leader = status.leader.as_deref().unwrap_or("no leader");
     let mut text = format!(
@@ -46,6 +57,11 @@ pub(crate) fn status(status: &StatusResponse, how: How) -> String {
         status.revision
     );
     text.push_str(&lists::stale(status, paint));
+    text
+}
+
+pub(super) fn notices(status: &StatusResponse, how: How) -> String {
+    let (paint, mut text) = (how.paint, String::new());
     for (hosts, what) in [
         (&status.plaintext, "still using plaintext"),
         (&status.other_roles, "with roles that differ from the leader's"),
@@ -64,12 +80,6 @@ pub(crate) fn status(status: &StatusResponse, how: How) -> String {
         );
         let _ = writeln!(text, "{}", wrap(&line, how.width, 4));
     }
-    for service in status.with_system() {
-        let _ = write!(text, "\n{}", one(service, how));
-    }
-    if status.with_system().next().is_none() {
-        text.push_str("no services\n");
-    }
     text
 }
 
@@ -80,20 +90,23 @@ pub(crate) fn watched(status: &StatusResponse, paint: Paint, width: Option<usize
     status.with_system().fold(stale, |text, service| text + &one(service, how))
 }
 
-fn one(service: &ServiceStatus, how: How) -> String {
+pub(super) fn one(service: &ServiceStatus, how: How) -> String {
     let mut text = headline(service, how.paint);
     if how.whole {
         details(service, how, &mut text);
     }
     hosts::lines(service, how, &mut text);
-    holds::lines(service, how, &mut text);
+    holds::lines(&service.holds, how, &mut text);
     if how.whole {
-        for step in next_steps(service) {
-            let _ =
-                writeln!(text, "{}", wrap(&format!("  {} {step}", how.paint.faint("next:")), how.width, 4));
-        }
+        advice(service, how, &mut text);
     }
     text
+}
+
+pub(super) fn advice(service: &ServiceStatus, how: How, text: &mut String) {
+    for step in next_steps(service) {
+        let _ = writeln!(text, "{}", wrap(&format!("  {} {step}", how.paint.faint("next:")), how.width, 4));
+    }
 }
 
 /// Advice for hosts that should serve and do not, unless a hold already has some.
@@ -128,7 +141,7 @@ fn next_steps(service: &ServiceStatus) -> Vec<String> {
     steps
 }
 
-fn headline(service: &ServiceStatus, paint: Paint) -> String {
+pub(super) fn headline(service: &ServiceStatus, paint: Paint) -> String {
     let name = paint.strong(&service.service);
     let (none, unused) = if service.is_system() {
         (system::ORIGINAL, "no system release yet")
@@ -201,7 +214,7 @@ fn downtime_line(downtime: Downtime) -> &'static str {
     }
 }
 
-fn details(service: &ServiceStatus, how: How, text: &mut String) {
+pub(super) fn details(service: &ServiceStatus, how: How, text: &mut String) {
     let paint = how.paint;
     let mut line = |line: &str| {
         let _ = writeln!(text, "{}", wrap(&format!("  {}", shortened(line)), how.width, 6));

@@ -51,6 +51,14 @@ kind = "nix"
     signatures = { people = 1, signers = "/s" }
     channel = { url = "s3://releases/system", poll = "10s" }
     unsigned_channel = false
+    [metrics]
+    listen = "127.0.0.1:7401"
+    [notify.NAME]
+    url_file = "/u"
+    format = "webhook"
+    secret_file = "/s"
+    events = ["ended"]
+    after = "1s"
     [timers]
     heartbeat = "1s"
     election_min = "2s"
@@ -151,11 +159,12 @@ fn the_reference_names_the_keys_that_are_read_and_no_others() {
     // The program and its arguments are one value.
     read.remove("service.NAME.probe.command[]");
     read.remove("people.NAME.oidc.claims.project_id");
-    let written: BTreeSet<String> = [host(), fleet(), store::keys(), timers(), services(), system::keys()]
-        .into_iter()
-        .flatten()
-        .map(|key| key.name.to_owned())
-        .collect();
+    let written: BTreeSet<String> =
+        [host(), fleet(), store::keys(), timers(), services(), system::keys(), monitoring::keys()]
+            .into_iter()
+            .flatten()
+            .map(|key| key.name.to_owned())
+            .collect();
     assert_eq!(read, written);
 }
 

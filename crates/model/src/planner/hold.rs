@@ -23,6 +23,9 @@ pub struct Hold {
     /// Whether `abort` is about that rollout: it is the one under way, and no roll back.
     #[serde(default)]
     pub abortable: bool,
+    /// Whether no deadline and no work in progress will end it. [`plan`](super::plan) sets it, as it depends on the fleet.
+    #[serde(default)]
+    pub needs_person: bool,
     /// Why.
     pub why: Why,
 }
@@ -39,7 +42,13 @@ impl Hold {
         };
         let under_way = |rollout: &Rollout| known.active == Some(rollout.id);
         let abortable = rollout.is_some_and(|rollout| under_way(rollout) && !rollout.is_rollback());
-        Self { service: service.clone(), rollout: rollout.map(|rollout| rollout.id), abortable, why }
+        Self {
+            service: service.clone(),
+            rollout: rollout.map(|rollout| rollout.id),
+            abortable,
+            needs_person: false,
+            why,
+        }
     }
 
     /// Why a rollout that is halted for this reason waits.

@@ -10,6 +10,7 @@ pub mod hold;
 mod joining;
 mod maintenance;
 mod migrating;
+mod needs_person;
 pub mod preview;
 mod rolling;
 pub mod sightings;
@@ -77,7 +78,7 @@ pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
         planner.follow_up();
         let (name, service) = (planner.name, planner.service);
         plan.wake = earliest(plan.wake, planner.wake);
-        plan.holds.append(&mut planner.holds);
+        plan.holds.extend(planner.take_holds());
         if let Some(active) =
             service.active.filter(|_| HANDS_OFF <= fleet.level && !planner.next.hosts.is_empty())
         {

@@ -161,7 +161,10 @@ fn with_obstacles(
     }
     for (host, why) in obstacles {
         let why = Why::Staging { host, trouble: Some(why) };
-        let hold = hold((Hold { service: service.clone(), rollout: None, abortable: false, why }, None));
+        let hold = hold((
+            Hold { service: service.clone(), rollout: None, abortable: false, needs_person: true, why },
+            None,
+        ));
         if !preview.holds.contains(&hold) {
             preview.holds.insert(0, hold);
         }

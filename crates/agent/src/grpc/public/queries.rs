@@ -25,7 +25,7 @@ impl Dispatcher {
         let only = api::service(incoming.message.service.as_deref())?;
         let forward = async |mut agent: Client, request| Ok(agent.status(request).await?.into_inner());
         self.route(&incoming, forward, async |membership, source| {
-            status(self.context(), &membership, only.as_ref(), source)
+            status(self.context(), &membership.link, only.as_ref(), source)
         })
         .await
     }

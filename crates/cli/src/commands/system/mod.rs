@@ -5,7 +5,7 @@ pub(super) mod witness;
 
 use model::ServiceName;
 
-use super::{Context, asking, back, events, follow, level, operator, rollouts, sign, stopping};
+use super::{Context, asking, back, events, follow, level, operator, rollouts, sign, status, stopping};
 use crate::{
     args::{Reboot, System},
     failure::Failure,
@@ -21,7 +21,7 @@ pub(super) async fn run(context: &mut Context, args: System) -> Result<u8, Failu
             Ok(0)
         }
         System::Sign(args) => sign::sign(context, args).await,
-        System::Status(args) => asking::status(context, args).await,
+        System::Status(args) => status::status(context, args).await,
         System::History(args) => asking::history(context, args).await,
         System::Watch(args) => follow::watch(context, args).await,
         System::Events(args) => events::events(context, args).await,

@@ -25,7 +25,13 @@ impl Played<'_> {
         let members = stage.fleet.declaring(stage.service).map(|(host, _)| host);
         let Some(left) = sightings.learns_for(members, stage.now) else { return };
         let why = Why::LeaderLearning;
-        let hold = Hold { service: stage.service.clone(), rollout: None, abortable: false, why };
+        let hold = Hold {
+            service: stage.service.clone(),
+            rollout: None,
+            abortable: false,
+            needs_person: false,
+            why,
+        };
         self.preview.holds.push((hold, Some(left)));
     }
 

@@ -7,6 +7,7 @@ mod actor;
 mod database;
 mod laws;
 mod mischief;
+mod needs_person;
 mod play;
 mod preview;
 mod scale;

@@ -10,25 +10,27 @@ use model::{
         Sighting,
         health::{Health, Probe},
     },
+    planner::TimedHold,
 };
 use tonic::Status;
 
 use super::{database::database, find_service};
 use crate::{
-    context::{Context, Membership},
+    cluster::link::Link,
+    context::Context,
     grpc::public::routing::Source,
     host_of,
     leader::{self, View},
 };
 
-pub(in crate::grpc) fn status(
+pub(crate) fn status(
     context: &Context,
-    membership: &Membership,
+    link: &Link,
     only: Option<&ServiceName>,
     source: Source,
 ) -> Result<v1::StatusResponse, Status> {
-    let fleet = membership.link.node().state().borrow().clone();
-    let raft = membership.link.node().status().borrow().clone();
+    let fleet = link.node().state().borrow().clone();
+    let raft = link.node().status().borrow().clone();
     let (view, stale) = source.into_parts();
     if let Some(service) = only.filter(|_| stale.is_none()) {
         find_service(&fleet, service)?;
@@ -40,10 +42,10 @@ pub(in crate::grpc) fn status(
     let (stale, stale_reason, missing) = Stale::fields(stale);
     let setups = view.as_ref().map(|view| view.setups.present(&fleet)).unwrap_or_default();
     Ok(v1::StatusResponse {
-        cluster: membership.link.cluster().to_string(),
+        cluster: link.cluster().to_string(),
         leader: raft.leader.as_ref().and_then(|leader| host_of(leader.as_str())).map(Into::into),
         revision: fleet.revision.0,
-        answered_by: membership.link.host().to_string(),
+        answered_by: link.host().to_string(),
         stale,
         stale_reason,
         missing,
@@ -51,7 +53,7 @@ pub(in crate::grpc) fn status(
         system: system.pop(),
         cursor: Some(v1::Cursor::end_of(fleet.revision)),
         plaintext: setups.plaintext(),
-        other_roles: setups.other_roles(membership.link.host()),
+        other_roles: setups.other_roles(link.host()),
         wrong_clocks: setups.wrong_clocks(),
         notices: view.iter().flat_map(|view| setups.notices(&fleet, &view.expired)).collect(),
         fleet_level: fleet.level,
@@ -80,7 +82,7 @@ fn service_status(
         completed: service.last_completed().cloned().map(Into::into),
         quarantine: quarantine.collect(),
         migrations: migrations(service),
-        holds: holds.map(Into::into).collect(),
+        holds: holds.map(|timed| hold(timed, service, view)).collect(),
         hosts: fleet
             .declaring(name)
             .map(|(host, on_host)| host_status(fleet, (name, service), (host, on_host), view))
@@ -109,6 +111,13 @@ fn service_status(
             .map_or(0, |it| it.id.0),
         channel: channel(fleet, name, service, view),
     }
+}
+
+fn hold(timed: &TimedHold, service: &Service, view: Option<&View>) -> v1::Hold {
+    let hold = &timed.hold;
+    let seen = hold.why.host().and_then(|host| view?.hosts.get(host)?.1.get(&hold.service));
+    let is_stalled = seen.is_some_and(|seen| hold.is_stalled(&service.policy, seen.phase, seen.since));
+    v1::Hold { needs_person: Some(hold.needs_person || is_stalled), ..timed.into() }
 }
 
 /// The followed release channel: its replicated state, and the leader's current error for it.

@@ -47,6 +47,7 @@ impl Finding {
                     host: Some(host.to_string()),
                     text: Halt::WrongSystem { host: host.clone(), reason }.to_string(),
                     ends_when: "you push a correct system".into(),
+                    needs_person: Some(true),
                     ..Default::default()
                 };
                 preview.holds.insert(0, hold);

@@ -5,6 +5,7 @@ mod contract;
 mod downtime;
 mod floor;
 mod joint;
+mod needs_person;
 mod partners;
 mod recovery;
 

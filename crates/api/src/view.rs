@@ -1,0 +1,202 @@
+//! Summaries of a status. The command line, the web page, metrics and notifications share them, so they agree.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    Condition,
+    v1::{Hold, HostPhase, ServiceStatus, StatusResponse},
+};
+
+/// The state of a service or a fleet. Worse states sort first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum State {
+    /// The status is stale, because no leader answers.
+    Unknown,
+    /// No host serves.
+    Down,
+    /// Some hosts that should serve do not.
+    Degraded,
+    /// A hold needs a person.
+    NeedsPerson,
+    /// A rollout or another change is in progress.
+    InProgress,
+    /// An operator has stopped it.
+    Stopped,
+    /// None of the above.
+    Ok,
+}
+
+impl State {
+    /// The name for programs, such as `needs_person`.
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Unknown => "unknown",
+            Self::Down => "down",
+            Self::Degraded => "degraded",
+            Self::NeedsPerson => "needs_person",
+            Self::InProgress => "in_progress",
+            Self::Stopped => "stopped",
+            Self::Ok => "ok",
+        }
+    }
+}
+
+impl StatusResponse {
+    /// The worst state of its services and `@system`. A fleet is `Stopped` only if all its services are.
+    #[must_use]
+    pub fn state(&self) -> State {
+        match self.with_system().map(|service| self.state_of(service)).min() {
+            _ if self.stale => State::Unknown,
+            Some(State::Stopped) if self.services.iter().any(|it| it.stopped.is_none()) => State::Ok,
+            worst => worst.unwrap_or(State::Ok),
+        }
+    }
+
+    /// The state of one of its services.
+    #[must_use]
+    pub fn state_of(&self, service: &ServiceStatus) -> State {
+        match service.capacity().condition {
+            _ if self.stale => State::Unknown,
+            Condition::Down => State::Down,
+            Condition::Degraded => State::Degraded,
+            _ if service.needs_person() => State::NeedsPerson,
+            _ if service.is_in_progress() => State::InProgress,
+            Condition::Stopped => State::Stopped,
+            Condition::Ok => State::Ok,
+        }
+    }
+}
+
+impl ServiceStatus {
+    /// Whether any of its holds needs a person. A stale status has no holds.
+    #[must_use]
+    pub fn needs_person(&self) -> bool {
+        self.holds.iter().any(Hold::waits_for_person)
+    }
+
+    fn is_in_progress(&self) -> bool {
+        self.active.is_some()
+            || !self.holds.is_empty()
+            || self.hosts.iter().any(|host| host.phase().is_some_and(|phase| phase != HostPhase::Parked))
+    }
+}
+
+impl Hold {
+    /// Whether it needs a person. Unlike the field `needs_person`, this also works with agents before 0.3.0.
+    #[must_use]
+    pub fn waits_for_person(&self) -> bool {
+        // These are the holds of released agents, so the list never grows.
+        self.needs_person.unwrap_or_else(|| match self.name.as_str() {
+            "changing" | "leader_learning" | "migrating" | "queued" | "retiring" | "retry_later"
+            | "staging" | "wave_soak" => false,
+            "host_silent" => self.ends_in_ms.is_none(),
+            // 0.1.0 mentions a drained holder only in this text.
+            "no_free_slot" => self.ends_when.contains("hosts admit"),
+            _ => true,
+        })
+    }
+}
+
+/// Holds that differ only in their host.
+#[derive(Debug, Clone, PartialEq)]
+pub struct HoldGroup<'a> {
+    /// The first of them.
+    pub first: &'a Hold,
+    /// The hosts of the others.
+    pub others: Vec<&'a str>,
+}
+
+/// Groups the holds of one service. Those that need a person come first.
+#[must_use]
+pub fn hold_groups(holds: &[Hold]) -> Vec<HoldGroup<'_>> {
+    let mut groups: Vec<HoldGroup<'_>> = Vec::new();
+    let mut positions = BTreeMap::new();
+    for hold in holds {
+        if let Some(host) = &hold.host {
+            let words: Vec<&str> =
+                hold.text.split(' ').map(|word| if word == host { "" } else { word }).collect();
+            let key = (&hold.name, hold.rollout, hold.waits_for_person(), words);
+            let position = *positions.entry(key).or_insert(groups.len());
+            if let Some(group) = groups.get_mut(position) {
+                group.others.push(host);
+                continue;
+            }
+        }
+        groups.push(HoldGroup { first: hold, others: Vec::new() });
+    }
+    groups.sort_by_key(|group| !group.first.waits_for_person());
+    groups
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::v1::{Availability, HostStatus};
+
+    fn hold(name: &str, host: &str, needs_person: Option<bool>) -> Hold {
+        let text = format!("{host} is {name}");
+        Hold { name: name.into(), text, host: Some(host.into()), needs_person, ..Hold::default() }
+    }
+
+    fn service(traits: &str) -> ServiceStatus {
+        let host = |availability: Availability| HostStatus {
+            current: Some(Default::default()),
+            availability: availability.into(),
+            ..Default::default()
+        };
+        let mut service = ServiceStatus::default();
+        for word in traits.split(' ') {
+            match word {
+                "in" => service.hosts.push(host(Availability::In)),
+                "out" => service.hosts.push(host(Availability::Out)),
+                "rolling" => service.active = Some(Default::default()),
+                "stopped" => service.stopped = Some(Default::default()),
+                name => service.holds.push(hold(name, "h1", None)),
+            }
+        }
+        service
+    }
+
+    #[test]
+    fn a_fleet_has_the_state_of_its_worst_service() {
+        for (services, expected) in [
+            (&[][..], State::Ok),
+            (&["in", "out stopped"], State::Ok),
+            (&["out stopped"], State::Stopped),
+            (&["in", "in rolling"], State::InProgress),
+            (&["in staging"], State::InProgress),
+            (&["in rolling", "in rolling halted"], State::NeedsPerson),
+            (&["in out halted"], State::Degraded),
+            (&["in out", "out"], State::Down),
+        ] {
+            let status = StatusResponse {
+                services: services.iter().copied().map(service).collect(),
+                ..Default::default()
+            };
+            assert_eq!(status.state(), expected, "{services:?}");
+            assert_eq!(StatusResponse { stale: true, ..status }.state(), State::Unknown);
+        }
+    }
+
+    #[test]
+    fn the_name_of_a_hold_decides_only_if_the_agent_does_not() {
+        assert!(hold("staging", "h1", Some(true)).waits_for_person());
+        assert!(!hold("budget_spent", "h1", Some(false)).waits_for_person());
+        let (silent, full) = (hold("host_silent", "h1", None), hold("no_free_slot", "h1", None));
+        assert!(silent.waits_for_person() && !full.waits_for_person());
+        assert!(!Hold { ends_in_ms: Some(1), ..silent }.waits_for_person());
+        assert!(Hold { ends_when: "`deployinator hosts admit h1`".into(), ..full }.waits_for_person());
+    }
+
+    #[test]
+    fn a_hold_that_needs_a_person_is_not_hidden_in_a_group() {
+        let holds = [("h1", false), ("h2", true), ("h3", false)]
+            .map(|(host, needs)| hold("changing", host, Some(needs)));
+        let expected = [
+            HoldGroup { first: &holds[1], others: vec![] },
+            HoldGroup { first: &holds[0], others: vec!["h3"] },
+        ];
+        assert_eq!(hold_groups(&holds), expected);
+    }
+}

@@ -1,0 +1,65 @@
+//! `status`, once or continuously.
+
+use std::time::Duration;
+
+use api::{Exit, v1::StatusResponse};
+use model::ServiceName;
+
+use super::{Context, exit_of};
+use crate::{args::Status, failure::Failure, render::StatusFeed};
+
+/// The pause between two queries grows by a second for each this many host rows, which the leader has to build.
+const ROWS_PER_SECOND: usize = 250;
+const MAX_INTERVAL: Duration = Duration::from_secs(15);
+
+pub(super) async fn status(context: &mut Context, args: Status) -> Result<u8, Failure> {
+    let service = args.service.only();
+    // Even with `--follow`, the first query is not retried: the address or the name may be wrong.
+    let status = context.client.status(service.as_ref()).await?;
+    if args.follow {
+        return follow(context, service.as_ref(), status, args.all).await;
+    }
+    context.printer.status(&status, args.all);
+    let is_alarming = status.with_system().any(|service| service.capacity().condition.is_alarming());
+    Ok(if args.check && is_alarming && !status.stale { Exit::Failed.code() } else { exit_of(&status) })
+}
+
+/// Polls, because health and holds change without an event, and because agents of every release answer `Status`.
+async fn follow(
+    context: &mut Context,
+    service: Option<&ServiceName>,
+    first: StatusResponse,
+    all: bool,
+) -> Result<u8, Failure> {
+    let mut feed = StatusFeed::start(&mut context.printer, first, all);
+    while feed.has_reader() {
+        tokio::time::sleep(interval(feed.last())).await;
+        match context.client.status(service).await {
+            Ok(status) => feed.update(status),
+            Err(error) if error.exit() == Exit::Unavailable => feed.unavailable(&error.to_string()),
+            Err(refused) => return Err(refused.into()),
+        }
+    }
+    Ok(Exit::Done.code())
+}
+
+fn interval(status: &StatusResponse) -> Duration {
+    let rows: usize = status.with_system().map(|service| service.hosts.len()).sum();
+    Duration::from_secs(1 + (rows / ROWS_PER_SECOND) as u64).min(MAX_INTERVAL)
+}
+
+#[cfg(test)]
+mod tests {
+    use api::v1::{HostStatus, ServiceStatus};
+
+    use super::*;
+
+    #[test]
+    fn a_large_fleet_is_queried_less_often() {
+        for (services, hosts, seconds) in [(0, 0, 1), (3, 50, 1), (1, 1000, 5), (5, 1000, 15)] {
+            let service = ServiceStatus { hosts: vec![HostStatus::default(); hosts], ..Default::default() };
+            let status = StatusResponse { services: vec![service; services], ..Default::default() };
+            assert_eq!(interval(&status).as_secs(), seconds);
+        }
+    }
+}

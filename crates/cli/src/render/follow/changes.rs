@@ -1,0 +1,160 @@
+//! The difference between two statuses, as text. The passing of time is not a change.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write as _,
+};
+
+use api::{
+    v1::{Hold, HostStatus, ServiceStatus, StatusResponse},
+    view::hold_groups,
+};
+
+use crate::render::{
+    health, holds, hosts,
+    status::{self, How},
+};
+
+/// The status without the values that differ from one query to the next while nothing happens.
+pub(super) fn comparable(status: &StatusResponse) -> StatusResponse {
+    let mut status =
+        StatusResponse { revision: 0, cursor: None, answered_by: String::new(), ..status.clone() };
+    status.services.iter_mut().chain(&mut status.system).for_each(clear_timers);
+    status
+}
+
+fn clear_timers(service: &mut ServiceStatus) {
+    for hold in &mut service.holds {
+        (hold.lasted_ms, hold.ends_in_ms) = (0, hold.ends_in_ms.and(Some(0)));
+    }
+    if let Some(contract) = service.database.as_mut().and_then(|database| database.contract.as_mut()) {
+        // Becoming due is a change.
+        contract.due_in_ms = contract.due_in_ms.map(|left| left.min(1));
+    }
+    for host in &mut service.hosts {
+        host.waits_for = without_durations(&host.waits_for);
+        host.trouble = without_durations(&host.trouble);
+        host.silent_ms = host.silent_ms.and(Some(0));
+        if let Some(change) = &mut host.change {
+            change.since_ms = 0;
+        }
+        if let Some(probe) = host.health.as_mut().and_then(|health| health.probe.as_mut()) {
+            probe.ago_ms = 0;
+        }
+    }
+}
+
+/// Hosts put countdowns into their sentences: "up to 1m 5s left", "retrying in 400ms".
+fn without_durations(text: &str) -> String {
+    let is_duration =
+        |word: &&str| humantime::parse_duration(word.trim_end_matches([',', ';', ':', ')'])).is_ok();
+    text.split(' ').filter(|word| !is_duration(word)).collect::<Vec<_>>().join(" ")
+}
+
+/// Empty if nothing has changed.
+pub(super) fn between(before: &StatusResponse, current: &StatusResponse, how: How) -> String {
+    if before.stale && !current.stale {
+        return status::status(current, how);
+    }
+    let (old, new) = (comparable(before), comparable(current));
+    let header = |status| status::header(status, how) + &status::notices(status, how);
+    let mut text = if header(&old) == header(&new) { String::new() } else { header(current) };
+    // A stale status lacks holds and health, which must not read as if problems had ended.
+    if current.stale {
+        return text;
+    }
+    for (new, current) in new.with_system().zip(current.with_system()) {
+        text += &match old.service(&new.service) {
+            Some(old) => Versions { old, new, current, how }.changes(),
+            None => status::one(current, how),
+        };
+    }
+    for gone in old.with_system().filter(|service| new.service(&service.service).is_none()) {
+        let _ = writeln!(text, "{}  removed", gone.service);
+    }
+    text
+}
+
+/// `old` and `new` are compared. `current` is `new` with its timers, and is printed.
+struct Versions<'a> {
+    old: &'a ServiceStatus,
+    new: &'a ServiceStatus,
+    current: &'a ServiceStatus,
+    how: How,
+}
+
+impl Versions<'_> {
+    fn changes(&self) -> String {
+        let mut text = self.part(status::details);
+        self.hosts(&mut text);
+        self.holds(&mut text);
+        text += &self.part(status::advice);
+        let headline = status::headline(self.current, self.how.paint);
+        if text.is_empty() && headline == status::headline(self.old, self.how.paint) {
+            text
+        } else {
+            headline + &text
+        }
+    }
+
+    /// The whole part, if it has changed.
+    fn part(&self, render: fn(&ServiceStatus, How, &mut String)) -> String {
+        let rendered = |service| {
+            let mut text = String::new();
+            render(service, self.how, &mut text);
+            text
+        };
+        if rendered(self.old) == rendered(self.new) { String::new() } else { rendered(self.current) }
+    }
+
+    fn hosts(&self, text: &mut String) {
+        let paint = self.how.paint;
+        let shown = |host: &HostStatus, service| {
+            (
+                hosts::host_words(host, service, paint),
+                health::line(host, true, paint),
+                host.last_failure.clone(),
+            )
+        };
+        let mut old: BTreeMap<_, _> =
+            self.old.hosts.iter().map(|host| (&host.host, shown(host, self.old))).collect();
+        let pairs = self.new.hosts.iter().zip(&self.current.hosts);
+        let changed = pairs.filter(|(new, _)| old.remove(&new.host) != Some(shown(new, self.new)));
+        let hosts = changed.map(|(_, current)| current.clone()).collect();
+        hosts::lines(&ServiceStatus { hosts, ..self.current.clone() }, self.how, text);
+        for host in old.keys() {
+            let _ = writeln!(text, "  {host}  removed");
+        }
+    }
+
+    fn holds(&self, text: &mut String) {
+        let mut ended = only_in(&self.old.holds, &self.new.holds, |hold| (&hold.name, &hold.host));
+        ended.retain(Hold::waits_for_person);
+        for group in hold_groups(&ended) {
+            let _ = writeln!(text, "  {} {}", self.how.paint.good("ended:"), holds::reason(&group));
+        }
+        let begun =
+            only_in(&self.current.holds, &self.old.holds, |hold| (&hold.text, hold.waits_for_person()));
+        holds::lines(&begun, How { whole: false, ..self.how }, text);
+    }
+}
+
+fn only_in<'a, K: Ord>(holds: &'a [Hold], others: &'a [Hold], key: impl Fn(&'a Hold) -> K) -> Vec<Hold> {
+    let known: BTreeSet<K> = others.iter().map(&key).collect();
+    holds.iter().filter(|hold| !known.contains(&key(hold))).cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_countdown_is_not_a_change_but_another_number_is() {
+        for left in ["1m 5s", "59s", "1s 400ms", "250ms"] {
+            assert_eq!(
+                without_durations(&format!("status 503; retrying in {left}")),
+                "status 503; retrying in"
+            );
+        }
+    }
+}

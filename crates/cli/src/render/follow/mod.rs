@@ -1,0 +1,101 @@
+//! The output of `status --follow`: a screen on a terminal, changes in a pipe, or a JSON document for each change.
+
+mod changes;
+mod screen;
+
+use std::time::UNIX_EPOCH;
+
+use api::v1::StatusResponse;
+use model::output;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+use super::{
+    Printer, json, live,
+    status::{self, How},
+    text::date,
+};
+
+/// Shows one status after another.
+pub(crate) struct StatusFeed<'a> {
+    printer: &'a mut Printer,
+    how: How,
+    redraws: bool,
+    last: StatusResponse,
+    /// When `last` arrived.
+    updated: String,
+    is_unavailable: bool,
+}
+
+impl<'a> StatusFeed<'a> {
+    pub(crate) fn start(printer: &'a mut Printer, first: StatusResponse, all: bool) -> Self {
+        let how = How { paint: printer.paint, width: None, all, whole: true };
+        let redraws = printer.live.is_some() && std::env::var_os("TERM").is_none_or(|term| term != "dumb");
+        if redraws {
+            screen::make_room();
+        }
+        let mut feed = Self { printer, how, redraws, last: first, updated: now(), is_unavailable: false };
+        feed.show(None);
+        feed
+    }
+
+    pub(crate) fn last(&self) -> &StatusResponse {
+        &self.last
+    }
+
+    pub(crate) fn update(&mut self, status: StatusResponse) {
+        let before = std::mem::replace(&mut self.last, status);
+        let was_unavailable = std::mem::take(&mut self.is_unavailable);
+        self.updated = now();
+        self.show(Some(&before).filter(|_| !was_unavailable));
+    }
+
+    /// Reports that no agent answers. A pipe gets one line for each outage.
+    pub(crate) fn unavailable(&mut self, error: &str) {
+        let error = output::redact(error);
+        let warning = self.how.paint.bad(&format!("UNAVAILABLE, retrying: {}", output::neutral(&error)));
+        if self.redraws {
+            screen::draw(&self.last, Some(&warning), &self.updated, self.how);
+        } else if !self.is_unavailable {
+            self.printer.answer(
+                || json!({ "item": "unavailable", "text": error }),
+                |_| format!("--- {}\n{warning}", now()),
+            );
+        }
+        self.is_unavailable = true;
+    }
+
+    /// Asks the kernel too: with a quiet fleet, no write would ever find that `| grep -m1` has exited.
+    pub(crate) fn has_reader(&self) -> bool {
+        let stdout = std::io::stdout();
+        let mut watched = [PollFd::new(&stdout, PollFlags::empty())];
+        let is_closed = poll(&mut watched, Some(&Timespec::default())).is_ok()
+            && watched[0].revents().intersects(PollFlags::ERR | PollFlags::HUP);
+        !is_closed && !self.printer.is_unread()
+    }
+
+    fn show(&mut self, before: Option<&StatusResponse>) {
+        let status = &self.last;
+        if self.redraws {
+            screen::draw(status, None, &self.updated, self.how);
+        } else if self.printer.json {
+            if before.is_none_or(|before| changes::comparable(before) != changes::comparable(status)) {
+                let mut document = json::status(status);
+                document["item"] = "status".into();
+                self.printer.write(&document.to_string());
+            }
+        } else {
+            let text = before.map_or_else(
+                || status::status(status, self.how),
+                |before| changes::between(before, status, self.how),
+            );
+            if !text.is_empty() {
+                let text = super::laid_out(text.trim_end(), live::width(), 4);
+                self.printer.write(&format!("--- {}\n{text}", self.updated));
+            }
+        }
+    }
+}
+
+fn now() -> String {
+    format!("{} UTC", date(api::millis(UNIX_EPOCH.elapsed().unwrap_or_default())))
+}

@@ -1,0 +1,98 @@
+//! `status --follow` into a pipe. `screens.rs` has it on a terminal.
+
+use std::time::Duration;
+
+use api::{
+    fake::{FakeAgent, Script},
+    refusal,
+    v1::StatusResponse,
+};
+use model::fleet::Refusal;
+use serde_json::Value;
+use tokio::{
+    io::{AsyncBufReadExt as _, BufReader},
+    time::timeout,
+};
+
+use crate::support::{ended, fleet, run, start};
+
+/// Answers with each status once. Its refusal then ends the command.
+pub(crate) async fn playing(statuses: Vec<StatusResponse>) -> FakeAgent {
+    let gone = Refusal::UnknownService { service: "web".parse().unwrap(), declared: Vec::new() };
+    let status = Some(Err(refusal::refused(&gone)));
+    FakeAgent::start(Script { statuses: statuses.into(), status, ..Script::default() }).await
+}
+
+/// The same status, ten seconds later.
+fn later() -> StatusResponse {
+    let mut status = fleet::status();
+    status.revision += 1;
+    status.services[0].holds[0].lasted_ms += 10_000;
+    for host in &mut status.services[0].hosts {
+        let probe = host.health.as_mut().and_then(|health| health.probe.as_mut());
+        let timers = [
+            host.silent_ms.as_mut(),
+            host.change.as_mut().map(|it| &mut it.since_ms),
+            probe.map(|it| &mut it.ago_ms),
+        ];
+        timers.into_iter().flatten().for_each(|ms| *ms += 10_000);
+    }
+    status
+}
+
+#[tokio::test]
+async fn a_pipe_gets_the_status_and_then_only_its_changes() {
+    let mut changed = later();
+    changed.services[0].holds.clear();
+    changed.services[0].hosts[0].trouble = "the disk is full".into();
+    changed.services[0].hosts.remove(2);
+    let said = run(&[&playing(vec![fleet::status(), later(), changed]).await], &["status", "--follow"]).await;
+    let ["", first, change] = said.out.split("--- ").collect::<Vec<_>>()[..] else { panic!("{}", said.out) };
+    assert!(first.contains("needs a person: h2 is silent") && first.contains("  h4  "), "{first}");
+    for expected in ["\nweb  ", "the disk is full", "h3  removed", "ended: h2 is silent"] {
+        assert!(change.contains(expected), "no {expected:?} in {change}");
+    }
+    assert!(
+        !change.contains("  h4  ") && !change.contains("cluster") && !said.out.contains('\x1b'),
+        "{change}"
+    );
+    assert_eq!(said.code, Some(5), "a refusal is not retried");
+}
+
+#[tokio::test]
+async fn a_lost_majority_does_not_look_like_the_end_of_a_hold() {
+    let mut stale = fleet::old(fleet::status(), fleet::without_h2("no leader answers"));
+    stale.services[0].holds.clear();
+    let said = run(&[&playing(vec![fleet::status(), stale, fleet::status()]).await], &["status", "-f"]).await;
+    let ["", _, lost, back] = said.out.split("--- ").collect::<Vec<_>>()[..] else { panic!("{}", said.out) };
+    assert!(lost.contains("STALE") && !lost.contains("ended:"), "{lost}");
+    assert!(back.contains("needs a person:") && !back.contains("STALE"), "{back}");
+}
+
+#[tokio::test]
+async fn json_continues_at_another_agent_and_ends_with_its_reader() {
+    let first =
+        FakeAgent::start(Script { statuses: [fleet::status(), later()].into(), ..Script::default() }).await;
+    let second = FakeAgent::start(Script::default()).await;
+    let mut child = start(&[&first, &second], &["status", "--follow", "--output", "json"]);
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    let mut next = async || -> Value {
+        let line = timeout(Duration::from_secs(30), lines.next_line()).await.expect("a line in time");
+        serde_json::from_str(&line.unwrap().expect("more output")).unwrap()
+    };
+    let status = next().await;
+    assert_eq!(status["item"], "status");
+    assert_eq!(status["services"][0]["holds"][0]["needs_person"], true, "also from an older agent");
+    assert_eq!(next().await["item"], "unavailable");
+    second.script().status = Some(Ok(fleet::status()));
+    assert_eq!(next().await, status);
+    drop(lines);
+    assert_eq!(ended(child).await.code, Some(0));
+}
+
+#[tokio::test]
+async fn a_mistake_at_the_start_ends_the_command() {
+    let unavailable = FakeAgent::start(Script::default()).await;
+    assert_eq!(run(&[&unavailable], &["status", "--follow"]).await.code, Some(69));
+    assert_eq!(run(&[&unavailable], &["status", "--follow", "--check"]).await.code, Some(64));
+}

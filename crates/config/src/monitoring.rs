@@ -1,0 +1,197 @@
+//! The tables `[metrics]` and `[notify.NAME]`.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    path::PathBuf,
+    time::Duration,
+};
+
+use model::ServiceName;
+use toml::Value;
+
+use crate::{
+    Agent, Balancer, DEFAULTS, Service,
+    fragment::absolute_path,
+    problem::Sink,
+    section::{Field, Section},
+    values::{self, address, duration, label, one_of},
+};
+
+/// The Prometheus endpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Metrics {
+    /// The address that serves `/metrics` over plain HTTP.
+    pub listen: SocketAddr,
+}
+
+/// A receiver of notifications. Its URL and secret stay in their files, so settings can be printed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Notify {
+    /// The file that contains the URL.
+    pub url_file: PathBuf,
+    /// The format of its messages.
+    pub format: NotifyFormat,
+    /// The events that it receives; never empty.
+    pub events: BTreeSet<NotifyEvent>,
+    /// How long a hold or an outage must last before it is reported.
+    pub after: Duration,
+}
+
+/// The format of a notification.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum NotifyFormat {
+    /// A message for Slack's incoming webhooks.
+    Slack,
+    /// Signed JSON.
+    Webhook {
+        /// The file that contains the signing secret.
+        secret_file: PathBuf,
+    },
+}
+
+/// A reason for a notification.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum NotifyEvent {
+    /// A hold needs a person.
+    NeedsPerson,
+    /// A rollout has ended.
+    Ended,
+    /// No host of a service serves.
+    ServiceDown,
+}
+
+impl NotifyEvent {
+    /// All events, which is the default.
+    pub const ALL: [Self; 3] = [Self::NeedsPerson, Self::Ended, Self::ServiceDown];
+
+    /// Its name in `events`.
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::NeedsPerson => "needs_person",
+            Self::Ended => "ended",
+            Self::ServiceDown => "service_down",
+        }
+    }
+}
+
+pub(crate) fn read_metrics(mut section: Section<'_>) -> Field<SocketAddr> {
+    let listen = section.read("listen", address);
+    section.finish(|key| {
+        matches!(key, "port" | "address" | "enabled")
+            .then(|| "unknown key; to serve metrics, set listen = \"IP:PORT\"".into())
+    });
+    listen
+}
+
+/// Refuses an address that the agent, a service or a check responder needs.
+pub(crate) fn settle_metrics(
+    listen: Field<SocketAddr>,
+    agent: Option<&Agent>,
+    services: Option<&BTreeMap<ServiceName, Service>>,
+    sink: &Sink,
+) -> Option<Option<Metrics>> {
+    if let Some((listen, place)) = listen.given() {
+        let port = listen.port();
+        let overlaps = |other: SocketAddr| {
+            other.port() == port
+                && (other.ip() == listen.ip() || other.ip().is_unspecified() || listen.ip().is_unspecified())
+        };
+        if agent.is_some_and(|agent| overlaps(agent.listen)) {
+            sink.at(place, format!("{port} is already used by agent.listen; choose another port"));
+        }
+        for (name, _) in services.into_iter().flatten().filter(|(_, service)| uses_port(service, port)) {
+            sink.at(place, format!("{port} is already used by service.{name}; choose another port"));
+        }
+    }
+    listen.map(|listen| Metrics { listen }).optional()
+}
+
+/// Ignores the service's address, because its program may bind to all of them.
+fn uses_port(service: &Service, port: u16) -> bool {
+    let mut sides = [service.address.port()].into_iter().chain(service.beside).filter(|first| *first != 0);
+    sides.any(|first| port.checked_sub(first).is_some_and(|instance| instance < service.instances))
+        || matches!(&service.balancer, Some(Balancer::Check(check)) if check.listen.port() == port)
+}
+
+pub(crate) struct NotifyFragment {
+    url_file: Field<PathBuf>,
+    is_webhook: Field<bool>,
+    secret_file: Field<PathBuf>,
+    events: Field<BTreeSet<NotifyEvent>>,
+    after: Field<Duration>,
+}
+
+pub(crate) fn read_notify((name, mut section): (String, Section<'_>)) -> (String, NotifyFragment) {
+    if let Err(problem) = label(&Value::String(name.clone())) {
+        section.sink().at(section.place(), format!("the receiver's name {problem}"));
+    }
+    let fragment = NotifyFragment {
+        url_file: section.read("url_file", file_with("URL")),
+        is_webhook: section.read("format", one_of([("slack", false), ("webhook", true)])),
+        secret_file: section.read("secret_file", file_with("secret")),
+        events: section.read("events", events),
+        after: section.read("after", duration(Duration::ZERO..=Duration::from_secs(24 * 3600))),
+    };
+    section.finish(|key| {
+        matches!(key, "url" | "secret").then(|| {
+            format!(
+                "must not be in the configuration; write it to a private file, and set {key}_file to its path"
+            )
+        })
+    });
+    (name, fragment)
+}
+
+/// The error does not quote the value, which may be the secret itself.
+fn file_with(content: &'static str) -> impl FnOnce(&Value) -> Result<PathBuf, String> {
+    move |value| {
+        absolute_path(value)
+            .map_err(|problem| format!("{problem}; it names the file that contains the {content}"))
+    }
+}
+
+fn events(value: &Value) -> Result<BTreeSet<NotifyEvent>, String> {
+    let words = values::texts(value)?;
+    if words.is_empty() {
+        return Err("must list at least one event; omit it to send all".into());
+    }
+    let event = |word: &String| {
+        one_of(NotifyEvent::ALL.map(|event| (event.word(), event)))(&Value::String(word.clone()))
+            .map_err(|problem| format!("{word:?} is not an event; each {problem}"))
+    };
+    words.iter().map(event).collect()
+}
+
+pub(crate) fn settle_notify(
+    fragments: Vec<(String, NotifyFragment)>,
+    sink: &Sink,
+) -> Option<BTreeMap<String, Notify>> {
+    // Collected first, so that one receiver's problem does not hide the next one's.
+    let all: Vec<_> = fragments.into_iter().map(|(name, it)| Some((name, receiver(it, sink)?))).collect();
+    all.into_iter().collect()
+}
+
+fn receiver(fragment: NotifyFragment, sink: &Sink) -> Option<Notify> {
+    let url_file = fragment.url_file.required(sink);
+    let format = match (fragment.is_webhook, fragment.secret_file) {
+        (Field::Given(false, _), Field::Absent(_)) => Ok(NotifyFormat::Slack),
+        (Field::Given(true, _), Field::Given(secret_file, _)) => Ok(NotifyFormat::Webhook { secret_file }),
+        (Field::Given(true, _), Field::Absent(place)) => {
+            Err((place, "is required with format = \"webhook\", which signs each message"))
+        }
+        (Field::Given(false, _), Field::Given(_, place)) => {
+            Err((place, "is only for format = \"webhook\"; Slack messages are not signed"))
+        }
+        (Field::Absent(place), _) => Err((place, "is required: \"slack\" or \"webhook\"")),
+        (Field::Bad, _) | (_, Field::Bad) => return None,
+    };
+    let format = format.map_err(|(place, problem)| sink.at(&place, problem)).ok()?;
+    Some(Notify {
+        url_file: url_file?,
+        format,
+        events: fragment.events.or(NotifyEvent::ALL.into())?,
+        after: fragment.after.or(DEFAULTS.notify_after)?,
+    })
+}

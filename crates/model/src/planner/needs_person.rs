@@ -1,0 +1,181 @@
+//! Decides which holds need a person: those that no deadline and no work in progress will end.
+//!
+//! A hold that only waits for another rollout or service does not need one. If that one is blocked, its own hold does,
+//! so one cause raises one alert.
+
+use std::time::Duration;
+
+use super::{Hold, ServicePlanner, SystemWait, Why};
+use crate::{
+    HostId, Policy, ReleaseId, ServiceName,
+    fleet::{Availability, HostService, Obstacle, PartState, PhaseKind, RolloutPhase, Service},
+};
+
+/// Abandoned updates are retried without limit. After this many in a row, the cause is unlikely to pass by itself.
+const PERSISTENT_FAILURES: u32 = 5;
+
+impl Hold {
+    /// Whether the host has been joining far beyond the deadline, which also needs a person. A host suspends that
+    /// deadline while its target group is unused. `phase` and `elapsed` are from its status report, which the planner
+    /// does not see.
+    #[must_use]
+    pub fn is_stalled(&self, policy: &Policy, phase: PhaseKind, elapsed: Duration) -> bool {
+        matches!(self.why, Why::Changing { .. })
+            && !self.service.is_system()
+            && phase == PhaseKind::Joining
+            && policy.deadlines.join.saturating_mul(2) < elapsed
+    }
+}
+
+impl ServicePlanner<'_> {
+    /// Takes the holds of the finished plan, with `needs_person` set.
+    pub(super) fn take_holds(&mut self) -> Vec<(Hold, Option<Duration>)> {
+        let mut holds = std::mem::take(&mut self.holds);
+        for (hold, ends_in) in &mut holds {
+            hold.needs_person = self.needs_person(&hold.why, ends_in.is_some());
+        }
+        holds
+    }
+
+    fn needs_person(&self, why: &Why, has_deadline: bool) -> bool {
+        match why {
+            Why::ConfigurationDiffers { .. }
+            | Why::ContractFailed { .. }
+            | Why::Halted { .. }
+            | Why::HostFailed { .. }
+            | Why::HostStuck { .. }
+            | Why::MigrationFailed { .. }
+            | Why::MigrationUnknown { .. }
+            | Why::MigratorSilent { .. }
+            | Why::NoHosts
+            | Why::NoWayBack { .. }
+            | Why::Paused { .. }
+            | Why::Unsigned { .. } => true,
+            Why::LeaderLearning
+            | Why::Migrating { .. }
+            | Why::Queued { .. }
+            | Why::Retiring { .. }
+            | Why::RunningTask { .. }
+            | Why::WaveSoak { .. } => false,
+            Why::HostSilent { .. } => !has_deadline,
+            Why::Staging { trouble, .. } => trouble.is_some() && !has_deadline,
+            Why::RetryLater { host, .. } => self.keeps_failing(host),
+            // Each retry passes through these phases, and would otherwise reset an alert's timer.
+            Why::Changing { host, phase } => {
+                matches!(phase, PhaseKind::Granted | PhaseKind::Draining | PhaseKind::Aborting)
+                    && self.keeps_failing(host)
+            }
+            Why::NoFreeSlot { limit, holders, .. } => {
+                self.stays_full(self.name, holders.iter().map(|(host, _)| host), *limit)
+            }
+            Why::BudgetSpent { out, limit } => {
+                self.stays_full(self.name, out.iter().map(|(host, _)| host), *limit)
+            }
+            Why::Blocked { obstacle } => self.obstacle_needs_person(obstacle),
+            Why::System { wait } => self.system_needs_person(wait),
+        }
+    }
+
+    fn obstacle_needs_person(&self, obstacle: &Obstacle) -> bool {
+        match obstacle {
+            Obstacle::BelowFloor { .. } | Obstacle::NoBackupHost { .. } => true,
+            Obstacle::OtherService { .. } => false,
+            Obstacle::OldRelease { host, service, release } => self.keeps_release(service, host, release),
+            Obstacle::ContractPending { service, .. } => {
+                self.fleet.services.get(service).is_some_and(|service| {
+                    let due_in =
+                        service.contract.as_ref().and_then(|it| it.due_in(&service.policy, it.waited));
+                    due_in.is_none() || service.stopped.is_some()
+                })
+            }
+        }
+    }
+
+    fn system_needs_person(&self, wait: &SystemWait) -> bool {
+        match wait {
+            SystemWait::Away(_)
+            | SystemWait::Changing(_)
+            | SystemWait::ServicesFirst(_)
+            | SystemWait::SystemFirst(_) => false,
+            SystemWait::ServiceCapacity { service, out } => {
+                let limit = self.fleet.services.get(service).map(|it| it.policy.max_unavailable.get());
+                limit.is_some_and(|limit| self.stays_full(service, out.iter(), limit))
+            }
+            SystemWait::VoterNeeded(_) => self
+                .sightings
+                .voters()
+                .iter()
+                .any(|voter| self.is_silent(voter) || !self.fleet.hosts.contains_key(voter)),
+        }
+    }
+
+    fn keeps_failing(&self, host: &HostId) -> bool {
+        self.here(host).is_some_and(|here| PERSISTENT_FAILURES <= here.abandoned)
+    }
+
+    /// Whether `limit` of these hosts will still be out when all orderly changes have finished.
+    fn stays_full<'h>(
+        &self,
+        name: &ServiceName,
+        hosts: impl Iterator<Item = &'h HostId>,
+        limit: u32,
+    ) -> bool {
+        limit as usize <= hosts.filter(|host| self.stays_out(name, host)).count()
+    }
+
+    fn stays_out(&self, name: &ServiceName, host: &HostId) -> bool {
+        let Some((service, here)) = self.service_on(name, host) else { return false };
+        if self.is_stranded(host, here) {
+            return true;
+        }
+        if let Some(change) = &here.change {
+            return change.phase == PhaseKind::Parked && here.is_wanted_out(service);
+        }
+        let is_granted_now =
+            name == self.name && self.budget.holders.iter().any(|(holder, _)| holder == host);
+        // A host that is already out needs no budget, so its wave updates it, which may repair it.
+        let is_in_wave = service
+            .active()
+            .and_then(|active| active.parts.get(host))
+            .is_some_and(|part| part.state == PartState::Pending && part.wave.is_some());
+        !(is_granted_now || is_in_wave && here.availability == Availability::Out)
+    }
+
+    /// Whether nothing is going to stop or replace `release` on the host.
+    fn keeps_release(&self, name: &ServiceName, host: &HostId, release: &ReleaseId) -> bool {
+        let Some((service, here)) = self.service_on(name, host) else { return false };
+        if self.is_stranded(host, here) {
+            return true;
+        }
+        if here.change.is_some() || here.current_id() != Some(release) || here.is_wanted_out(service) {
+            return false;
+        }
+        match service.active() {
+            Some(active) if active.downtime.requested && !active.downtime.irreversible => false,
+            Some(active) if active.has_host(host) => {
+                // Without downtime, hosts change only after the migration that this hold blocks.
+                active.phase == RolloutPhase::Migrating
+                    || active.target.as_ref().is_some_and(|target| target.id == *release)
+            }
+            _ => {
+                here.excluded.is_some()
+                    || service.mixed
+                    || service.last_completed().is_none_or(|wanted| wanted.id == *release)
+            }
+        }
+    }
+
+    /// Whether the host is stuck, or silent for longer than a reboot in a system change explains.
+    fn is_stranded(&self, host: &HostId, here: &HostService) -> bool {
+        let may_reboot = || {
+            let system = self.fleet.hosts.get(host).and_then(|record| record.system());
+            system.and_then(|system| self.lost_in(host, system)).is_some_and(|left| !left.is_zero())
+        };
+        here.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Stuck)
+            || self.is_silent(host) && !may_reboot()
+    }
+
+    fn service_on(&self, name: &ServiceName, host: &HostId) -> Option<(&Service, &HostService)> {
+        Some((self.fleet.services.get(name)?, self.fleet.hosts.get(host)?.services.get(name)?))
+    }
+}

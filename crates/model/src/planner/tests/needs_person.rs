@@ -1,0 +1,82 @@
+//! The same hold needs a person in one situation and not in another.
+
+use std::time::Duration;
+
+use super::script::played;
+use crate::{Policy, fleet::PhaseKind};
+
+/// Whether the hold needs a person after these commands, on four hosts that run `r1`.
+#[track_caller]
+fn needs_person(name: &str, commands: &str) -> bool {
+    let play = played(&format!("fleet hosts=4 running=r1; {commands}").replace("; ", "\n"));
+    let found = play.holds.iter().find(|(hold, _)| hold.why.name() == name);
+    found.unwrap_or_else(|| panic!("no {name} after {commands}: {:?}", play.holds)).0.needs_person
+}
+
+#[test]
+fn a_good_rollout_never_needs_a_person_even_if_it_repairs_hosts() {
+    for before in ["policy wave_soak=5s", "host h2 sick\nhost h3 sick\nhost h4 sick\nadvance 1s"] {
+        let mut play = played(&format!("fleet hosts=4 running=r1\n{before}\npush m2"));
+        while play.fleet.services.values().any(|service| service.active.is_some()) {
+            play.react();
+            assert!(play.holds.iter().all(|(hold, _)| !hold.needs_person), "{:?}", play.holds);
+            play.step(play.now + Duration::from_secs(1));
+        }
+    }
+}
+
+#[test]
+fn staging_needs_a_person_only_after_its_deadline() {
+    assert!(!needs_person("host_silent", "host h3 silent; push r2; advance 1m"));
+    assert!(needs_person("budget_spent", "host h3 silent; push r2; advance 11m"));
+    assert!(!needs_person("staging", "host h3 stage=never; push r2; advance 1m"));
+    assert!(needs_person("halted", "host h3 stage=never; push r2; advance 11m"));
+}
+
+#[test]
+fn slots_need_a_person_if_no_holder_will_release_one() {
+    assert!(!needs_person("no_free_slot", "push r2; advance 25s"));
+    assert!(needs_person("no_free_slot", "drain h1; advance 30s; push r2; advance 25s"));
+    assert!(!needs_person(
+        "no_free_slot",
+        "drain h1; advance 30s; push r2; advance 25s; admit h1; advance 0s"
+    ));
+    assert!(!needs_person(
+        "no_free_slot",
+        "policy max_unavailable=2; drain h1; advance 30s; push r2; advance 25s"
+    ));
+    assert!(needs_person(
+        "no_free_slot",
+        "host h1 fails=r2 stuck; push r2; advance 1m; drain h2; advance 1s"
+    ));
+    for name in ["no_free_slot", "host_silent"] {
+        assert!(needs_person(name, "push r2; advance 25s; host h2 silent; advance 1m"));
+    }
+}
+
+#[test]
+fn the_budget_needs_a_person_if_broken_hosts_alone_spend_it() {
+    assert!(needs_person("budget_spent", "host h4 sick; advance 1s; drain h1; advance 1s"));
+    let slowed = "policy max_unavailable=2 stage=20s; host h4 silent; push r2; advance 45s";
+    assert!(!needs_person("budget_spent", slowed));
+}
+
+#[test]
+fn endless_retries_need_a_person_without_interruption() {
+    let after = |seconds: u32| {
+        let play = played(&format!("fleet running=r1\nhost h1 balks=99\npush r2\nadvance {seconds}s"));
+        play.holds.iter().any(|(hold, _)| hold.needs_person)
+    };
+    assert!(!after(5));
+    assert!((120..200).all(after));
+}
+
+#[test]
+fn a_host_that_joins_far_beyond_its_deadline_is_stalled() {
+    let play = played("fleet running=r1\npush r2\nadvance 5s");
+    let (changing, policy) = (&play.holds[0].0, Policy::default());
+    let is_stalled =
+        |phase, deadlines: u32| changing.is_stalled(&policy, phase, policy.deadlines.join * deadlines);
+    assert!(is_stalled(PhaseKind::Joining, 3));
+    assert!(!is_stalled(PhaseKind::Joining, 1) && !is_stalled(PhaseKind::Draining, 3));
+}
