@@ -36,6 +36,8 @@ pub(crate) struct TaskStatus {
     pub(crate) name: String,
     /// When it last recorded a result, or else when it started.
     pub(crate) last_run: Instant,
+    /// When a run last succeeded.
+    pub(crate) last_success: Option<Instant>,
     /// The error of the last run, if that failed.
     pub(crate) last_error: Option<String>,
     /// The first of the failed runs since the last success.
@@ -120,9 +122,9 @@ impl Tasks {
         let mut table = lock(&self.table);
         let id = table.next_id;
         table.next_id += 1;
-        table
-            .running
-            .insert(id, TaskStatus { name, last_run: Instant::now(), last_error: None, failing_since: None });
+        let last_run = Instant::now();
+        let status = TaskStatus { name, last_run, last_success: None, last_error: None, failing_since: None };
+        table.running.insert(id, status);
         Task(Arc::new(Registration { table: self.table.clone(), id }))
     }
 }
@@ -143,6 +145,9 @@ impl Task {
         let mut table = lock(&self.0.table);
         let status = table.running.get_mut(&self.0.id)?;
         status.last_run = now;
+        if error.is_none() {
+            status.last_success = Some(now);
+        }
         status.failing_since = error.as_ref().map(|_| status.failing_since.unwrap_or(now));
         std::mem::replace(&mut status.last_error, error)
     }
@@ -204,6 +209,7 @@ mod tests {
         assert!(Duration::from_secs(60) <= second.failing_for());
         let third = run(Ok(())).await;
         assert!(second.last_run < third.last_run);
+        assert_eq!((second.last_success, third.last_success), (None, Some(third.last_run)));
         assert_eq!((third.failing_for(), third.last_error), (Duration::ZERO, None));
 
         running.abort();

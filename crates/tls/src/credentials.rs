@@ -160,6 +160,12 @@ impl Credentials {
         Expiries { certificate: certificate.filter(|it| it.is_near()), ca: ca.filter(|it| it.is_near()) }
     }
 
+    /// The expiries, including distant ones.
+    #[must_use]
+    pub fn all_expiries(&self) -> Expiries {
+        self.now().expiries
+    }
+
     /// The keys that this end may show.
     #[must_use]
     pub fn keys(&self) -> Vec<KeyId> {

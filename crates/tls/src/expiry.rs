@@ -15,7 +15,7 @@ pub const WARNING_PERIOD: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Expiry(pub SystemTime);
 
-/// The expiries of one end's files that are worth a warning.
+/// The expiries of one end's files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Expiries {
     /// Of its certificate, or of an intermediate one.

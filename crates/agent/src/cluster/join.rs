@@ -25,7 +25,9 @@ use crate::{
     },
     context::{AgentHandle, Context, Membership},
     distribution::{Distribution, spares},
-    host_of, leader, node_id,
+    host_of, leader,
+    monitoring::notifications,
+    node_id,
     services::{RunningServices, ServiceError, Services, host_termination},
     trust::keys,
 };
@@ -103,6 +105,7 @@ async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<M
     tasks.spawn(runner.run("enrolment".into(), |task| {
         enrolment::enrol(task, context.clone(), link.clone(), running.clone(), assigned.clone(), set_enrolled)
     }));
+    tasks.spawn(notifications::warn_below_level(context.clone(), assigned.clone()));
     // The fleet rejects a second host with the same name, so this host must not act or report until it is enrolled.
     tasks.spawn(runner.run("termination".into(), |task| {
         after_enrolment(
@@ -113,7 +116,7 @@ async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<M
     tasks.spawn(runner.run("assignments".into(), |_| {
         after_enrolment(enrolled.clone(), assignments::assignments(link.clone(), assign))
     }));
-    tasks.spawn(runner.run("status reports".into(), |task| {
+    tasks.spawn(runner.run(status_reports::TASK.into(), |task| {
         after_enrolment(
             enrolled.clone(),
             status_reports::send(task, context.clone(), link.clone(), running.clone(), moved),

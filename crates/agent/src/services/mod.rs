@@ -52,6 +52,7 @@ pub(crate) struct Running {
     pub(crate) exit: Drainable,
     /// Its adapters, with which commands are started.
     pub(crate) world: Arc<host::driver::World>,
+    pub(crate) failures: watch::Receiver<host::driver::FailureCounts>,
     responder: Option<Arc<ResponderClient>>,
     /// The settings in use.
     pub(crate) table: Table,

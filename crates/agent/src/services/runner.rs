@@ -29,7 +29,7 @@ use crate::{
 use host::wiring::{self, HostContext, Wiring};
 use host::{
     clock,
-    driver::{self, MachineDeps, Moment, Reconfigure, Worlds},
+    driver::{self, FailureCounts, MachineDeps, Moment, Reconfigure, Worlds},
     signatures::Guard,
     start_order::{Order, ServiceSightings},
     state_file,
@@ -59,6 +59,7 @@ struct ServiceSettings {
     name: ServiceName,
     dir: PathBuf,
     sighting: watch::Sender<Option<Sighting>>,
+    failures: watch::Sender<FailureCounts>,
     reloads: watch::Receiver<Arc<Version>>,
     applied: Table,
     /// None once a reload has removed the service.
@@ -93,6 +94,7 @@ impl Runner {
             name,
             dir,
             sighting,
+            failures: watch::Sender::default(),
             reloads,
             applied,
             wanted,
@@ -182,6 +184,7 @@ impl ServiceSettings {
         let running = Running {
             exit,
             world: worlds.first.clone(),
+            failures: self.failures.subscribe(),
             responder: responder.clone(),
             table: table.clone(),
             started: self.started.clone(),
@@ -220,6 +223,7 @@ impl ServiceSettings {
             reporter: Arc::new(link),
             assignments,
             sighting: self.sighting.clone(),
+            failures: self.failures.clone(),
             moved,
             suspensions: context.suspensions.clone(),
             stop: context.stop.clone(),

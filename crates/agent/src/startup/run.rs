@@ -32,6 +32,7 @@ use crate::{
         listener::stream_limits::StreamLimits,
     },
     leader::Leadership,
+    monitoring::metrics,
     startup::{
         preflight,
         state_dir::{StateDir, StateError},
@@ -179,6 +180,7 @@ async fn serve(
         leadership: context.leadership.clone(),
     };
     let handle = AgentHandle::new(context);
+    metrics::start(&handle);
     let (driver, forming) = Driver::open(handle.clone(), requested)?;
     driver.resume().await?;
     let backend = Backend { handle: handle.clone(), requests, forming, status_cache: StatusCache::default() };

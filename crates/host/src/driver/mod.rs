@@ -4,6 +4,7 @@
 
 mod convert;
 mod effects;
+mod failure_counts;
 mod launch;
 mod prestart_checks;
 mod preverify;
@@ -28,6 +29,7 @@ use tracing::{debug, info, warn};
 
 pub(crate) use self::launch::{Purpose, probe_context};
 pub use self::{
+    failure_counts::FailureCounts,
     preverify::PreVerification,
     sides::{Select, Worlds},
     staging_progress::StagingProgress,
@@ -60,6 +62,8 @@ pub struct MachineDeps {
     pub assignments: watch::Receiver<Arc<Assignment>>,
     /// Receives the machine's status after each event.
     pub sighting: watch::Sender<Option<Sighting>>,
+    /// Counts failed effects. It outlives the machine, which a reload may replace.
+    pub failures: watch::Sender<FailureCounts>,
     /// Notified when the phase changes, so that the leader is told at once.
     pub moved: Arc<Notify>,
     /// The connection to the system machine.
@@ -106,7 +110,8 @@ pub async fn run(
     deps: MachineDeps,
     settings: &mut impl Reconfigure,
 ) -> Result<(), FileError> {
-    let MachineDeps { service, dir, reporter, mut assignments, sighting, moved, suspensions, stop } = deps;
+    let MachineDeps { service, dir, reporter, mut assignments, sighting, failures, moved, suspensions, stop } =
+        deps;
     let (world, worlds) = (worlds.first.clone(), Arc::new(worlds));
     let (done, mut events) = mpsc::unbounded_channel();
     let mut running = JoinSet::new();
@@ -127,6 +132,7 @@ pub async fn run(
         if is_granted && settings.ends_machine(machine.ledger(), Moment::Preparation) {
             break;
         }
+        failures.send_modify(|counts| counts.record(&next));
         for effect in machine.handle(next, clock::now()) {
             if moment_of(&effect).is_some_and(|moment| settings.ends_machine(machine.ledger(), moment)) {
                 break 'events;

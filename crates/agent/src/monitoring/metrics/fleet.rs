@@ -1,0 +1,144 @@
+//! The series that the leader exports about the whole fleet.
+//!
+//! Alert rules bridge a change of leader with `last_over_time`, so the series that they compare report 0 instead of disappearing.
+
+use std::fmt::Display;
+
+use api::{
+    v1::{self, Availability, PartState},
+    view::State,
+};
+use host::clock;
+use model::fleet::{RolloutKind, Service, outbox::Outbox};
+
+use super::{catalog, samples::Scope};
+use crate::{cluster::link::Link, context::Context, host_of};
+
+/// The leader's own status is never `Unknown`.
+const STATES: [State; 6] =
+    [State::Down, State::Degraded, State::NeedsPerson, State::InProgress, State::Stopped, State::Ok];
+const PART_STATES: [PartState; 5] =
+    [PartState::Pending, PartState::Changing, PartState::Changed, PartState::Failed, PartState::Dropped];
+
+pub(super) fn collect(out: &mut Scope<'_>, context: &Context, link: &Link, status: &v1::StatusResponse) {
+    let fleet = link.node().state().borrow().clone();
+    let voters = link.node().status().borrow().voters.clone();
+    let (missing, answering): (Vec<_>, Vec<_>) = voters
+        .keys()
+        .filter_map(|node| host_of(node.as_str()))
+        .partition(|host| context.leadership.is_silent(host));
+    out.with("state", "answering").count(catalog::VOTERS, answering);
+    out.with("state", "missing").count(catalog::VOTERS, missing);
+    out.count(catalog::SILENT_HOSTS, fleet.present().filter(|(host, _)| context.leadership.is_silent(host)));
+    out.set(catalog::FLEET_LEVEL, status.fleet_level);
+    out.with("problem", "plaintext").count(catalog::MISCONFIGURED_HOSTS, &status.plaintext);
+    out.with("problem", "roles").count(catalog::MISCONFIGURED_HOSTS, &status.other_roles);
+    out.with("problem", "clock").count(catalog::MISCONFIGURED_HOSTS, &status.wrong_clocks);
+    notifications(out, &fleet.outbox);
+
+    for service in status.with_system() {
+        let mut out = out.with("service", &service.service);
+        state(&mut out, service, status.state_of(service));
+        hosts(&mut out, service);
+        if let Some(active) = &service.active {
+            rollout(&mut out, active);
+        }
+        if service.is_system() {
+            system(&mut out, service);
+        } else {
+            database(&mut out, service);
+        }
+    }
+    for (name, service) in &fleet.services {
+        history(&mut out.with("service", name), service);
+    }
+}
+
+fn state(out: &mut Scope<'_>, service: &v1::ServiceStatus, current: State) {
+    for state in STATES {
+        out.with("state", state.word()).set(catalog::STATE, state == current);
+    }
+    out.set(catalog::NEEDS_PERSON, service.needs_person());
+    for hold in &service.holds {
+        out.with("hold", &hold.name).set_ms(catalog::HOLD, hold.lasted_ms);
+    }
+    out.count(catalog::QUARANTINED_RELEASES, &service.quarantine);
+    if let Some(channel) = &service.channel {
+        out.set(catalog::CHANNEL_READABLE, channel.trouble.is_none());
+    }
+}
+
+fn hosts(out: &mut Scope<'_>, service: &v1::ServiceStatus) {
+    let of = |host: &v1::HostStatus| host.silent_ms.map_or(host.availability(), |_| Availability::Unknown);
+    for availability in [Availability::In, Availability::Out, Availability::Unknown] {
+        let hosts = service.hosts.iter().filter(|host| of(host) == availability);
+        out.with("availability", availability).count(catalog::HOSTS, hosts);
+    }
+    let capacity = service.capacity();
+    out.set(catalog::HOSTS_SERVING, capacity.serving as f64);
+    out.set(catalog::HOSTS_EXPECTED, capacity.expected as f64);
+    if let Some(slots) = &service.slots {
+        out.set(catalog::HOSTS_OUT_LIMIT, slots.limit);
+    }
+}
+
+fn rollout(out: &mut Scope<'_>, active: &v1::Rollout) {
+    out.with("phase", snake_case(active.phase_word())).set(catalog::ROLLOUT_PHASE, 1);
+    out.set_ms(catalog::ROLLOUT_START, active.began_ms);
+    for state in PART_STATES {
+        let parts = active.parts.iter().filter(|part| part.state() == state);
+        out.with("state", state).count(catalog::ROLLOUT_HOSTS, parts);
+    }
+}
+
+/// Exports times from the replicated history, because a counter in memory would reset with each leader.
+fn history(out: &mut Scope<'_>, service: &Service) {
+    // The rollback of a failed push ends as `completed`, which would look like a successful release.
+    let requested = service.rollouts.values().filter(|it| !matches!(it.kind, RolloutKind::RollbackOf { .. }));
+    let mut last_duration_ms = None;
+    for rollout in requested {
+        let (Some(outcome), Some(ended)) = (rollout.outcome(), rollout.ended) else { continue };
+        out.with("outcome", snake_case(outcome.word())).set_ms(catalog::ROLLOUT_END, ended.0);
+        last_duration_ms = Some(ended.0.saturating_sub(rollout.began.0));
+    }
+    if let Some(ms) = last_duration_ms {
+        out.set_ms(catalog::ROLLOUT_DURATION, ms);
+    }
+}
+
+fn system(out: &mut Scope<'_>, service: &v1::ServiceStatus) {
+    let systems =
+        || service.hosts.iter().filter(|host| host.excluded.is_none()).flat_map(|host| &host.system);
+    out.with("state", "damaged").count(catalog::SYSTEM_HOSTS, systems().filter(|it| it.damaged));
+    out.with("state", "drifted").count(catalog::SYSTEM_HOSTS, systems().filter(|it| it.drifted));
+    out.with("state", "unnamed").count(catalog::SYSTEM_HOSTS, systems().filter(|it| it.unnamed));
+}
+
+fn database(out: &mut Scope<'_>, service: &v1::ServiceStatus) {
+    let is_stopped =
+        service.active.iter().flat_map(|active| &active.downtime).any(|downtime| downtime.stopped);
+    out.set(catalog::PLANNED_DOWNTIME, is_stopped && !service.needs_person());
+    out.set(catalog::MIGRATION_RUNNING, service.migration_lock.is_some());
+    let Some(database) = &service.database else { return };
+    out.set(catalog::SCHEMA_FLOOR, database.floor);
+    out.set(catalog::CONTRACT_PENDING, database.contract.is_some());
+    if let Some(ms) = database.contract.as_ref().and_then(|contract| contract.due_in_ms) {
+        out.set_ms(catalog::CONTRACT_DUE, ms);
+    }
+}
+
+fn notifications(out: &mut Scope<'_>, outbox: &Outbox) {
+    for (name, target) in &outbox.targets {
+        let mut out = out.with("target", name);
+        let age_ms =
+            outbox.pending(name).next().map_or(0, |oldest| clock::wall().0.saturating_sub(oldest.stamp.at.0));
+        out.count(catalog::NOTIFICATIONS_PENDING, outbox.pending(name));
+        out.set_ms(catalog::NOTIFICATIONS_DELAY, age_ms);
+        out.set(catalog::NOTIFICATIONS_DROPPED, target.dropped as f64);
+    }
+}
+
+/// Spells a value as `--output json` does.
+fn snake_case(word: impl Display) -> String {
+    word.to_string().replace(' ', "_")
+}

@@ -1,0 +1,126 @@
+//! The metrics listener. The program `monitoring` tests the series and alerts with a real Prometheus.
+
+use std::{fs, net::SocketAddr, time::Duration};
+
+use anyhow::{Context, Result};
+use demo::releases::Recipe;
+use tests::{PATIENCE, Stage, done, enable_metrics, http, scrape, within};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::{TcpListener, TcpStream},
+    time::timeout,
+};
+
+/// The value of the first series of `deployinator_NAME` whose labels contain `label`.
+fn value(text: &str, name: &str, label: &str) -> Option<f64> {
+    let prefix = format!("deployinator_{name}{{");
+    text.lines()
+        .find(|line| line.starts_with(&prefix) && line.contains(label))?
+        .rsplit(' ')
+        .next()?
+        .parse()
+        .ok()
+}
+
+async fn wait_for(address: SocketAddr, name: &str, label: &str, expected: f64) -> Result<String> {
+    let mut last = String::new();
+    let what = format!("{name} {label} is {expected}");
+    let found = within(&what, async || {
+        last = scrape(address).await.ok()?;
+        (value(&last, name, label) == Some(expected)).then(|| last.clone())
+    });
+    found.await.context(last)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn agents_answer_while_forming_and_without_a_majority() -> Result<()> {
+    let mut stage = Stage::headless(3, "")?;
+    let addresses = enable_metrics(&stage)?;
+    stage.fleet.start(0)?;
+    let forming = wait_for(addresses[0], "build_info", r#"cluster="demo",host="h1""#, 1.0).await?;
+    assert_eq!(value(&forming, "connected", ""), Some(0.0));
+
+    stage.fleet.start(1)?;
+    stage.fleet.start(2)?;
+    stage.fleet.formed().await?;
+    stage.serve(&Recipe::good("release-1")).await?;
+    let old = stage.leader().await?;
+    wait_for(addresses[old], "voters", "answering", 3.0).await?;
+    let follower = wait_for(addresses[stage.other_than(&[old])?], "connected", "", 1.0).await?;
+    assert_eq!(value(&follower, "voters", ""), None);
+
+    stage.fleet.kill(old)?;
+    stage.another_leads(old).await?;
+    let new = stage.leader().await?;
+    let first = wait_for(addresses[new], "hosts_expected", "web", 3.0).await?;
+    assert_eq!(
+        value(&first, "state", "degraded"),
+        Some(1.0),
+        "a new leader must not report a dead host as well"
+    );
+
+    stage.fleet.kill(stage.other_than(&[old, new])?)?;
+    let alone = wait_for(addresses[new], "connected", "", 0.0).await?;
+    let values = ["leading", "service_healthy", "state"].map(|name| value(&alone, name, ""));
+    assert_eq!(values, [Some(0.0), Some(1.0), None], "{alone}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn planned_downtime_and_a_stop_are_distinguished_from_an_outage() -> Result<()> {
+    let mut stage = Stage::headless(1, "")?;
+    let address = enable_metrics(&stage)?[0];
+    stage.fleet.start_all()?;
+    stage.fleet.formed().await?;
+    stage.serve(&Recipe::good("release-1")).await?;
+    wait_for(address, "fleet_level", "", model::fleet::SUPPORTED_LEVEL.into()).await?;
+    done(&stage, &[0], "stop web --reason private-reason --yes --wait").await?;
+    let stopped = wait_for(address, "state", "stopped", 1.0).await?;
+    assert_eq!(["needs_person", "planned_downtime"].map(|name| value(&stopped, name, "")), [Some(0.0); 2]);
+    assert!(!stopped.contains("private-reason"));
+    done(&stage, &[0], "start web --wait").await?;
+
+    let source = stage.release(&Recipe { migrate_ms: 600_000, ..Recipe::good("release-2") })?;
+    done(&stage, &[0], &format!("push {source} web --downtime")).await?;
+    let migrating = wait_for(address, "migration_running", "", 1.0).await?;
+    assert_eq!(value(&migrating, "planned_downtime", ""), Some(1.0));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn idle_connections_and_bad_requests_do_not_prevent_a_scrape() -> Result<()> {
+    let mut stage = Stage::headless(1, "")?;
+    let address = enable_metrics(&stage)?[0];
+    stage.fleet.start_all()?;
+    wait_for(address, "leading", "", 1.0).await?;
+    assert_eq!(http(address, "GET /").await?, (404, "The metrics are at /metrics.\n".into()));
+    assert_eq!(http(address, "POST /metrics").await?.0, 405);
+    assert_eq!(http(address, "HEAD /metrics").await?, (200, String::new()));
+    // The agent may reset the connection before its refusal is read.
+    let oversized = http(address, &format!("GET /metrics?{}", "a".repeat(60_000))).await;
+    assert!(oversized.ok().is_none_or(|(status, _)| status == 431));
+
+    let mut idle = Vec::new();
+    for _ in 0..40 {
+        idle.push(TcpStream::connect(address).await?);
+    }
+    idle[39].write_all(b"GET /met").await?;
+    let before_the_time_limit = Duration::from_secs(4);
+    timeout(before_the_time_limit, scrape(address)).await??;
+    assert_eq!(timeout(before_the_time_limit, idle[0].read(&mut [0])).await??, 0);
+    assert_eq!(timeout(PATIENCE, idle[39].read(&mut [0])).await??, 0);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_agent_whose_metrics_port_is_taken_runs_and_binds_it_later() -> Result<()> {
+    let mut stage = Stage::headless(1, "")?;
+    let address = enable_metrics(&stage)?[0];
+    let other = TcpListener::bind(address).await?;
+    stage.fleet.start_all()?;
+    stage.fleet.formed().await?;
+    let log = fs::read_to_string(&stage.fleet.agents[0].log)?;
+    assert_eq!(log.matches("set metrics.listen to a free port").count(), 1, "{log}");
+    drop(other);
+    wait_for(address, "failing_tasks", "", 0.0).await.map(drop)
+}
