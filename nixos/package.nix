@@ -21,6 +21,7 @@ rustPlatform.buildRustPackage {
       ../crates
       ../docs
       ../packaging/inventory
+      ../packaging/monitoring
       ../packaging/nginx
       ../packaging/systemd
       ../proto
@@ -46,6 +47,7 @@ rustPlatform.buildRustPackage {
     install -D --mode=644 --target-directory="$out/lib/systemd/system" packaging/systemd/*.service
     install -D --target-directory="$out/share/deployinator/nginx" packaging/nginx/*
     install -D --target-directory="$out/share/deployinator/inventory" packaging/inventory/*
+    install -D --mode=644 --target-directory="$out/share/deployinator/monitoring" packaging/monitoring/* docs/guide/monitoring.md
   '';
 
   meta = {

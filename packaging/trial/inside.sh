@@ -17,6 +17,9 @@ load() {
 quietly apt-get install --yes /trial/first.deb
 same "not configured, the agent is not started" inactive "$(systemctl is-active deployinatord || true)"
 quietly test -x /usr/share/deployinator/nginx/nginx-target
+for file in rules.yaml dashboard.json monitoring.md; do
+    quietly test -s "/usr/share/deployinator/monitoring/$file"
+done
 
 /trial/user.sh
 

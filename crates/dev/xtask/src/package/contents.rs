@@ -22,12 +22,13 @@ const SHELLS: [(&str, &str, &str, &str); 3] = [
     ("zsh", "share/zsh/site-functions", "_", ""),
 ];
 /// Folders of the repository whose files are shipped, and their places.
-const FOLDERS: [(&str, &str); 4] = [
+const FOLDERS: [(&str, &str); 5] = [
     ("packaging/systemd", "lib/systemd/system"),
     // systemd looks in `share` below both `/usr/local` and `~/.local`, but in `lib` only below the first.
     ("packaging/systemd/user", "share/systemd/user"),
     ("packaging/nginx", "share/deployinator/nginx"),
     ("packaging/inventory", "share/deployinator/inventory"),
+    ("packaging/monitoring", "share/deployinator/monitoring"),
 ];
 
 /// Gathers them.
@@ -43,6 +44,11 @@ pub(super) fn gather(root: &Path, built: &Built) -> Result<()> {
         copy_files(&root.join(from), &packaged.join(to))?;
     }
     copy(&root.join("LICENSE"), &packaged.join("share/doc/deployinator/LICENSE"))?;
+    // The alert rules link to its runbooks.
+    copy(
+        &root.join("docs/guide/monitoring.md"),
+        &packaged.join("share/deployinator/monitoring/monitoring.md"),
+    )?;
     let pages = packaged.join("share/man/man1");
     for program in SPEAKING {
         let path = built.speaking.join(program);

@@ -1,0 +1,159 @@
+# Prometheus alert rules for Deployinator. monitoring.md has the runbooks, and explains how to change their links.
+#
+# Only the leader exports the fleet's series. Two things keep an alert firing through a change of leader:
+# the aggregation drops `instance`, and `last_over_time` keeps the old leader's value until the new one is scraped.
+groups:
+  - name: deployinator
+    rules:
+      - alert: DeployinatorServiceDown
+        expr: |
+          max by (cluster, service) (last_over_time(deployinator_state{state="down"}[2m])) == 1
+          unless max by (cluster, service) (last_over_time(deployinator_planned_downtime[2m])) == 1
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.service }} is down on all hosts of {{ $labels.cluster }}'
+          runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatorservicedown
+
+      - alert: DeployinatorTooManyHostsOut
+        expr: |
+          max by (cluster, service) (
+            last_over_time(deployinator_hosts_expected[2m]) - last_over_time(deployinator_hosts_serving[2m])
+              > last_over_time(deployinator_hosts_out_limit[2m])
+          )
+          and max by (cluster, service) (last_over_time(deployinator_state{state="degraded", service!="@system"}[2m])) == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.service }} in {{ $labels.cluster }} has more hosts out of service than its policy allows'
+          runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatortoomanyhostsout
+
+      - alert: DeployinatorNeedsPerson
+        expr: max by (cluster, service) (last_over_time(deployinator_needs_person[2m])) == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.service }} in {{ $labels.cluster }} is waiting for a person'
+          runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatorneedsperson
+
+      - alert: DeployinatorRollbackFailed
+        expr: |
+          max by (cluster, service) (last_over_time(deployinator_rollout_end_timestamp_seconds{outcome="rollback_failed"}[2m]))
+            > time() - 3600
+          unless
+          max by (cluster, service) (last_over_time(deployinator_rollout_end_timestamp_seconds{outcome="rollback_failed"}[2m]))
+            < max by (cluster, service) (last_over_time(deployinator_rollout_end_timestamp_seconds{outcome="completed"}[2m]))
+        labels:
+          severity: critical
+        annotations:
+          summary: 'A rollback of {{ $labels.service }} in {{ $labels.cluster }} failed'
+          runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatorrollbackfailed
+
+      - alert: DeployinatorNoLeader
+        expr: |
+          group by (cluster) (deployinator_leading or last_over_time(deployinator_voters[1d]))
+          unless on (cluster) deployinator_voters
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'No leader of {{ $labels.cluster }} reports metrics'
+          runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatornoleader
+
+      - alert: DeployinatorSystemDamaged
+        expr: max by (cluster) (last_over_time(deployinator_system_hosts{state="damaged"}[2m])) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'A host of {{ $labels.cluster }} could not undo a system release'
+          runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatorsystemdamaged
+
+      - alert: DeployinatorCertificateExpiryImminent
+        expr: |
+          min by (cluster, host, certificate) (last_over_time(deployinator_certificate_expiry_timestamp_seconds[2m]))
+            < time() + 3 * 86400
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'The {{ $labels.certificate }} certificate of {{ $labels.host }} in {{ $labels.cluster }} has less than 3 days left'
+          runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatorcertificateexpiryimminent
+
+      - alert: DeployinatorCertificateExpiresSoon
+        expr: |
+          min by (cluster, host, certificate) (last_over_time(deployinator_certificate_expiry_timestamp_seconds[2m]))
+            < time() + 30 * 86400
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The {{ $labels.certificate }} certificate of {{ $labels.host }} in {{ $labels.cluster }} has less than 30 days left'
+          runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatorcertificateexpiressoon
+
+      - alert: DeployinatorServiceDegraded
+        expr: max by (cluster, service) (last_over_time(deployinator_state{state="degraded", service!="@system"}[2m])) == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.service }} is down on some hosts of {{ $labels.cluster }}'
+          runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatorservicedegraded
+
+      - alert: DeployinatorCrashLoop
+        expr: max by (cluster, host, service) (increase(deployinator_service_restarts_total[10m])) >= 4
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.service }} keeps exiting on {{ $labels.host }} in {{ $labels.cluster }}'
+          runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatorcrashloop
+
+      - alert: DeployinatorHostsSilent
+        expr: max by (cluster) (last_over_time(deployinator_silent_hosts[2m])) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Agents of {{ $labels.cluster }} are not reporting to the leader'
+          runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatorhostssilent
+
+      - alert: DeployinatorRolloutSlow
+        expr: |
+          max by (cluster, service) (last_over_time(deployinator_rollout_start_timestamp_seconds[2m]))
+            < time() - 2 * 3600
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A rollout of {{ $labels.service }} in {{ $labels.cluster }} has taken more than 2 hours'
+          runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatorrolloutslow
+
+      - alert: DeployinatorChannelUnreadable
+        expr: min by (cluster, service) (last_over_time(deployinator_channel_readable[2m])) == 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The release channel of {{ $labels.service }} in {{ $labels.cluster }} cannot be read'
+          runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatorchannelunreadable
+
+      - alert: DeployinatorTaskFailing
+        expr: max by (cluster, host, task) (deployinator_task_failing_seconds{task!~"channel of .*|notify[.].*|status reports"}) > 300
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The task "{{ $labels.task }}" keeps failing on {{ $labels.host }} in {{ $labels.cluster }}'
+          runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatortaskfailing
+
+      - alert: DeployinatorNotificationsUndelivered
+        expr: max by (cluster, target) (last_over_time(deployinator_notifications_delay_seconds[2m])) > 600
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Notifications from {{ $labels.cluster }} are not reaching {{ $labels.target }}'
+          runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatornotificationsundelivered
