@@ -51,8 +51,9 @@ let
 
   # TOML has no null.
   given = lib.filterAttrsRecursive (_: value: value != null) settings;
-  # An older agent refuses the table `access`, even an empty one.
-  written = toml.generate "10-nixos.toml" (if given.access == { } then removeAttrs given [ "access" ] else given);
+  # An older agent refuses these tables, even empty ones.
+  emptyTables = builtins.filter (name: given.${name} == { }) [ "access" "metrics" ];
+  written = toml.generate "10-nixos.toml" (removeAttrs given emptyTables);
   # The agent itself reads it while the system is built. Exit code 64 stands for a configuration that is wrong, or needs AWS in a package without it;
   # any other failure is about the machine that builds, such as a metadata service that is not there.
   checked = pkgs.runCommandLocal "10-nixos.toml" { } ''
@@ -63,6 +64,8 @@ let
   source = if cfg.requiredFiles == [ ] then checked else written;
 
   listen = cfg.settings.agent.listen;
+  metricsListen = cfg.settings.metrics.listen;
+  portIf = isOpen: address: lib.optional (isOpen && address != null) (lib.toInt (lib.last (lib.splitString ":" address)));
   unit = config.systemd.services.deployinatord.serviceConfig;
   user = unit.User or "root";
   choosesCaches = cfg.settings ? store.substituters || cfg.settings ? store.trusted_public_keys;
@@ -81,7 +84,11 @@ let
   ++ map (name: {
     key = "service.${name}.environment_files";
     files = settings.service.${name}.environment_files or [ ];
-  }) (builtins.attrNames settings.service);
+  }) (builtins.attrNames settings.service)
+  ++ builtins.concatMap (name: map (key: {
+    key = "notify.${name}.${key}";
+    files = settings.notify.${name}.${key} or [ ];
+  }) [ "url_file" "secret_file" ]) (builtins.attrNames (settings.notify or { }));
   isQuoted = { key, files }: {
     assertion = !builtins.any builtins.isPath (lib.toList files);
     message =
@@ -123,6 +130,11 @@ in
           default = null;
           description = "The agent's listen address, as `IP:PORT`.";
         };
+        options.metrics.listen = mkOption {
+          type = types.nullOr (types.strMatching ".+:[0-9]+");
+          default = null;
+          description = "The address for Prometheus metrics, as `IP:PORT`. They are off by default.";
+        };
         options.access.unlisted = mkOption {
           type = types.nullOr (types.strMatching "viewer|none");
           default = null;
@@ -156,6 +168,12 @@ in
       default = false;
       description = "Whether to open the agent's port. Without transport.tls, any client that reaches it can run programs on every host of the fleet.";
     };
+
+    openMetricsFirewall = mkOption {
+      type = types.bool;
+      default = false;
+      description = "Whether to open the port of `settings.metrics.listen`. Any client that reaches it can read the metrics.";
+    };
   };
 
   config = lib.mkIf cfg.enable {
@@ -180,6 +198,12 @@ in
           + "or open the port by networking.firewall.allowedTCPPorts.";
       }
       {
+        assertion = !cfg.openMetricsFirewall || metricsListen != null;
+        message =
+          "services.deployinator.openMetricsFirewall does not know the metrics port. Set services.deployinator.settings.metrics.listen, "
+          + "or open the port with networking.firewall.allowedTCPPorts.";
+      }
+      {
         assertion = user == "root" || !choosesCaches || builtins.any trustsUser (config.nix.settings.trusted-users or [ ]);
         message =
           "deployinatord runs as ${user}, whom Nix does not let choose caches and keys. Add ${user} to nix.settings.trusted-users, "
@@ -190,9 +214,7 @@ in
 
     environment.systemPackages = [ cfg.package ];
     environment.etc."deployinator/10-nixos.toml".source = source;
-    networking.firewall.allowedTCPPorts = lib.optional (cfg.openFirewall && listen != null) (
-      lib.toInt (lib.last (lib.splitString ":" listen))
-    );
+    networking.firewall.allowedTCPPorts = portIf cfg.openFirewall listen ++ portIf cfg.openMetricsFirewall metricsListen;
 
     # Only root can create it. The mode is the one that the agent would give it.
     systemd.tmpfiles.rules = lib.optional (user != "root" && !(unit ? StateDirectory)) (

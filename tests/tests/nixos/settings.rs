@@ -22,6 +22,8 @@ fn nix_paths_to_secrets_are_refused_before_they_are_copied_to_the_store() -> Res
         ("transport.tls", "transport.tls = @;"),
         ("transport.tls", "transport.tls = [ \"aws\" @ ];"),
         ("store.headers", "store.headers = [ { url = \"https://example.com/\"; file = @; } ];"),
+        ("notify.team.url_file", "notify.team.url_file = @;"),
+        ("notify.team.secret_file", "notify.team.secret_file = @;"),
     ] {
         bench.refuses(&module(setting, text(&secret)), &[key, "in quotes"])?;
         // A store path in quotes is the user's own choice.
@@ -65,6 +67,24 @@ fn a_default_of_another_module_overrides_the_path_of_a_service() -> Result<()> {
     let written = fs::read_to_string(bench.built(&format!("{{ lib, ... }}: {module}"), FILE)?)?;
     assert!(written.contains(r#""PATH" = "/opt/bin""#), "{written}");
     Ok(())
+}
+
+#[test]
+fn metrics_are_off_by_default_and_their_port_is_opened_separately() -> Result<()> {
+    let bench = Bench::new()?;
+    let module = |settings: &str, beside| host(&[LISTEN, STORE, WEB, settings].concat(), beside);
+    let (on, open) = ("metrics.listen = \"[::]:7101\";", "services.deployinator.openMetricsFirewall = true;");
+    for (settings, beside, ports) in [
+        ("", "", json!([])),
+        (on, "services.deployinator.openFirewall = true;", json!([7100])),
+        (on, open, json!([7101])),
+    ] {
+        let module = module(settings, beside);
+        assert_eq!(bench.evaluated(&module, "networking.firewall.allowedTCPPorts")?, ports);
+        let written = fs::read_to_string(bench.built(&module, FILE)?)?;
+        assert_eq!(written.contains("metrics"), settings == on, "{written}");
+    }
+    bench.refuses(&module("", open), &["metrics port", "settings.metrics.listen"])
 }
 
 const AS_DEPLOY: &str = "systemd.services.deployinatord.serviceConfig.User = \"deploy\";";
