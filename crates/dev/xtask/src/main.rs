@@ -21,6 +21,7 @@ mod installed;
 mod lab;
 mod layers;
 mod metadata;
+mod monitoring;
 mod mutants;
 mod nix;
 mod package;

@@ -45,7 +45,7 @@ struct Part {
     works: &'static [&'static str],
 }
 
-const PARTS: [Part; 10] = [
+const PARTS: [Part; 11] = [
     Part {
         name: "scripts",
         about: "ShellCheck, Flake8 and mypy, for the scripts",
@@ -101,6 +101,13 @@ const PARTS: [Part; 10] = [
         packages: &["postgresql", "curl", "python3-venv"],
         programs: &["/usr/bin/pg_ctlcluster", "/usr/bin/psql", "/usr/bin/curl"],
         works: &["/usr/bin/python3", "-c", PYTHON_WORKS],
+    },
+    Part {
+        name: "monitoring",
+        about: "Chromium and its driver, for the tests of the web page (`cargo verify --only monitoring`)",
+        packages: &["chromium", "chromium-driver"],
+        programs: &["chromium", "chromedriver"],
+        works: &[],
     },
     Part {
         name: "lab",
@@ -276,6 +283,31 @@ fn apt_install(packages: &[&str]) -> Result<()> {
         bail!("apt-get does not install {}: what it said is above; it needs root", packages.join(" "));
     }
     Ok(())
+}
+
+/// Extracts a Debian package into `folder`, without its dependencies and without running its scripts.
+pub(crate) fn unpack(package: &str, folder: &Path) -> Result<()> {
+    println!("unpacking the Debian package {package} in {}", folder.display());
+    let downloads = folder.join("downloads");
+    fs::create_dir_all(&downloads).with_context(|| format!("create {}", downloads.display()))?;
+    let download = || {
+        let status =
+            Command::new("apt-get").args(["download", "--quiet", package]).current_dir(&downloads).status();
+        status.context("run apt-get").map(|status| status.success())
+    };
+    ensure!(
+        download()? || apt_get(&["update", "--quiet"])? && download()?,
+        "apt-get cannot download {package}"
+    );
+    for file in fs::read_dir(&downloads).with_context(|| format!("list {}", downloads.display()))? {
+        let status = Command::new("dpkg-deb").arg("--extract").arg(file?.path()).arg(folder).status();
+        ensure!(
+            status.context("run dpkg-deb")?.success(),
+            "cannot extract {package}: remove {}",
+            folder.display()
+        );
+    }
+    fs::remove_dir_all(&downloads).with_context(|| format!("remove {}", downloads.display()))
 }
 
 /// Runs `apt-get`, whose output is shown; `false` where it failed.

@@ -21,7 +21,7 @@ pub(crate) const CLUSTER: &str = "tests/cluster";
 const START_BINARIES: [&str; 2] = ["bench", "tests"];
 
 /// Test targets with `test = false`.
-const OF_SLOW_STEPS: [&str; 6] = ["aws", "databases", "lab", "nix", "proxies", "real"];
+const OF_SLOW_STEPS: [&str; 7] = ["aws", "databases", "lab", "monitoring", "nix", "proxies", "real"];
 
 /// A compiled test program.
 #[derive(Debug, PartialEq, Eq)]

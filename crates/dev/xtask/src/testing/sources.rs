@@ -22,10 +22,11 @@ pub(crate) enum Suite {
     Lab,
     Proxies,
     Databases,
+    Monitoring,
 }
 
 /// The other suites, with their programs and the beginnings of their sources' paths.
-const SUITES: [(Suite, &[&str], &[&str]); 5] = [
+const SUITES: [(Suite, &[&str], &[&str]); 6] = [
     (
         Suite::Nix,
         &["host/real", "nix/real", "tests/nix"],
@@ -39,6 +40,7 @@ const SUITES: [(Suite, &[&str], &[&str]); 5] = [
     (Suite::Lab, &["tests/lab"], &["tests/lab/"]),
     (Suite::Proxies, &["tests/proxies"], &["tests/tests/proxies/"]),
     (Suite::Databases, &["tests/databases"], &["tests/tests/databases/"]),
+    (Suite::Monitoring, &["tests/monitoring"], &["tests/tests/monitoring/"]),
 ];
 
 impl Suite {

@@ -4,8 +4,8 @@ use anyhow::Result;
 
 use super::{LAB_SHARES, Run, Tier, report::StepResult};
 use crate::{
-    aws, boot, conformance, databases, dependencies, features, house, lab, layers, mutants, nix, package,
-    proxies, released, scripts, setup, shell::Shell, sim, survivors, terraform, testing,
+    aws, boot, conformance, databases, dependencies, features, house, lab, layers, monitoring, mutants, nix,
+    package, proxies, released, scripts, setup, shell::Shell, sim, survivors, terraform, testing,
 };
 
 /// One check.
@@ -30,7 +30,7 @@ pub(super) enum When {
 }
 
 /// All checks, in the order in which they are run.
-pub(super) const STEPS: [Step; 20] = [
+pub(super) const STEPS: [Step; 21] = [
     Step { name: "fmt", about: "the formatting is rustfmt's", when: When::Quick, run: fmt },
     Step {
         name: "layers",
@@ -112,6 +112,12 @@ pub(super) const STEPS: [Step; 20] = [
         run: |shell, _| terraform::check(shell),
     },
     Step {
+        name: "monitoring",
+        about: "metrics and alerts in Prometheus, the web page in Chromium; installs them",
+        when: When::Shares(&[4]),
+        run: monitoring::check,
+    },
+    Step {
         name: "aws",
         about: "AWS's clients, and agents with them, on fakeaws",
         when: When::Shares(&[5]),
@@ -177,6 +183,7 @@ impl Step {
             "nix" | "scripts" => setup::ensure(self.name),
             "proxies" => proxies::prepare(shell).map(drop),
             "databases" => databases::prepare(shell).map(drop),
+            "monitoring" => monitoring::prepare(shell).map(drop),
             "conformance" => conformance::prepare(shell),
             "aws" => {
                 aws::compile_ahead(shell);

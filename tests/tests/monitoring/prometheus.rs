@@ -1,0 +1,10 @@
+//! The agents' metrics, with the packaged alert rules and dashboard.
+
+mod alerts;
+mod rules;
+mod series;
+mod server;
+
+const RULES: &str = include_str!("../../../packaging/monitoring/rules.yaml");
+const DASHBOARD: &str = include_str!("../../../packaging/monitoring/dashboard.json");
+const GUIDE: &str = include_str!("../../../docs/guide/monitoring.md");

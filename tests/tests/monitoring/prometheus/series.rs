@@ -1,0 +1,122 @@
+//! Compares the guide, the rules and the dashboard with a fleet that exports every metric.
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, File},
+    net::SocketAddr,
+    os::unix::fs::PermissionsExt as _,
+};
+
+use anyhow::{Context, Result};
+use api::v1;
+use demo::releases::{Bad, Recipe};
+use model::fleet::SUPPORTED_LEVEL;
+use serde_json::Value;
+use tests::{OneDaemon, Stage, enable_metrics, policy, says, scrape};
+
+use super::{
+    DASHBOARD, GUIDE, RULES,
+    server::{Prometheus, promtool},
+};
+
+/// True of [`busy_fleet`].
+const FACTS: [&str; 15] = [
+    "deployinator_change_seconds{host='h1', phase='probing'} > 0",
+    "deployinator_rollout_hosts{state='pending'} == 1",
+    "deployinator_hosts{service='web', availability='out'} == 1",
+    "deployinator_state{service='web', state='in_progress'} == 1",
+    "deployinator_state{service='@system', state='ok'} == 1",
+    "increase(deployinator_probe_failures_total{host='h1'}[1m]) > 0",
+    "sum(deployinator_service_healthy) == 1",
+    "sum(deployinator_connected) == 2",
+    "deployinator_schema_floor == 1",
+    "deployinator_contract_due_seconds > 80000 <= 86400",
+    "deployinator_notifications_pending{target='team'} == 1 and deployinator_notifications_delay_seconds > 0 < 600",
+    "deployinator_task_failing_seconds{task='notify.team'} > 0",
+    "ALERTS{alertname='DeployinatorChannelUnreadable'}",
+    "count((deployinator_certificate_expiry_timestamp_seconds - time()) / 86400 > 1 < 10000) == 4",
+    "process_resident_memory_bytes > 1e6 < 1e9 and time() - process_start_time_seconds > 0 < 600",
+];
+
+/// Two hosts in a rollout, with a pending contract, system releases, a broken channel and a receiver that is down.
+async fn busy_fleet() -> Result<(Stage, Vec<SocketAddr>)> {
+    let mut stage = Stage::set(2).await?;
+    let (url, channel) = (stage.dir().join("url"), stage.dir().join("channel"));
+    fs::write(&url, format!("http://{}:7199/private-token", stage.fleet.agents[0].address.ip()))?;
+    fs::create_dir(&channel)?;
+    let tables = format!(
+        "[system]\nkind = 'script'\n[notify.team]\nformat = 'slack'\nurl_file = {url:?}\n\
+         [service.web]\nchannel.url = 'file:{}'",
+        channel.display()
+    );
+    for agent in &stage.fleet.agents {
+        OneDaemon::new(stage.agent_program(), &agent.config).replace("[service.web]", &tables)?;
+    }
+    let targets = enable_metrics(&stage)?;
+    stage.fleet.start_all()?;
+    stage.fleet.formed().await?;
+    says(&stage, "cluster show", &format!("level {SUPPORTED_LEVEL}")).await?;
+
+    let release = |recipe: &Recipe| {
+        let root = stage.release(recipe)?;
+        fs::write(format!("{root}/deployinator.toml"), "[schema]\ngeneration = 2\ntolerates = 1\n")?;
+        fs::write(format!("{root}/bin/contract"), "#!/bin/sh\n")?;
+        fs::set_permissions(format!("{root}/bin/contract"), fs::Permissions::from_mode(0o755))?;
+        anyhow::Ok(root)
+    };
+    let first = stage.push(&release(&Recipe::good("release-1"))?, policy()).await?;
+    assert_eq!(stage.watch(&first).ended().await?.exit_code, 0);
+    let unhealthy = release(&Recipe { bad: Some(Bad::Health), ..Recipe::good("release-2") })?;
+    stage.push(&unhealthy, v1::Policy { healthy_deadline_ms: Some(600_000), ..policy() }).await?;
+    Ok((stage, targets))
+}
+
+fn metric_names(text: &str) -> BTreeSet<&str> {
+    let words = text.split(|it: char| !it.is_ascii_alphanumeric() && it != '_');
+    words.filter(|word| word.starts_with("deployinator_") || word.starts_with("process_")).collect()
+}
+
+/// The queries of all panels and variables, as Grafana would expand them.
+fn dashboard_queries() -> Result<Vec<String>> {
+    let dashboard: Value =
+        serde_json::from_str(&DASHBOARD.replace("$cluster", "demo").replace("$service", ".+"))?;
+    let panels = dashboard["panels"].as_array().context("panels")?;
+    let targets = panels.iter().filter_map(|panel| panel["targets"].as_array()).flatten();
+    let variables =
+        dashboard["templating"]["list"].as_array().context("variables")?.iter().filter_map(|it| {
+            let arguments = it["query"].as_str()?.strip_prefix("label_values(")?.strip_suffix(')')?;
+            let (selector, label) = arguments.rsplit_once(", ")?;
+            Some(format!("{selector} unless on ({label}) vector(1)"))
+        });
+    let queries: Vec<_> =
+        targets.filter_map(|it| it["expr"].as_str().map(str::to_owned)).chain(variables).collect();
+    assert_eq!(
+        queries.len(),
+        DASHBOARD.matches("\"expr\"").count() + DASHBOARD.matches("label_values").count()
+    );
+    Ok(queries)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fleet_exports_the_documented_metrics_and_fills_every_panel() -> Result<()> {
+    let (mut stage, targets) = busy_fleet().await?;
+    let prometheus = Prometheus::start(&stage, &targets).await?;
+    for query in FACTS.map(str::to_owned).into_iter().chain(dashboard_queries()?) {
+        prometheus.wait_for(&query).await?;
+    }
+
+    let (mut exported, file) = (String::new(), stage.dir().join("metrics"));
+    for target in targets {
+        let text = scrape(target).await?;
+        fs::write(&file, &text)?;
+        promtool(&["check", "metrics"], File::open(&file)?)?;
+        exported += &text;
+    }
+    assert!(!exported.contains("private-token") && !exported.contains('/'), "{exported}");
+    let names = metric_names(&exported);
+    assert_eq!(names, metric_names(GUIDE));
+    assert_eq!(metric_names(RULES).difference(&names).next(), None);
+
+    drop(stage.balancer.take());
+    prometheus.wait_for("deployinator_outside_errors_total{what='balancer'} > 0").await.map(drop)
+}

@@ -1,0 +1,93 @@
+//! A Prometheus server for one test, and `promtool`.
+
+use std::{
+    fs::{self, File},
+    net::SocketAddr,
+    process::{Child, Command, Stdio},
+};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+use tests::{Stage, http, within};
+
+use super::{GUIDE, RULES};
+
+const INSTALL: &str = "`cargo verify --only monitoring` installs Prometheus";
+/// Replaces the rules' two minutes for a change of leader.
+pub(super) const ELECTION_WINDOW: &str = "[20s]";
+
+pub(super) struct Prometheus {
+    address: SocketAddr,
+    process: Child,
+}
+
+impl Prometheus {
+    /// Starts it with the guide's configuration and the packaged rules, both with shorter durations.
+    pub(super) async fn start(stage: &Stage, targets: &[SocketAddr]) -> Result<Self> {
+        let dir = stage.dir().join("prometheus");
+        fs::create_dir(&dir)?;
+        let shorten = |line: &str| match line.split_once(" for: ") {
+            Some((indent, _)) => format!("{indent} for: 2s\n"),
+            None => line.replace("[2m]", ELECTION_WINDOW) + "\n",
+        };
+        fs::write(dir.join("rules.yaml"), RULES.lines().map(shorten).collect::<String>())?;
+        fs::write(dir.join("prometheus.yml"), configuration(targets)?)?;
+
+        let address = SocketAddr::new(targets[0].ip(), 7190);
+        let mut command = Command::new("prometheus");
+        command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"]);
+        command.arg(format!("--web.listen-address={address}"));
+        command.current_dir(&dir).stdin(Stdio::null()).stderr(File::create(dir.join("log"))?);
+        let server = Self { address, process: command.spawn().context(INSTALL)? };
+        let scraped = server.wait_for(&format!("sum(up) == {}", targets.len())).await;
+        scraped.with_context(|| fs::read_to_string(dir.join("log")).unwrap_or_default())?;
+        Ok(server)
+    }
+
+    /// The series that a query returns.
+    pub(super) async fn query(&self, query: &str) -> Result<Vec<Value>> {
+        let encoded: String = query.bytes().map(|byte| format!("%{byte:02X}")).collect();
+        let (status, body) = http(self.address, &format!("GET /api/v1/query?query={encoded}")).await?;
+        ensure!(status == 200, "{query}: {body}");
+        let mut response: Value = serde_json::from_str(&body)?;
+        Ok(serde_json::from_value(response["data"]["result"].take())?)
+    }
+
+    /// Waits until a query returns a series, and returns the first.
+    pub(super) async fn wait_for(&self, query: &str) -> Result<Value> {
+        let mut last = Ok(Vec::new());
+        let found = within(query, async || {
+            last = self.query(query).await;
+            last.as_ref().ok()?.first().cloned()
+        });
+        found.await.with_context(|| format!("the last result was {last:?}"))
+    }
+}
+
+impl Drop for Prometheus {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+fn configuration(targets: &[SocketAddr]) -> Result<String> {
+    let (_, example) = GUIDE.split_once("```yaml\n").context("the guide has no configuration")?;
+    let (example, _) = example.split_once("- targets:").context("the guide has no targets")?;
+    // The interval also limits a scrape, which takes 2 s on a leader without a majority.
+    let example = example.replace("/usr/share/deployinator/monitoring/", "").replace("15s", "3s");
+    Ok(format!(
+        "global:\n  evaluation_interval: 500ms\n{example}- targets: {}\n",
+        serde_json::to_string(targets)?
+    ))
+}
+
+/// Runs `promtool` in the folder `tests`.
+pub(super) fn promtool(arguments: &[&str], input: impl Into<Stdio>) -> Result<()> {
+    let mut command = Command::new("promtool");
+    command.args(arguments).current_dir(env!("CARGO_MANIFEST_DIR")).stdin(input);
+    let output = command.output().context(INSTALL)?;
+    let text = [output.stdout, output.stderr].concat();
+    ensure!(output.status.success(), "promtool {arguments:?}: {}", String::from_utf8_lossy(&text));
+    Ok(())
+}
