@@ -9,6 +9,7 @@ pub mod cloud;
 pub mod failure;
 pub mod fleet;
 pub mod load;
+pub mod page;
 mod pieces;
 pub mod programs;
 pub mod reaper;

@@ -26,6 +26,7 @@ use crate::{
     cloud::{self, Cloud},
     fleet::{BESIDE_PORT, Fleet, Programs, SERVICE, Shape},
     load::{Load, LoadOptions, Totals},
+    page::Page,
     releases::{self, Bad, Recipe},
     run, service,
     summary::{self, seconds},
@@ -57,6 +58,9 @@ struct Arguments {
     /// Keep the fleet running after the rollout, until Ctrl-C.
     #[arg(long)]
     keep: bool,
+    /// Show the rollout on the web page too. Implies --keep.
+    #[arg(long)]
+    ui: bool,
     /// Run against a local fake of AWS: hosts discover each other by EC2 tags and are deployed behind an ALB.
     #[arg(long)]
     aws: bool,
@@ -140,6 +144,7 @@ async fn show(arguments: Arguments) -> Result<u8> {
         ));
     }
 
+    let _page = if arguments.ui { Some(stage.serve_page().await?) } else { None };
     stage.front.reset_counters().await?;
     let load = Load::start(LoadOptions::new(stage.front.address()));
     let second = stage.release(&Recipe { bad: arguments.bad, ..Recipe::good("release-2") })?;
@@ -164,7 +169,7 @@ async fn show(arguments: Arguments) -> Result<u8> {
     sleep(Duration::from_millis(500)).await;
     let totals = load.stop().await;
     stage.sum_up(&totals, took, code).await?;
-    if arguments.keep {
+    if arguments.keep || arguments.ui {
         stage.keep().await;
     }
     let failed = totals.failed;
@@ -261,6 +266,18 @@ impl Stage {
         let mut command = tokio::process::Command::from(self.fleet.lock().await.cli());
         command.kill_on_drop(true);
         command
+    }
+
+    /// Starts no browser, because the demo kills all its descendants when it ends.
+    async fn serve_page(&self) -> Result<Page> {
+        let page = Page::start(self.cli().await, &["--no-open"]).await?;
+        say(&format!("open the web page: {}services/{SERVICE}", page.url));
+        if std::io::stdin().is_terminal() {
+            say("press Enter to start the rollout");
+            let enter = tokio::task::spawn_blocking(|| std::io::stdin().read_line(&mut String::new()));
+            enter.await?.context("wait for Enter")?;
+        }
+        Ok(page)
     }
 
     async fn push(&self, release: &Path) -> tokio::process::Command {

@@ -1,0 +1,60 @@
+//! Finds the commands in advice, and quotes them for a shell.
+
+use std::borrow::Cow;
+
+use api::v1::Hold;
+
+const VERDICTS: &str = "succeeded|failed|retry";
+
+/// A part of a sentence of advice, and the commands that follow it.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Suggestion {
+    pub(crate) text: String,
+    pub(crate) commands: Vec<String>,
+}
+
+/// The ways to end a hold. Its text can quote a program's output, so only declared remedies become commands.
+pub(crate) fn remedies(hold: &Hold, service: &str) -> Vec<Suggestion> {
+    // Older agents may declare no remedies. Their advice quotes no output.
+    let is_undeclared = hold.needs_person.is_none() && hold.remedies.is_empty();
+    split(&format!("Until {}", hold.ends_when), |command| {
+        is_undeclared
+            || hold.remedies.iter().any(|remedy| remedy.command == command)
+            || command.strip_prefix("deployinator locks list --service ") == Some(service)
+    })
+}
+
+/// Splits advice at the backquoted commands that `is_trusted` accepts.
+pub(crate) fn split(advice: &str, is_trusted: impl Fn(&str) -> bool) -> Vec<Suggestion> {
+    let tidy = |parts: &[&str]| parts.join("`").trim_start_matches([';', ',', '.']).trim().to_owned();
+    let (mut suggestions, mut text) = (Vec::new(), Vec::new());
+    for part in advice.split('`') {
+        if part.starts_with("deployinator ") && is_trusted(part) {
+            suggestions.push(Suggestion { text: tidy(&text), commands: alternatives(part) });
+            text.clear();
+        } else {
+            text.push(part);
+        }
+    }
+    let text = tidy(&text);
+    suggestions.extend((!text.is_empty()).then_some(Suggestion { text, commands: Vec::new() }));
+    suggestions
+}
+
+fn alternatives(command: &str) -> Vec<String> {
+    if command.contains(VERDICTS) {
+        return VERDICTS.split('|').map(|verdict| command.replace(VERDICTS, verdict)).collect();
+    }
+    // Agents use the old name, which older command lines need.
+    vec![command.replace("deployinator quarantine release ", "deployinator quarantine lift ")]
+}
+
+/// Whether the user has to replace this word.
+pub(crate) fn is_placeholder(word: &str) -> bool {
+    matches!(word, "WHY" | "HOST" | "FILE")
+}
+
+/// One argument for a shell. A word with a NUL byte cannot be an argument, and becomes an empty one.
+pub(crate) fn quote(word: &str) -> Cow<'_, str> {
+    shlex::try_quote(word).unwrap_or(Cow::Borrowed("''"))
+}

@@ -1,0 +1,49 @@
+//! The latest events.
+
+use api::{format::shortened, v1::Event};
+use maud::{Markup, html};
+
+use super::{Page, widgets};
+
+const EVENTS_SHOWN: usize = 12;
+
+/// Whether an event is more than a routine step of a rollout.
+pub(super) fn is_notable(event: &Event) -> bool {
+    !matches!(
+        event.kind.as_str(),
+        "staged" | "granted" | "host_moved" | "host_settled" | "retiring" | "retired" | "wave_soaked"
+    )
+}
+
+pub(super) fn render<'a>(
+    page: &Page<'_>,
+    events: impl DoubleEndedIterator<Item = &'a Event>,
+    names_services: bool,
+) -> Markup {
+    let latest: Vec<_> = events.rev().take(EVENTS_SHOWN).collect();
+    html! {
+        section.card #activity {
+            header { h2 { "Recent events" } }
+            @if let Some(error) = &page.snapshot.details_error {
+                p.entry { "Events and history may be incomplete: " (error) }
+            }
+            ol.entry.events {
+                @if latest.is_empty() { li.muted { "None" } }
+                @for event in latest {
+                    li id={ "event-" (event.cursor.unwrap_or_default()) } {
+                        (widgets::time(event.at_ms, page.snapshot.polled_at_ms))
+                        div {
+                            @for name in event.service.iter().filter(|_| names_services).chain(&event.host) {
+                                strong { (name) } " "
+                            }
+                            (shortened(&event.text))
+                            @if !event.tail.is_empty() {
+                                details { summary.muted { "Output" } (widgets::output(&event.tail)) }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Failures, each with the last output of its program.
+
+use std::collections::BTreeMap;
+
+use api::{
+    format::shortened,
+    v1::{Event, HostFailure, MigrationState, Outcome, Rollout, ServiceStatus, event::Detail},
+};
+use maud::{Markup, html};
+
+use super::{
+    Page, hosts,
+    widgets::{self, Tone},
+};
+
+const FAILURES_SHOWN: usize = 5;
+
+struct Failure<'a> {
+    title: String,
+    reason: &'a str,
+    tail: &'a str,
+}
+
+pub(super) fn of_rollout(
+    page: &Page<'_>,
+    service: &ServiceStatus,
+    rollout: &Rollout,
+    rollback: Option<&Rollout>,
+    events: &[&Event],
+) -> Markup {
+    let mut failures: Vec<_> = events
+        .iter()
+        .filter_map(|event| match event.detail.as_ref()? {
+            Detail::Migration(moved) => of_program("bin/migrate", moved.state.as_ref()?),
+            Detail::Backup(moved) => of_program("before_migrate", moved.state.as_ref()?),
+            _ => None,
+        })
+        .collect();
+    // The status keeps a migration's output after its events are gone.
+    if failures.is_empty()
+        && rollout.phase.as_ref().is_some_and(|it| it.outcome() == Outcome::FailedInMigration)
+    {
+        let own = service
+            .migrations
+            .iter()
+            .filter(|it| rollout.target.as_ref().is_some_and(|to| to.id == it.release));
+        failures.extend(own.filter_map(|it| of_program("bin/migrate", it.state.as_ref()?)));
+    }
+    let on_hosts = rollout.failures.iter().chain(rollback.into_iter().flat_map(|it| &it.failures));
+    failures.extend(on_hosts.map(|failure| of_host(failure, service)));
+    card(page, "failures", "What failed", &failures)
+}
+
+/// Failures outside the current rollout: a contract, crashes, and hosts that could not catch up.
+pub(super) fn of_service(page: &Page<'_>, service: &ServiceStatus, current: Option<&Rollout>) -> Markup {
+    let with_output = page.snapshot.events_of(&service.service).filter(|event| !event.tail.is_empty());
+    let since_rollout = with_output.filter(|event| current.is_none_or(|it| it.began_ms <= event.at_ms));
+    let last_output: BTreeMap<_, _> = since_rollout.map(|event| (event.host(), event)).collect();
+    let failing =
+        service.hosts.iter().filter(|host| host.silent_ms.is_none() && hosts::condition(host).0 == Tone::Bad);
+    let on_hosts = failing.filter_map(|host| {
+        let event = last_output.get(host.host.as_str())?;
+        match event.detail.as_ref()? {
+            Detail::Availability(change) => Some(Failure {
+                title: format!("{} left service", host.host),
+                reason: &change.reason,
+                tail: &event.tail,
+            }),
+            Detail::HostFailed(failure) if event.rollout.is_none() => Some(of_host(failure, service)),
+            _ => None,
+        }
+    });
+    let contract = service.contract().and_then(|it| of_program("bin/contract", it.state.as_ref()?));
+    card(page, "crashes", "Last output", &contract.into_iter().chain(on_hosts).collect::<Vec<_>>())
+}
+
+fn of_host<'a>(failure: &'a HostFailure, service: &ServiceStatus) -> Failure<'a> {
+    let title =
+        format!("{} failed while {}", failure.host, widgets::phase(failure.phase(), service.is_system()));
+    Failure { title, reason: &failure.reason, tail: &failure.tail }
+}
+
+fn of_program<'a>(program: &str, state: &'a MigrationState) -> Option<Failure<'a>> {
+    state.needs_verdict().then(|| Failure {
+        title: program.to_owned(),
+        reason: &state.reason,
+        tail: &state.tail,
+    })
+}
+
+fn card(page: &Page<'_>, id: &str, title: &str, failures: &[Failure<'_>]) -> Markup {
+    let limit = page.limit(FAILURES_SHOWN);
+    html! {
+        @if !failures.is_empty() {
+            section.card id=(id) {
+                header { (Tone::Bad) h2 { (title) } }
+                @for (position, failure) in failures.iter().take(limit).enumerate() {
+                    details.entry id={ (id) "-" (position) } open[position == 0] {
+                        summary { span { strong { (failure.title) } ": " (shortened(failure.reason)) } }
+                        @if failure.tail.is_empty() { p.muted { "It wrote no output." } }
+                        @else { (widgets::output(failure.tail)) }
+                    }
+                }
+                (widgets::show_all(id, limit, failures.len()))
+            }
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! The hosts of a service. Those with trouble come first, and in a large fleet those that are alike share a row.
+
+use std::collections::BTreeMap;
+
+use api::{
+    format::{seconds, short, shortened},
+    v1::{Availability, Health, HostPhase, HostStatus, PartState, ServiceStatus},
+};
+use maud::{Markup, html};
+
+use super::{
+    Page,
+    widgets::{self, Tone, badge, count, operator, percent},
+};
+
+const GROUP_ABOVE: usize = 12;
+/// A group with more hosts becomes one row.
+const ROWS_PER_GROUP: usize = 5;
+/// In a larger fleet, a meter has a segment for each tone instead of each host.
+const MAX_SEGMENTS: usize = 24;
+
+pub(super) fn render(page: &Page<'_>, service: &ServiceStatus) -> Markup {
+    let mut groups: BTreeMap<_, Vec<&HostStatus>> = BTreeMap::new();
+    for host in &service.hosts {
+        let release = host.current.as_ref().map_or("", |it| &it.id);
+        groups.entry((condition(host), host.part, release)).or_default().push(host);
+    }
+    let folds =
+        |hosts: &[&HostStatus]| page.limit(GROUP_ABOVE) < service.hosts.len() && ROWS_PER_GROUP < hosts.len();
+    html! {
+        section.card #hosts {
+            header { h2 { "Hosts" } span.aside { (capacity(service)) } (meter(service)) }
+            table {
+                thead { tr { th { "Host" } th { "State" } th { "Release" } th { "Details" } } }
+                tbody {
+                    @for (((_, label), part, release), hosts) in &groups {
+                        @if folds(hosts) {
+                            tr id={ "hosts-" (label.replace(' ', "-")) "-" (part) "-" (release) } { (group(hosts, service)) }
+                        } @else {
+                            @for host in hosts { (row(host, service)) }
+                        }
+                    }
+                }
+            }
+            @if groups.values().any(|hosts| folds(hosts)) {
+                p.more { a href="?all#hosts" { "Show a row for each host" } }
+            }
+        }
+    }
+}
+
+pub(super) fn capacity(service: &ServiceStatus) -> String {
+    let capacity = service.capacity();
+    let verdict = if service.is_system() { "healthy" } else { "in service" };
+    format!("{} of {} {verdict}", capacity.serving, count(capacity.expected, "host"))
+}
+
+/// A bar that shows the share of hosts in each condition.
+pub(super) fn meter(service: &ServiceStatus) -> Markup {
+    let mut tones: Vec<Tone> = service.hosts.iter().map(|host| condition(host).0).collect();
+    tones.sort_by(|a, b| b.cmp(a));
+    // One failed host among a thousand must stay visible.
+    let least = tones.len() / MAX_SEGMENTS;
+    let (mut segments, mut total) = (Vec::new(), 0);
+    for run in tones.chunk_by(|a, b| a == b && MAX_SEGMENTS < tones.len()) {
+        let width = run.len().max(least) as u64;
+        segments.push((run[0], total, width));
+        total += width;
+    }
+    html! {
+        svg.meter aria-hidden="true" {
+            @for (tone, x, width) in segments {
+                rect.(tone.class()) x=(percent(x, total)) width=(percent(width, total)) height="100%" rx="3" {}
+            }
+        }
+    }
+}
+
+pub(super) fn condition(host: &HostStatus) -> (Tone, &'static str) {
+    let changes_system = host.change.as_ref().is_some_and(|it| it.for_system || host.system.is_some());
+    match (host.phase(), &host.system) {
+        _ if host.excluded.is_some() => (Tone::Off, "excluded"),
+        (Some(HostPhase::Parked), _) => {
+            (Tone::Off, if host.parked.is_some() { "drained" } else { "stopped" })
+        }
+        (Some(HostPhase::Stuck), _) => (Tone::Bad, "stuck"),
+        // It may be rebooting.
+        _ if host.silent_ms.is_some() && changes_system => (Tone::Unknown, "silent"),
+        _ if host.silent_ms.is_some() => (Tone::Bad, "unreachable"),
+        (Some(HostPhase::Reverting | HostPhase::Aborting), _) => (Tone::Warn, "rolling back"),
+        (Some(_), _) => (Tone::Busy, "changing"),
+        (_, Some(system)) if system.damaged => (Tone::Bad, "damaged"),
+        (_, Some(system)) if system.drifted => (Tone::Warn, "drifted"),
+        _ if host.health.as_ref().is_some_and(|it| it.crash_loop) => (Tone::Bad, "crash loop"),
+        (_, None)
+            if host.availability() != Availability::In
+                && (host.current.is_some() || host.last_failure.is_some()) =>
+        {
+            (Tone::Bad, "out of service")
+        }
+        _ if host.stage_trouble.is_some() => (Tone::Warn, "not staged"),
+        _ if host.part() == PartState::Failed => (Tone::Warn, "update failed"),
+        (_, Some(_)) => (Tone::Good, "healthy"),
+        _ if host.current.is_none() => (Tone::Pending, "no release"),
+        _ => (Tone::Good, "in service"),
+    }
+}
+
+fn row(host: &HostStatus, service: &ServiceStatus) -> Markup {
+    html! {
+        tr id={ "host-" (host.host) } {
+            th scope="row" title=(host.address) {
+                (host.host) @if let Some(zone) = &host.zone { " " span.small.muted { (zone) } }
+            }
+            td { (badge(condition(host))) }
+            td { (widgets::release(host.current.as_ref(), &service.service)) }
+            td.wide.muted { (shortened(&notes(host).join(" · "))) }
+        }
+    }
+}
+
+fn group(hosts: &[&HostStatus], service: &ServiceStatus) -> Markup {
+    let first = hosts[0];
+    html! {
+        th scope="row" { (count(hosts.len(), "host")) }
+        td { (badge(condition(first))) }
+        td { (widgets::release(first.current.as_ref(), &service.service)) }
+        td.wide.muted {
+            details {
+                summary { (part(first).unwrap_or("names")) }
+                p.names tabindex="0" { @for host in hosts { span { (host.host) } " " } }
+            }
+        }
+    }
+}
+
+fn part(host: &HostStatus) -> Option<&'static str> {
+    match host.part() {
+        PartState::Pending => Some("not updated yet"),
+        PartState::Changed => Some("updated"),
+        PartState::Dropped => Some("left out of the rollout"),
+        _ => None,
+    }
+}
+
+fn notes(host: &HostStatus) -> Vec<String> {
+    let mut notes: Vec<_> = part(host).map(str::to_owned).into_iter().collect();
+    if let Some(change) = host.change.as_ref().filter(|it| it.phase() != HostPhase::Parked) {
+        let phase = widgets::phase(change.phase(), change.for_system || host.system.is_some());
+        notes.extend(change.for_system.then(|| "system change".to_owned()));
+        notes.push(format!("{phase} for {}", seconds(change.since_ms)));
+        notes.extend((!host.waits_for.is_empty()).then(|| format!("waiting for {}", host.waits_for)));
+    }
+    notes.extend(host.excluded.iter().map(|by| format!("excluded by {}", operator(by))));
+    notes.extend(host.parked.iter().map(|by| format!("drain requested by {}", operator(by))));
+    notes.extend(host.staging.iter().map(|it| match it.bytes {
+        0 => "staging".to_owned(),
+        bytes => format!("staging, {}%", it.bytes_done.saturating_mul(100) / bytes),
+    }));
+    notes.extend(host.stage_trouble.clone());
+    if let Some(silent_ms) = host.silent_ms {
+        notes.push(format!("silent for {}", seconds(silent_ms)));
+    } else {
+        notes.extend((!host.trouble.is_empty()).then(|| host.trouble.clone()));
+        notes.extend(host.health.iter().flat_map(health_notes));
+    }
+    notes
+}
+
+fn health_notes(health: &Health) -> Vec<String> {
+    let mut notes = Vec::new();
+    match &health.instances[..] {
+        [] => (),
+        [only] => notes.extend(only.pid.map(|pid| format!("pid {pid}"))),
+        all => notes.push(format!("{} of {} instances up", health.up(), all.len())),
+    }
+    let restarts: usize = health.instances.iter().map(|it| it.restarts as usize).sum();
+    notes.extend((0 < restarts).then(|| count(restarts, "restart")));
+    notes.extend(health.probe.iter().filter(|it| !it.passed).map(|it| format!("probe: {}", it.reason)));
+    notes.extend(health.other.iter().map(|it| format!("beside {} ({})", short(&it.release), it.step)));
+    notes
+}

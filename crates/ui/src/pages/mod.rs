@@ -1,0 +1,71 @@
+//! Renders pages from a snapshot. `html!` escapes every value, and nothing here bypasses that.
+//!
+//! The script matches elements by `id`, so each element that can move or be expanded has one.
+
+mod activity;
+mod advice;
+mod chart;
+mod failures;
+mod hosts;
+mod layout;
+mod overview;
+mod rollout;
+mod service;
+mod steps;
+mod widgets;
+
+use maud::{Markup, html};
+
+use crate::{route::Route, snapshot::Snapshot};
+
+/// The inputs of one rendering.
+pub(crate) struct Page<'a> {
+    pub(crate) snapshot: &'a Snapshot,
+    pub(crate) token: &'a str,
+    /// A secret that the browser never sends. With it, the script notices when another program has taken the port.
+    pub(crate) instance: &'a str,
+    pub(crate) fleet_options: &'a [String],
+    /// Long lists are not shortened.
+    pub(crate) shows_all: bool,
+}
+
+impl Page<'_> {
+    /// `None` if the service or rollout does not exist.
+    pub(crate) fn render(&self, route: Route<'_>) -> Option<Markup> {
+        let snapshot = self.snapshot;
+        let (state, content) = match route {
+            Route::Overview => (snapshot.state(), overview::render(self)),
+            Route::Service(name) => {
+                let service = snapshot.status.service(name)?;
+                (snapshot.state_of(service), service::render(self, service))
+            }
+            Route::Rollout(name, id) => {
+                let service = snapshot.status.service(name)?;
+                let rollout = snapshot.rollouts(service).into_iter().find(|it| it.id == id)?;
+                (snapshot.state_of(service), rollout::render(self, service, rollout))
+            }
+        };
+        Some(layout::document(self, route, widgets::state(state).1, &content))
+    }
+
+    pub(crate) fn not_found(&self) -> Markup {
+        let hint = html! {
+            "The fleet has no such service or rollout. " a href=(self.link(Route::Overview)) { "Show all services" }
+        };
+        layout::document(
+            self,
+            Route::Overview,
+            "Not found",
+            &widgets::hero(widgets::Tone::Unknown, "Not found", &hint),
+        )
+    }
+
+    fn link(&self, route: Route<'_>) -> String {
+        format!("/{}/{}", self.token, route.path())
+    }
+
+    /// The number of entries to show of a list.
+    fn limit(&self, usual: usize) -> usize {
+        if self.shows_all { usize::MAX } else { usual }
+    }
+}

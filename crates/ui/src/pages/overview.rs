@@ -1,0 +1,102 @@
+//! The start page: all services, the worst first.
+
+use std::collections::BTreeSet;
+
+use api::{
+    format::{shortened, some_of},
+    v1::ServiceStatus,
+    view::{State, hold_groups},
+};
+use maud::{Markup, html};
+
+use super::{
+    Page, activity, advice, hosts, rollout, steps,
+    widgets::{self, Tone, badge, count, headline},
+};
+use crate::route::Route;
+
+const HOSTS_NAMED: usize = 6;
+
+pub(super) fn render(page: &Page<'_>) -> Markup {
+    let snapshot = page.snapshot;
+    let mut services: Vec<_> = snapshot.status.with_system().collect();
+    services.sort_by_cached_key(|service| snapshot.state_of(service));
+    html! {
+        (hero(page, &services))
+        @if !services.is_empty() {
+            section.card #services aria-label="Services" {
+                table {
+                    thead { tr { th { "Service" } th { "State" } th { "Hosts" } th { "Release" } th { "Rollout" } } }
+                    tbody { @for service in &services { (row(page, service)) } }
+                }
+            }
+        }
+        @for service in &services { (advice::attention(page, service)) }
+        (notices(page))
+        // The steps of single hosts would drown everything else.
+        (activity::render(page, snapshot.events.iter().map(AsRef::as_ref).filter(|it| activity::is_notable(it)), true))
+    }
+}
+
+fn hero(page: &Page<'_>, services: &[&ServiceStatus]) -> Markup {
+    let snapshot = page.snapshot;
+    let state = snapshot.state();
+    let affected: Vec<_> = services.iter().filter(|it| snapshot.state_of(it) == state).collect();
+    let title = match (state, &affected[..]) {
+        (State::Unknown, _) => headline("the fleet", state, false),
+        (_, []) => "No services yet".to_owned(),
+        (State::Ok, all) if all.len() == services.len() => headline("All services", state, true),
+        (_, [one]) => headline(&one.service, state, false),
+        (_, several) => headline(&count(several.len(), "service"), state, true),
+    };
+    let hosts: BTreeSet<_> = services.iter().flat_map(|it| &it.hosts).map(|it| &it.host).collect();
+    let summary =
+        html! { (count(snapshot.status.services.len(), "service")) " on " (count(hosts.len(), "host")) };
+    widgets::hero(widgets::state(state).0, &title, &summary)
+}
+
+fn row(page: &Page<'_>, service: &ServiceStatus) -> Markup {
+    let (name, snapshot) = (&service.service, page.snapshot);
+    html! {
+        tr id={ "service-" (name) } {
+            th scope="row" { a href=(page.link(Route::Service(name))) { (name) } }
+            td { (badge(widgets::state(snapshot.state_of(service)))) }
+            td { (hosts::meter(service)) p.small.muted { (hosts::capacity(service)) } }
+            td { (widgets::release(service.completed.as_ref(), name)) }
+            td.wide {
+                @if let Some(current) = snapshot.current_rollout(service) {
+                    a href=(page.link(Route::Rollout(name, current.id))) { "r" (current.id) }
+                    " " (rollout::state(current).1)
+                    @if let Some(active) = &service.active { ", " (steps::progress(active.parts.iter())) }
+                    @else if let Some(at_ms) = current.ended_ms {
+                        span.muted { " at " (widgets::time(at_ms, snapshot.polled_at_ms)) }
+                    }
+                } @else { span.muted { "None yet" } }
+                @if let Some(group) = hold_groups(&service.holds).first() {
+                    p.small.muted { (shortened(&group.first.text)) }
+                }
+            }
+        }
+    }
+}
+
+fn notices(page: &Page<'_>) -> Markup {
+    let status = &page.snapshot.status;
+    let mut notices = vec![
+        (&status.plaintext, "still using plaintext"),
+        (&status.other_roles, "roles differ from the leader's"),
+        (&status.wrong_clocks, "the clock is wrong"),
+    ];
+    notices.retain(|(hosts, _)| !hosts.is_empty());
+    notices.extend(status.notices.iter().map(|notice| (&notice.hosts, notice.text.as_str())));
+    html! {
+        @if !notices.is_empty() {
+            section.card #notices {
+                header { (Tone::Warn) h2 { "Notices" } }
+                @for (hosts, text) in notices {
+                    p.entry { strong { (some_of(hosts, HOSTS_NAMED)) } ": " (shortened(text)) }
+                }
+            }
+        }
+    }
+}

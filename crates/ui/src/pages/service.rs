@@ -1,0 +1,152 @@
+//! The page of one service.
+
+use api::{
+    format::{seconds, short, shortened},
+    v1::{Database, MigrationWord, ServiceStatus},
+    view::State,
+};
+use maud::{Markup, html};
+
+use super::{
+    Page, activity, advice, failures, hosts, rollout,
+    widgets::{self, Tone, badge, operator},
+};
+use crate::route::Route;
+
+const ROLLOUTS_SHOWN: usize = 6;
+const QUARANTINES_SHOWN: usize = 3;
+
+pub(super) fn render(page: &Page<'_>, service: &ServiceStatus) -> Markup {
+    let current = page.snapshot.current_rollout(service);
+    html! {
+        (hero(page, service))
+        (advice::attention(page, service))
+        (failures::of_service(page, service, current))
+        @if let Some(current) = current { (rollout::card(page, service, current)) }
+        (advice::waits(page, service))
+        @if let Some(current) = current { (rollout::details(page, service, current)) }
+        (hosts::render(page, service))
+        (history(page, service))
+        div.columns #columns {
+            (activity::render(page, page.snapshot.events_of(&service.service), false))
+            div.stack { (commands(page, service)) (facts(page, service)) }
+        }
+    }
+}
+
+fn hero(page: &Page<'_>, service: &ServiceStatus) -> Markup {
+    let (name, state) = (&service.service, page.snapshot.state_of(service));
+    if state == State::Ok && service.completed.is_none() && !service.is_system() {
+        let summary = html! { "Configured on " (widgets::count(service.hosts.len(), "host")) };
+        return widgets::hero(Tone::Pending, &format!("{name} is not deployed yet"), &summary);
+    }
+    let summary = html! {
+        @if state == State::Unknown { "Last known: " }
+        (hosts::capacity(service)) " · " (widgets::release(service.completed.as_ref(), name))
+        @if let Some(by) = &service.stopped { " · stopped by " (operator(by)) }
+    };
+    widgets::hero(widgets::state(state).0, &widgets::headline(name, state, false), &summary)
+}
+
+fn history(page: &Page<'_>, service: &ServiceStatus) -> Markup {
+    let (name, rollouts, limit) =
+        (&service.service, page.snapshot.rollouts(service), page.limit(ROLLOUTS_SHOWN));
+    html! {
+        @if !rollouts.is_empty() {
+            section.card #history {
+                header { h2 { "History" } }
+                table {
+                    thead { tr { @for title in ["Rollout", "Result", "Change", "Started", "Duration", "By"] { th { (title) } } } }
+                    tbody {
+                        @for it in rollouts.iter().take(limit) {
+                            tr id={ "history-" (it.id) } {
+                                th scope="row" { a href=(page.link(Route::Rollout(name, it.id))) { "r" (it.id) } }
+                                td { (badge(rollout::state(it))) }
+                                td { (rollout::change(it)) }
+                                td.number { (widgets::time(it.began_ms, page.snapshot.polled_at_ms)) }
+                                td.number { (rollout::duration(page, it)) }
+                                td.wide.muted { @if let Some(by) = &it.by { (operator(by)) } }
+                            }
+                        }
+                    }
+                }
+                (widgets::show_all("history", limit, rollouts.len()))
+            }
+        }
+    }
+}
+
+fn commands(page: &Page<'_>, service: &ServiceStatus) -> Markup {
+    let name = &service.service;
+    let mut advice = Vec::new();
+    match &service.active {
+        _ if service.stopped.is_some() => advice.push(format!("Start it `deployinator start {name}`")),
+        Some(active) => {
+            advice.push(format!("Follow the rollout `deployinator watch --service {name}`"));
+            if !active.is_rollback() && rollout::state(active).0 == Tone::Busy {
+                advice.push(format!("Pause it `deployinator pause --service {name}`"));
+                advice.push(format!("Abort it and roll back `deployinator abort --service {name}`"));
+            }
+        }
+        None if service.completed.is_some() => {
+            advice.push(format!("Preview a rollback `deployinator rollback --service {name} --dry-run`"));
+        }
+        None => advice.push(format!("Show the rollout policy `deployinator policy show --service {name}`")),
+    }
+    if !service.is_system() {
+        advice.push(format!("Read the logs `deployinator logs --service {name} --follow`"));
+    }
+    html! {
+        section.card #commands {
+            header { h2 { "Commands" } }
+            div.entry { @for line in &advice { (advice::own(page, line)) } }
+        }
+    }
+}
+
+fn facts(page: &Page<'_>, service: &ServiceStatus) -> Markup {
+    let mut facts = Vec::new();
+    facts.extend(
+        service.slots.iter().map(|it| ("Slots", format!("{} of {} in use", it.holders.len(), it.limit))),
+    );
+    facts.extend(service.whole_policy().soak_ms.map(|soak_ms| ("Soak", seconds(soak_ms))));
+    facts.extend(service.next.iter().map(|next| ("Next rollout", format!("r{}, {}", next.id, next.state()))));
+    facts.extend(service.mixed.then(|| ("Mixed", "Hosts run different releases after an abort".to_owned())));
+    if let Some(channel) = &service.channel {
+        facts.push(("Channel", channel.url.clone()));
+        facts
+            .extend(channel.trouble.iter().chain(&channel.refused).map(|why| ("Channel error", why.clone())));
+    }
+    facts.extend(service.database.iter().flat_map(database_facts));
+    let mut quarantine: Vec<_> = service.quarantine.iter().collect();
+    quarantine.sort_by_key(|it| std::cmp::Reverse(it.rollout));
+    let limit = page.limit(QUARANTINES_SHOWN);
+    facts.extend(
+        quarantine.iter().take(limit).map(|it| ("Quarantined", format!("{}: {}", it.release, it.reason))),
+    );
+    html! {
+        section.card #facts {
+            header { h2 { "Details" } }
+            dl.entry { @for (name, value) in facts { dt { (name) } dd { (shortened(&value)) } } }
+            (widgets::show_all("facts", limit, quarantine.len()))
+        }
+    }
+}
+
+fn database_facts(database: &Database) -> Vec<(&'static str, String)> {
+    let mut facts = vec![("Schema floor", format!("Generation {}", database.floor))];
+    if !database.partners.is_empty() {
+        facts.push(("Database", format!("Shared with {}", database.partners.join(", "))));
+    }
+    facts.extend(database.last_backup.clone().map(|name| ("Last backup", name)));
+    if let Some(contract) = &database.contract {
+        let state = match (contract.state.as_ref().map(|it| it.word()), contract.due_in_ms) {
+            (Some(word), _) if word != MigrationWord::Never => word.to_string(),
+            (_, Some(0)) => "due".to_owned(),
+            (_, Some(left_ms)) => format!("starts in {}", seconds(left_ms)),
+            (_, None) => "runs on request".to_owned(),
+        };
+        facts.push(("Contract", format!("{}: {state}", short(&contract.release))));
+    }
+    facts
+}

@@ -1,0 +1,88 @@
+//! The steps of a rollout, from staging to its end.
+
+use api::v1::{Outcome, Part, PartState, Rollout, RolloutKind, RolloutWord};
+use maud::{Markup, html};
+
+use super::{
+    rollout,
+    widgets::{Tone, capitalized, count},
+};
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Step {
+    Queue,
+    Stage,
+    Migrate,
+    Canary,
+    Waves,
+    Done,
+}
+
+pub(super) fn render(rollout: &Rollout, rollback: Option<&Rollout>) -> Markup {
+    let reached = reached(rollout);
+    let is_over = rollout.ended_ms.is_some() || rollback.is_some();
+    let current = match rollback {
+        Some(rollback) if rollback.aborted => (Tone::Off, "aborted".to_owned()),
+        Some(_) => (Tone::Bad, "failed".to_owned()),
+        None => rollout::state(rollout),
+    };
+    let item = |step: Step, title: &str, hosts: Option<String>| {
+        let (tone, word) = match step {
+            _ if step == reached => (current.0, current.1.as_str()),
+            _ if step < reached => (Tone::Good, "done"),
+            _ => (Tone::Pending, if is_over { "not reached" } else { "pending" }),
+        };
+        entry(tone, title, word, hosts.filter(|_| !is_over || step <= reached))
+    };
+    let (canaries, rest): (Vec<_>, Vec<_>) = rollout.parts.iter().partition(|part| part.wave == Some(0));
+    let hosts = |parts: &[&Part]| (0 < rollout.waves).then(|| progress(parts.iter().copied()));
+    let migrates =
+        rollout.kind() == RolloutKind::Push && rollout.target.as_ref().is_some_and(|it| it.migrates);
+    let waves =
+        if 2 < rollout.waves { format!("Waves 1–{}", rollout.waves - 1) } else { "Other hosts".into() };
+    html! {
+        ol.steps {
+            @if !rollout.is_rollback() {
+                (item(Step::Stage, "Stage", None))
+                @if migrates || reached == Step::Migrate { (item(Step::Migrate, "Migrate", None)) }
+                (item(Step::Canary, "Canary", hosts(&canaries)))
+                @if !rest.is_empty() { (item(Step::Waves, &waves, hosts(&rest))) }
+            }
+            @if let Some(back) = rollback.or(rollout.is_rollback().then_some(rollout)) {
+                @let (tone, word) = rollout::state(back);
+                (entry(tone, "Roll back", &word, Some(progress(back.parts.iter()))))
+            } @else { (item(Step::Done, "Finish", None)) }
+        }
+    }
+}
+
+/// "2 of 5 hosts".
+pub(super) fn progress<'a>(parts: impl Iterator<Item = &'a Part> + Clone) -> String {
+    let counted = parts.filter(|part| part.state() != PartState::Dropped);
+    let changed = counted.clone().filter(|part| part.state() == PartState::Changed).count();
+    format!("{changed} of {}", count(counted.count(), "host"))
+}
+
+fn entry(tone: Tone, title: &str, word: &str, hosts: Option<String>) -> Markup {
+    html! {
+        li.step.(tone.class()) {
+            (tone)
+            strong { (title) }
+            span.small.muted { (capitalized(word)) @if let Some(hosts) = hosts { ", " (hosts) } }
+        }
+    }
+}
+
+/// The step that a rollout is in, or in which it ended.
+fn reached(rollout: &Rollout) -> Step {
+    let Some(phase) = &rollout.phase else { return Step::Queue };
+    let word = if phase.word() == RolloutWord::Halted { phase.halted_during() } else { phase.word() };
+    match (word, phase.outcome(), rollout.waves) {
+        (RolloutWord::Queued, ..) => Step::Queue,
+        (_, Outcome::Completed, _) => Step::Done,
+        (RolloutWord::Migrating, ..) | (_, Outcome::FailedInMigration, _) => Step::Migrate,
+        (.., 2..) => Step::Waves,
+        (RolloutWord::Rolling, ..) | (.., 1) => Step::Canary,
+        _ => Step::Stage,
+    }
+}

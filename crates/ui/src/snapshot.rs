@@ -1,0 +1,85 @@
+//! Everything that is known about the fleet at one moment.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
+
+use api::{
+    ClientError,
+    v1::{Cursor, Event, Rollout, ServiceStatus, StatusResponse, WhoAmIResponse},
+    view::State,
+};
+
+#[derive(Clone, Default)]
+pub(crate) struct Snapshot {
+    /// The last status that an agent gave.
+    pub(crate) status: StatusResponse,
+    /// When the last status that was not stale arrived, in milliseconds since 1970.
+    pub(crate) status_at_ms: u64,
+    /// When the last poll ended, successfully or not.
+    pub(crate) polled_at_ms: u64,
+    /// Why the last poll got no status.
+    pub(crate) error: Option<ClientError>,
+    /// Why events or histories may be behind the status.
+    pub(crate) details_error: Option<String>,
+    pub(crate) caller: Option<WhoAmIResponse>,
+    /// Oldest first, and without gaps.
+    pub(crate) events: VecDeque<Arc<Event>>,
+    pub(crate) histories: BTreeMap<String, Arc<History>>,
+}
+
+pub(crate) struct History {
+    pub(crate) version: HistoryVersion,
+    pub(crate) rollouts: Vec<Rollout>,
+}
+
+/// Changes whenever a service's history has to be read again.
+#[derive(PartialEq, Eq)]
+pub(crate) struct HistoryVersion {
+    open: [Option<u64>; 2],
+    last_event: Option<Cursor>,
+    stale: bool,
+}
+
+impl Snapshot {
+    pub(crate) fn is_live(&self) -> bool {
+        self.error.is_none() && !self.status.stale
+    }
+
+    pub(crate) fn state(&self) -> State {
+        if self.is_live() { self.status.state() } else { State::Unknown }
+    }
+
+    pub(crate) fn state_of(&self, service: &ServiceStatus) -> State {
+        if self.is_live() { self.status.state_of(service) } else { State::Unknown }
+    }
+
+    pub(crate) fn events_of(&self, service: &str) -> impl DoubleEndedIterator<Item = &Event> {
+        self.events.iter().map(Arc::as_ref).filter(move |event| event.service.as_deref() == Some(service))
+    }
+
+    pub(crate) fn history_version(&self, service: &ServiceStatus) -> HistoryVersion {
+        let last_event = self.events_of(&service.service).rfind(|event| event.kind.starts_with("rollout_"));
+        HistoryVersion {
+            open: [&service.active, &service.next].map(|rollout| rollout.as_ref().map(|it| it.id)),
+            last_event: last_event.and_then(|event| event.cursor),
+            stale: self.status.stale,
+        }
+    }
+
+    /// A service's rollouts, newest first. Those in the status replace their older copies in the history.
+    pub(crate) fn rollouts<'a>(&'a self, service: &'a ServiceStatus) -> Vec<&'a Rollout> {
+        let history = self.histories.get(&service.service).into_iter().flat_map(|it| &it.rollouts);
+        let by_id: BTreeMap<_, _> =
+            history.chain(&service.active).chain(&service.next).map(|it| (it.id, it)).collect();
+        by_id.into_values().rev().collect()
+    }
+
+    /// The active or last rollout. An automatic rollback is shown as the end of the rollout that caused it.
+    pub(crate) fn current_rollout<'a>(&'a self, service: &'a ServiceStatus) -> Option<&'a Rollout> {
+        let rollouts = self.rollouts(service);
+        let latest = service.active.as_ref().or(rollouts.first().copied())?;
+        Some(rollouts.into_iter().find(|it| it.id == latest.followed().0).unwrap_or(latest))
+    }
+}

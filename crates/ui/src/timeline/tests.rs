@@ -1,0 +1,57 @@
+use api::v1::{HostMoved, RolloutPhase};
+
+use super::*;
+
+fn phase(word: RolloutWord) -> RolloutPhase {
+    RolloutPhase { word: word.into(), ..Default::default() }
+}
+
+fn event(&(at_ms, what): &(u64, &str)) -> Event {
+    let moved = |to: HostPhase| Detail::HostMoved(HostMoved { to: to.into(), ..Default::default() });
+    let detail = match what {
+        "began" => Detail::RolloutBegan(Default::default()),
+        "staging" => Detail::RolloutMoved(phase(RolloutWord::Staging)),
+        "staged" => Detail::Staged(String::new()),
+        "draining" => moved(HostPhase::Draining),
+        "soaking" => moved(HostPhase::Soaking),
+        _ => Detail::HostSettled(Default::default()),
+    };
+    Event { at_ms, rollout: Some(0), host: Some("h1".into()), detail: Some(detail), ..Default::default() }
+}
+
+/// Compares the host's spans as (start, length), and the length of the timeline, at time 1000.
+#[track_caller]
+fn check(word: RolloutWord, events: &[(u64, &str)], spans: &[(u64, u64)], length_ms: u64) {
+    let events: Vec<_> = events.iter().map(event).collect();
+    let rollout = Rollout { phase: Some(phase(word)), ..Default::default() };
+    let timeline = Timeline::new(&rollout, &events.iter().collect::<Vec<_>>(), 1000);
+    let found: Vec<_> = timeline.hosts["h1"].spans.iter().map(|it| (it.start_ms, it.length_ms)).collect();
+    assert_eq!((&found[..], timeline.length_ms), (spans, length_ms));
+}
+
+#[test]
+fn a_step_lasts_until_the_next_one_or_until_now() {
+    let events = [(100, "began"), (110, "staged"), (150, "draining"), (170, "soaking")];
+    check(RolloutWord::Rolling, &events, &[(0, 10), (50, 20), (70, 830)], 900);
+}
+
+#[test]
+fn a_halted_timeline_does_not_grow() {
+    check(RolloutWord::Halted, &[(100, "began"), (150, "draining"), (170, "settled")], &[(50, 20)], 70);
+}
+
+#[test]
+fn a_clock_that_is_behind_does_not_reorder_steps() {
+    let events = [(100, "began"), (150, "draining"), (20, "soaking"), (170, "settled")];
+    check(RolloutWord::Halted, &events, &[(50, 0), (50, 20)], 70);
+}
+
+#[test]
+fn time_in_the_queue_does_not_count_as_staging() {
+    check(RolloutWord::Rolling, &[(100, "began"), (500, "staging"), (510, "staged")], &[(400, 10)], 900);
+}
+
+#[test]
+fn a_step_whose_start_is_gone_is_left_out() {
+    check(RolloutWord::Halted, &[(100, "staged"), (150, "soaking"), (170, "settled")], &[(50, 20)], 70);
+}

@@ -1,0 +1,277 @@
+//! The server over real HTTP, in front of an agent with scripted answers.
+
+use std::time::{Duration, Instant};
+
+use api::{
+    Client, Texts as _,
+    fake::{FakeAgent, Play, Script},
+    v1,
+};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    time::{sleep, timeout},
+};
+use ui::Server;
+
+struct Site {
+    agent: FakeAgent,
+    host: String,
+    root: String,
+}
+
+impl Site {
+    async fn send(&self, request: &str, host: &str, headers: &[&str]) -> String {
+        let mut stream = TcpStream::connect(&self.host).await.unwrap();
+        let headers = [headers, &["Connection: close"]].concat().join("\r\n");
+        stream
+            .write_all(format!("{request} HTTP/1.1\r\nHost: {host}\r\n{headers}\r\n\r\n").as_bytes())
+            .await
+            .unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        response
+    }
+
+    async fn get(&self, path: &str, headers: &[&str]) -> String {
+        self.send(&format!("GET {}{path}", self.root), &self.host, headers).await
+    }
+
+    async fn wait_for(&self, path: &str, text: &str) -> String {
+        loop {
+            let page = self.get(path, &[]).await;
+            if page.contains(text) {
+                return page;
+            }
+            sleep(Duration::from_millis(50)).await;
+        }
+    }
+}
+
+fn code(response: &str) -> &str {
+    response.split(' ').nth(1).unwrap()
+}
+
+/// The text of each command that has a button.
+fn commands(page: &str) -> Vec<String> {
+    let markup =
+        page.split("<div class=\"command\">").skip(1).map(|rest| rest.split_once("<button").unwrap().0);
+    markup.map(|it| it.split(['<', '>']).step_by(2).collect()).collect()
+}
+
+async fn with_service(service: v1::ServiceStatus, test: impl AsyncFnOnce(&Site)) {
+    let services = vec![v1::ServiceStatus { service: "web".into(), ..service }];
+    let status = v1::StatusResponse { services, ..Default::default() };
+    let script = Script {
+        status: Some(Ok(status.clone())),
+        events: vec![Vec::new(); 200].into(),
+        ..Script::default()
+    };
+    let agent = FakeAgent::start(script).await;
+    let client = Client::new(vec![agent.address().clone()]);
+    let server = Server::bind(0).await.unwrap();
+    let url: http::Uri = server.url().parse().unwrap();
+    let site = Site { agent, host: url.authority().unwrap().to_string(), root: url.path().into() };
+    tokio::select! {
+        never = server.serve(&client, status, vec!["--tls".into(), "/my keys".into()]) => match never {},
+        ended = timeout(Duration::from_secs(45), test(&site)) => ended.expect("the page to show the awaited text"),
+    }
+}
+
+async fn with_site(test: impl AsyncFnOnce(&Site)) {
+    with_service(v1::ServiceStatus::default(), test).await;
+}
+
+#[tokio::test]
+async fn other_users_need_the_token_of_this_start() {
+    with_site(async |site| {
+        assert_eq!((code(&site.get("", &[]).await), site.root.len()), ("200", 34));
+        let other: http::Uri = Server::bind(0).await.unwrap().url().parse().unwrap();
+        for path in ["/", "//", "/page.css", "/services/web", &site.root[..32], other.path()] {
+            let response = site.send(&format!("GET {path}"), &site.host, &[]).await;
+            assert_eq!(code(&response), "403", "{path}");
+            assert!(!response.contains(&site.root[1..33]));
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn it_listens_on_one_loopback_address() {
+    with_site(async |site| {
+        // This would fail if the server had the port on all addresses.
+        std::net::TcpListener::bind(site.host.replace("127.0.0.1", "127.0.0.2")).unwrap();
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_rebound_name_is_refused_even_with_the_token() {
+    with_site(async |site| {
+        let (request, named) = (format!("GET {}", site.root), |name| site.host.replace("127.0.0.1", name));
+        assert_eq!(code(&site.send(&request, &named("localhost"), &[]).await), "200");
+        for host in [
+            named("other.example"),
+            named("localhost.example"),
+            "127.0.0.1:1".into(),
+            "localhost".into(),
+            String::new(),
+        ] {
+            let response = site.send(&request, &host, &[]).await;
+            assert!(code(&response) == "403" && response.contains("ssh -L"), "{host}: {response}");
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn other_sites_may_only_navigate_to_the_page() {
+    with_site(async |site| {
+        let (cross, navigate) = ("Sec-Fetch-Site: cross-site", "Sec-Fetch-Mode: navigate");
+        let own = format!("Origin: http://{}", site.host);
+        for (headers, expected) in [
+            (&["Sec-Fetch-Site: same-origin"][..], "200"),
+            (&[own.as_str()], "200"),
+            (&[cross, navigate, "Sec-Fetch-Dest: document"], "200"),
+            (&[cross, navigate, "Sec-Fetch-Dest: iframe"], "403"),
+            (&[cross], "403"),
+            (&["Sec-Fetch-Site: same-site"], "403"),
+            (&["Origin: http://other.example"], "403"),
+            (&["Origin: null"], "403"),
+        ] {
+            assert_eq!(code(&site.get("", headers).await), expected, "{headers:?}");
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn only_get_is_allowed() {
+    with_site(async |site| {
+        for method in ["POST", "PUT", "DELETE", "OPTIONS"] {
+            assert_eq!(code(&site.send(&format!("{method} {}", site.root), &site.host, &[]).await), "405");
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn every_response_forbids_frames_referrers_and_foreign_content() {
+    with_site(async |site| {
+        for (path, expected) in [
+            ("", "200"),
+            ("page.js", "200"),
+            ("services/x", "404"),
+            ("services/web/r9", "404"),
+            ("../Cargo.toml", "404"),
+        ] {
+            let response = site.get(path, &[]).await;
+            assert_eq!(code(&response), expected, "{path}");
+            for rule in ["default-src 'none'", "frame-ancestors 'none'", "no-referrer", "nosniff", "no-store"]
+            {
+                assert!(response.contains(rule), "{path} lacks {rule}");
+            }
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn markup_in_any_field_stays_text() {
+    let release = Some(v1::Release::default());
+    let mut service = v1::ServiceStatus {
+        active: Some(v1::Rollout {
+            target: release.clone(),
+            by: Some(Default::default()),
+            provenance: Some(Default::default()),
+            failures: vec![Default::default()],
+            ..Default::default()
+        }),
+        hosts: vec![v1::HostStatus { current: release, ..Default::default() }],
+        holds: vec![Default::default()],
+        quarantine: vec![Default::default()],
+        channel: Some(Default::default()),
+        ..Default::default()
+    };
+    service.edit_texts("", |_, text| *text = "\"><xmp>".into());
+    with_service(service, async |site| {
+        for path in ["", "services/web", "services/web/r0"] {
+            let page = site.get(path, &[]).await;
+            assert!(page.contains("&quot;&gt;&lt;xmp&gt;") && !page.contains("<xmp"), "{page}");
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn only_remedies_become_commands_and_they_are_quoted() {
+    let command = "deployinator migration resolve $(id) succeeded|failed|retry --reason WHY";
+    let hold = v1::Hold {
+        needs_person: Some(true),
+        ends_when: format!("you restore `deployinator stop web`, or run: `{command}`"),
+        remedies: vec![v1::Remedy { command: command.into(), ..Default::default() }],
+        ..Default::default()
+    };
+    with_service(v1::ServiceStatus { holds: vec![hold], ..Default::default() }, async |site| {
+        let expected = ["succeeded", "failed", "retry"].map(|verdict| {
+            format!("deployinator migration resolve '$(id)' {verdict} --reason WHY --tls '/my keys'")
+        });
+        assert_eq!(commands(&site.get("", &[]).await), expected);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_hold_of_an_older_agent_has_commands_too() {
+    let ends_when = "you resume it: `deployinator resume web`".into();
+    let holds = vec![v1::Hold { name: "paused".into(), ends_when, ..Default::default() }];
+    with_service(v1::ServiceStatus { holds, ..Default::default() }, async |site| {
+        assert_eq!(commands(&site.get("", &[]).await), ["deployinator resume web --tls '/my keys'"]);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn many_tabs_share_one_poll() {
+    let started = Instant::now();
+    with_site(async |site| {
+        for _ in 0..100 {
+            site.get("", &[]).await;
+        }
+        assert!(site.agent.script().followed.len() as u64 <= 1 + started.elapsed().as_secs());
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn nothing_is_healthy_while_the_fleet_does_not_answer() {
+    with_site(async |site| {
+        let status = site.agent.script().status.take();
+        assert!(!site.wait_for("", "The fleet does not answer").await.contains("Healthy"));
+        site.agent.script().status = status;
+        site.wait_for("", "Healthy").await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_timeline_says_when_events_are_gone() {
+    use v1::events_response::Item;
+    with_service(
+        v1::ServiceStatus { active: Some(Default::default()), ..Default::default() },
+        async |site| {
+            let began = v1::Event {
+                cursor: Some(Default::default()),
+                service: Some("web".into()),
+                rollout: Some(0),
+                detail: Some(v1::event::Detail::RolloutBegan(Default::default())),
+                ..Default::default()
+            };
+            site.agent.script().events.push_front(vec![Play::Say(Item::Event(began))]);
+            assert!(!site.wait_for("services/web", "id=\"phases\"").await.contains("are gone"));
+            site.agent.script().events.push_front(vec![Play::Say(Item::Gap(Default::default()))]);
+            site.wait_for("services/web", "are gone").await;
+        },
+    )
+    .await;
+}

@@ -1,0 +1,163 @@
+//! `deployinator ui` in a browser, in front of real fleets.
+
+mod scripted;
+
+use std::{fs, os::unix::fs::PermissionsExt as _};
+
+use anyhow::{Context as _, Result};
+use api::v1::{OnFailure, Policy};
+use demo::{
+    page::Page,
+    releases::{Bad, Recipe},
+};
+use rustix::process::{Pid, Signal, kill_process};
+use tests::{Stage, policy, within};
+
+use crate::browser::{Browser, ENTER, TAB};
+
+const MARKUP: &str = "</pre><img src=x onerror=alert(1)>";
+
+async fn open(stage: &Stage, path: &str) -> Result<(Page, Browser)> {
+    let page = Page::start(stage.fleet.cli(), &["--no-open"]).await?;
+    let browser = Browser::open(&format!("{}{path}", page.url)).await?;
+    Ok((page, browser))
+}
+
+fn failing(output: &str) -> Recipe {
+    Recipe { bad: Some(Bad::Exit), first: format!("echo '{output}'"), ..Recipe::good("bad") }
+}
+
+fn signal(page: &Page, signal: Signal) -> Result<()> {
+    let pid = page.process.id().and_then(|id| Pid::from_raw(id.cast_signed())).context("a process id")?;
+    Ok(kill_process(pid, signal)?)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_good_rollout_is_followed_by_keyboard() -> Result<()> {
+    let (stage, _) = Stage::serving(5).await?;
+    let (_page, browser) = open(&stage, "").await?;
+    browser.shows("h1", "All services are healthy").await?;
+    browser.inspect("overview").await?;
+    browser.press(&[TAB, TAB, ENTER]).await?;
+    browser.shows("h1", "web is healthy").await?;
+
+    let release = stage.release(&Recipe { start_ms: 1_500, migrate_ms: 1_500, ..Recipe::good("second") })?;
+    let push =
+        stage.push(&release, Policy { max_unavailable: Some(2), soak_ms: Some(3_000), ..policy() }).await?;
+    browser.shows("h1", "web is being updated").await?;
+    browser.shows("#waits", "No action needed").await?;
+    browser.until("3 < $$('.bar.probing').length").await?;
+    browser.inspect("rolling").await?;
+    browser.shows(&format!("#history-{}", push.rollout), "Completed").await?;
+    browser.until("$$('.bar.soaking').length == 5 && $$('.bar.migrating').length == 1").await?;
+    browser.inspect("completed").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_halted_rollout_is_ended_by_the_copied_command() -> Result<()> {
+    let (stage, _) = Stage::serving(3).await?;
+    let (_page, browser) = open(&stage, "services/web").await?;
+    let release = stage.release(&failing("error: DATABASE_URL is not set"))?;
+    stage.push(&release, Policy { on_failure: OnFailure::Pause.into(), ..policy() }).await?;
+    browser.shows("h1", "web needs a person").await?;
+    browser.shows("#failures pre", "DATABASE_URL").await?;
+    browser.shows("#hosts", "Update failed").await?;
+    browser.inspect("halted").await?;
+
+    browser.press(&[TAB, TAB, ENTER]).await?;
+    browser.shows("#toast", "Copied").await?;
+    let command = browser.clipboard().await?;
+    assert!(command.starts_with("deployinator abort "), "{command}");
+    // This shell has none of the variables that told the page about its fleet.
+    let mut shell = tokio::process::Command::new("/bin/sh");
+    shell.env_clear().env("PATH", stage.agent_program().parent().context("a folder")?);
+    let output = shell.args(["-c", &command]).output().await?;
+    assert!(output.status.success(), "{command}: {output:?}");
+    browser.shows("h1", "web is healthy").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rolled_back_rollout_shows_its_output_as_text() -> Result<()> {
+    let (stage, _) = Stage::serving(3).await?;
+    let (page, browser) = open(&stage, "services/web").await?;
+    let push = stage.push(&stage.release(&failing(MARKUP))?, policy()).await?;
+    browser.shows("#rollout", "Rolled back").await?;
+    browser.shows("#facts", "Quarantined").await?;
+    browser.visit(&format!("{}services/web/r{}", page.url, push.rollout)).await?;
+    browser.shows("#failures pre", MARKUP).await?;
+    browser.until("!$('main img') && $$('line.failure').length == 1").await?;
+    browser.inspect("rolled-back").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lost_majority_and_a_lost_command_line_are_shown_until_they_return() -> Result<()> {
+    let (mut stage, _) = Stage::serving(3).await?;
+    let (page, browser) = open(&stage, "").await?;
+    stage.fleet.kill(0)?;
+    browser.shows("#attention-web", "h1").await?;
+    stage.fleet.kill(1)?;
+    browser.shows("#outage", "The fleet has no majority").await?;
+    browser.shows("#outage .command", "cluster recover").await?;
+    browser.until("document.title.startsWith('Unknown')").await?;
+    browser.inspect("no-majority").await?;
+    stage.fleet.start(0)?;
+    stage.fleet.start(1)?;
+    browser.shows("h1", "healthy").await?;
+
+    signal(&page, Signal::STOP)?;
+    browser.shows("#disconnected", "out of date").await?;
+    browser.inspect("disconnected").await?;
+    signal(&page, Signal::CONT)?;
+    browser.until("$('#disconnected').hidden").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_caller_with_a_role_for_another_service_sees_a_crash_loop() -> Result<()> {
+    let mut stage = Stage::headless(1, "[people.bob]\nrole = 'deployer'\nservices = ['api']\n")?;
+    stage.fleet.start_all()?;
+    stage.fleet.formed().await?;
+    let (broken, bob) = (stage.dir().join("broken"), stage.dir().join("bob"));
+    let first = format!("if [ -e '{}' ]; then echo 'disk is full'; exit 3; fi", broken.display());
+    stage.serve(&Recipe { first, ..Recipe::good("first") }).await?;
+    demo::trust::person("bob", &bob)?;
+    let page = Page::start(stage.fleet.cli(), &["--no-open", "--tls", &bob.to_string_lossy()]).await?;
+    let browser = Browser::open(&format!("{}services/web", page.url)).await?;
+    browser.shows("footer", "bob, deployer of api").await?;
+
+    fs::write(broken, "")?;
+    kill_process(
+        Pid::from_raw(stage.pids().await?["h1"].cast_signed()).context("a process id")?,
+        Signal::KILL,
+    )?;
+    browser.shows("h1", "web is down").await?;
+    browser.shows("#attention-web", "You can only view web").await?;
+    browser.shows("#crashes", "h1 left service").await?;
+    browser.inspect("down").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_browser_gets_a_private_file_instead_of_the_token() -> Result<()> {
+    let stage = Stage::formed(1).await?;
+    let opener = stage.dir().join("opener");
+    fs::write(&opener, "#!/bin/sh\nprintf %s \"$*\" > \"$0.arguments\"\n")?;
+    fs::set_permissions(&opener, fs::Permissions::from_mode(0o755))?;
+    let mut cli = stage.fleet.cli();
+    cli.env("BROWSER", &opener).env("TMPDIR", stage.dir());
+    let mut page = Page::start(cli, &[]).await?;
+    let arguments =
+        async || fs::read_to_string(opener.with_extension("arguments")).ok().filter(|it| !it.is_empty());
+    let file = within("the browser is started", arguments).await?;
+    assert_eq!(fs::metadata(&file)?.permissions().mode() & 0o777, 0o600);
+    let browser = Browser::open(&format!("file://{file}")).await?;
+    browser.shows("#services", "web").await?;
+
+    let port = page.url.parse::<hyper::Uri>()?.port_u16().context("a port")?;
+    tests::ends_with(&stage, &[], 0, &format!("ui --port {port}"), (64, "choose another --port")).await?;
+    // To the script, this is how another program on the same port looks.
+    browser.eval("$('html').dataset.instance = 'other'").await?;
+    browser.shows("#disconnected", "out of date").await?;
+
+    signal(&page, Signal::INT)?;
+    assert!(page.process.wait().await?.success() && !fs::exists(file)?);
+    Ok(())
+}
