@@ -97,6 +97,9 @@ impl v1::LogsRequest {
     pub fn check(&self) -> Result<ServiceName, Invalid> {
         few("hosts", self.hosts.len(), HOSTS_LIMIT)?;
         few("after", self.after.len(), PLACES_LIMIT)?;
+        if self.since_ms.zip(self.until_ms).is_some_and(|(since, until)| until < since) {
+            return Err(Invalid::new("since_ms", "must not be later than until_ms"));
+        }
         for host in &self.hosts {
             named::<HostId>("hosts", host)?;
         }
@@ -137,6 +140,10 @@ mod tests {
             (query(0, vec![place(); 32_769]), "after: must have at most 32768 entries, but has 32769"),
             (query(0, vec![LogPlace { stream: 0, ..place() }]), "after.stream: must be serve or migrate"),
             (v1::LogsRequest { stream: 9, ..query(0, vec![]) }, "stream: 9 is not known to this version"),
+            (
+                v1::LogsRequest { since_ms: Some(2), until_ms: Some(1), ..query(0, vec![]) },
+                "since_ms: must not be later than until_ms",
+            ),
         ] {
             assert_eq!(wire.check().unwrap_err().to_string(), said);
         }

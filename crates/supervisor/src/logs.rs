@@ -18,11 +18,16 @@ mod lines;
 mod places;
 mod reader;
 mod room;
+mod times;
 
-pub(crate) use self::cut::{bound, first};
+pub(crate) use self::{
+    cut::{bound, first},
+    times::Recorder,
+};
 pub use self::{
-    places::{Place, Wanted, last_lines},
+    places::{Place, Tail, Wanted, last_lines},
     reader::{Gap, LINE_LIMIT_BYTES, Line, Read, Reader},
+    times::TimeRange,
 };
 
 /// Files kept of each kind, the newest.
@@ -201,7 +206,12 @@ impl Logs {
 
     /// The file of a program's newest run.
     pub(crate) fn open_newest(&self, writer: Writer) -> Option<File> {
-        File::open(&files(&self.dir).ok()?.iter().rfind(|file| file.writer == writer)?.path).ok()
+        File::open(self.newest_path(writer)?).ok()
+    }
+
+    /// The path of that file.
+    pub(crate) fn newest_path(&self, writer: Writer) -> Option<PathBuf> {
+        Some(files(&self.dir).ok()?.into_iter().rfind(|file| file.writer == writer)?.path)
     }
 
     /// Whether the release is another one than the first that was started under this fence: then the host went back to it.
@@ -237,6 +247,9 @@ impl Logs {
             {
                 return Err(e);
             }
+        }
+        if let Err(error) = times::remove_orphans(&self.dir) {
+            tracing::warn!(%error, "failed to remove the times of old logs");
         }
         Ok(())
     }

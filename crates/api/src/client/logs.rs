@@ -13,7 +13,7 @@ use crate::{
     v1::{self, deployinator_client::DeployinatorClient as Wire, logs_response::Item},
 };
 
-/// What programs wrote, host by host.
+/// What programs wrote, merged by time.
 pub struct Logs(Resuming<LogsSource>);
 
 impl Client {
@@ -34,11 +34,23 @@ impl Logs {
     pub async fn next(&mut self) -> Result<Option<Step<Item>>, ClientError> {
         self.0.next().await
     }
+
+    /// The request that continues after the messages returned so far.
+    #[must_use]
+    pub fn continuation(&self) -> v1::LogsRequest {
+        self.0.source.continuation()
+    }
 }
 
 struct LogsSource {
     request: v1::LogsRequest,
     places: LogPlaces,
+}
+
+impl LogsSource {
+    fn continuation(&self) -> v1::LogsRequest {
+        v1::LogsRequest { after: self.places.all(), ..self.request.clone() }
+    }
 }
 
 impl Source for LogsSource {
@@ -50,8 +62,7 @@ impl Source for LogsSource {
     }
 
     async fn open(&self, mut wire: Wire<Signing>) -> Result<Streaming<Self::Message>, Status> {
-        let request = v1::LogsRequest { after: self.places.all(), ..self.request.clone() };
-        Ok(wire.logs(request).await?.into_inner())
+        Ok(wire.logs(self.continuation()).await?.into_inner())
     }
 
     fn item(message: Self::Message) -> Option<Item> {

@@ -106,7 +106,7 @@ impl Events {
 /// A stream that goes on with another agent.
 pub(super) struct Resuming<S: Source> {
     client: Client,
-    source: S,
+    pub(super) source: S,
     open: Option<(usize, Streaming<S::Message>)>,
     /// When that was opened.
     opened: Instant,

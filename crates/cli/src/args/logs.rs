@@ -1,5 +1,8 @@
 //! The arguments of `logs`.
 
+use std::time::SystemTime;
+
+use chrono::{DateTime, NaiveDate, NaiveDateTime, NaiveTime, TimeDelta, Utc};
 use clap::Args;
 use model::HostId;
 
@@ -24,7 +27,52 @@ pub(crate) struct Logs {
     /// Show only the output of bin/migrate.
     #[arg(long)]
     pub(crate) migration: bool,
-    /// Number of recent lines to show per host, or per instance if it runs several. 0 shows only new lines.
-    #[arg(short = 'n', long, value_name = "N", default_value_t = 100)]
-    pub(crate) tail: u32,
+    /// Number of recent lines to show per host, or per instance if it runs several. 0 shows only new lines. Default: 100, or all with --since.
+    #[arg(short = 'n', long, value_name = "N")]
+    pub(crate) tail: Option<u32>,
+    /// Show only lines from this time on: a duration ago (10m), a time in UTC (14:03, "2026-11-21 14:03:59"), or RFC 3339.
+    #[arg(long, value_name = "TIME", value_parser = time_ms, allow_hyphen_values = true)]
+    pub(crate) since: Option<u64>,
+    /// Show only lines up to this time, written as for --since. With --follow, exit at that time.
+    #[arg(long, value_name = "TIME", value_parser = time_ms, allow_hyphen_values = true)]
+    pub(crate) until: Option<u64>,
+    /// Begin each line with its time in UTC. This is the default on a terminal.
+    #[arg(short, long, overrides_with = "no_timestamps")]
+    pub(crate) timestamps: bool,
+    /// Omit the times. This is the default in a pipe.
+    #[arg(long)]
+    pub(crate) no_timestamps: bool,
+}
+
+/// Parses a point in time into milliseconds since 1970.
+fn time_ms(text: &str) -> Result<u64, &'static str> {
+    let time = parse_time(text.trim(), SystemTime::now().into()).ok_or(
+        "expected a duration with a unit (90s, 10m, 2h30m, 7d), a valid time in UTC (14:03, 2026-11-21, \
+         \"2026-11-21 14:03:59\"), or one with an offset (2026-11-21T15:03:59+01:00)",
+    )?;
+    // No line is older than 1970.
+    Ok(u64::try_from(time.timestamp_millis()).unwrap_or(0))
+}
+
+fn parse_time(text: &str, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
+    if text == "now" {
+        return Some(now);
+    }
+    // journalctl's users write "-10m" and "10m ago".
+    let duration = text.strip_prefix('-').or_else(|| text.strip_suffix(" ago")).unwrap_or(text);
+    if let Ok(ago) = humantime::parse_duration(duration) {
+        return now.checked_sub_signed(TimeDelta::from_std(ago).ok()?);
+    }
+    let text = text.strip_suffix(" UTC").unwrap_or(text).replacen('T', " ", 1);
+    let text = match text.find(['-', ':']) {
+        Some(4) => text,
+        // Also keeps 21-11-26 from being read as a day in the year 21.
+        _ => format!("{} {text}", now.date_naive()),
+    };
+    let with_time = ["%F %T%.f", "%F %R"].into_iter().find_map(|format| {
+        let zoned = DateTime::parse_from_str(&text, &format!("{format} %#z")).map(|time| time.naive_utc());
+        zoned.or_else(|_| NaiveDateTime::parse_from_str(&text, format)).ok()
+    });
+    let midnight = || Some(NaiveDate::parse_from_str(&text, "%F").ok()?.and_time(NaiveTime::MIN));
+    Some(with_time.or_else(midnight)?.and_utc())
 }

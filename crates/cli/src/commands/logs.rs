@@ -1,6 +1,10 @@
 //! `logs`.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    io::IsTerminal as _,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use api::{
     Exit, Step,
@@ -11,54 +15,129 @@ use model::ServiceName;
 use super::{Context, naming};
 use crate::{args::Logs, failure::Failure, render};
 
+/// Lines per host without `--tail`.
+const DEFAULT_TAIL: u32 = 100;
+/// How long to keep following after `--until`, for hosts whose clocks are slightly behind.
+const UNTIL_GRACE: Duration = Duration::from_secs(1);
+
 pub(super) async fn logs(context: &mut Context, args: Logs) -> Result<u8, Failure> {
-    let follow = args.follow;
+    if let Some((since, until)) = args.since.zip(args.until).filter(|(since, until)| until < since) {
+        let (since, until) = (render::timestamp(since), render::timestamp(until));
+        let text = format!("--since ({since}) is later than --until ({until})");
+        let next = "swap them; durations count back from now, as in --since 2h --until 1h";
+        return Err(Failure::new(Exit::Usage, text, Some(next)));
+    }
+    // Scripts split piped lines into columns, so they get a further one only on request.
+    if args.timestamps || (!args.no_timestamps && std::io::stdout().is_terminal()) {
+        context.printer.show_log_times();
+    }
     let service = context.service(args.which.name()).await?;
     let release = match args.release {
         Some(typed) => Some(whole(context, &service, typed).await),
         None => None,
     };
     let stream = if args.migration { LogStream::Migrate } else { LogStream::Unspecified };
-    let request = LogsRequest {
+    let mut request = LogsRequest {
         service: service.to_string(),
         hosts: args.hosts.into_iter().map(Into::into).collect(),
         release,
         attempt: args.attempt,
         stream: stream.into(),
-        tail_lines: args.tail,
-        follow,
+        tail_lines: args.tail.unwrap_or(DEFAULT_TAIL),
+        follow: args.follow,
         after: Vec::new(),
+        since_ms: args.since,
+        until_ms: args.until,
+        whole_range: args.since.is_some() && args.tail.is_none(),
     };
-    let mut logs = context.client.logs(request);
-    let (mut away, mut found) = (BTreeSet::new(), false);
-    while let Some(step) = logs.next().await? {
-        match step {
-            Step::Item(Item::Lines(lines)) => {
-                found = true;
-                context.printer.log_lines(&service, &lines);
-            }
-            Step::Item(Item::Gap(gap)) => context.printer.log_gap(&service, &gap),
-            Step::Item(Item::Host(host)) => {
-                context.printer.log_places(&host);
-                if is_news(&mut away, &host) {
-                    context.printer.log_host(&service, &host, follow);
-                }
-            }
-            Step::Lost(attempt) => context.printer.log_lost(&attempt),
-            Step::Waits(waits) => context.printer.log_waits(&waits),
+    let mut session = Session {
+        service,
+        filters_by_time: args.since.or(args.until).is_some(),
+        found: false,
+        away: BTreeSet::new(),
+        unfiltered: BTreeSet::new(),
+    };
+    let time_left = args.until.map_or(Some(Duration::MAX), |until| {
+        (Duration::from_millis(until) + UNTIL_GRACE).checked_sub(UNIX_EPOCH.elapsed().unwrap_or_default())
+    });
+    if let Some(time_left) = time_left.filter(|_| args.follow) {
+        let mut logs = context.client.logs(request);
+        if let Ok(ended) = tokio::time::timeout(time_left, session.print(context, &mut logs, true)).await {
+            return ended.map(|()| 0);
         }
-        if context.printer.is_unread() {
-            return Ok(0);
-        }
+        // Lines in the range may still be on their way, so a last request reads each host to its end.
+        request = logs.continuation();
+        session.away.clear();
     }
-    if !away.is_empty() {
+    let mut logs = context.client.logs(LogsRequest { follow: false, ..request });
+    session.print(context, &mut logs, false).await?;
+    if context.printer.is_unread() {
+        return Ok(0);
+    }
+    if !session.away.is_empty() {
         // What there is, is shown; a script must not take it for all.
         return Ok(Exit::Unavailable.code());
     }
-    if !found {
-        context.printer.log_nothing(&service);
+    if !session.found {
+        context.printer.log_nothing(&session.service, args.since, args.until);
     }
     Ok(0)
+}
+
+/// The state of one `logs` command.
+struct Session {
+    service: ServiceName,
+    filters_by_time: bool,
+    /// Whether any line was printed.
+    found: bool,
+    /// The hosts that are unreachable.
+    away: BTreeSet<String>,
+    /// The hosts that sent lines to which the time filter could not apply.
+    unfiltered: BTreeSet<String>,
+}
+
+impl Session {
+    /// Prints a stream until it ends or the output is closed.
+    async fn print(
+        &mut self,
+        context: &mut Context,
+        logs: &mut api::Logs,
+        follow: bool,
+    ) -> Result<(), Failure> {
+        let (printer, service) = (&mut context.printer, &self.service);
+        let mut to_report = Vec::new();
+        while !printer.is_unread()
+            && let Some(step) = logs.next().await?
+        {
+            match step {
+                Step::Item(Item::Lines(lines)) => {
+                    self.found = true;
+                    printer.log_lines(service, &lines);
+                    if self.filters_by_time
+                        && lines.lines.iter().any(|line| line.at_ms.is_none())
+                        && self.unfiltered.insert(lines.host.clone())
+                    {
+                        to_report.push(lines.host);
+                    }
+                }
+                Step::Item(Item::Gap(gap)) => printer.log_gap(service, &gap),
+                Step::Item(Item::Host(host)) => {
+                    printer.log_places(&host);
+                    if is_news(&mut self.away, &host) {
+                        printer.log_host(service, &host, follow);
+                    }
+                }
+                Step::Lost(attempt) => printer.log_lost(&attempt),
+                Step::Waits(waits) => printer.log_waits(&waits),
+            }
+            if follow {
+                printer.log_unfiltered(service, &std::mem::take(&mut to_report));
+            }
+        }
+        // At the end, where it does not scroll out of sight.
+        printer.log_unfiltered(service, &to_report);
+        Ok(())
+    }
 }
 
 /// The id of the release that is meant, where it can be told. Agents take the beginning of one, and know nothing of what `status` makes of a

@@ -7,6 +7,7 @@ use api::{
     v1::{LogGap, LogHost, LogLine, LogLines, LogStream},
     word,
 };
+use chrono::{DateTime, SecondsFormat};
 use model::{ServiceName, output::neutral};
 use serde_json::json;
 
@@ -17,6 +18,8 @@ use super::{
     paint::{Paint, pad},
 };
 
+/// Columns of a time.
+const TIME: usize = 24;
 /// Columns of a release's name.
 const RELEASE: usize = 12;
 /// Columns of an attempt's number.
@@ -29,9 +32,20 @@ const KIND: usize = 8;
 pub(super) struct Columns {
     host: usize,
     several: BTreeSet<String>,
+    shows_times: bool,
+}
+
+/// A time in RFC 3339: "2026-11-21T14:03:59.120Z".
+pub(crate) fn timestamp(at_ms: u64) -> String {
+    let time = i64::try_from(at_ms).ok().and_then(DateTime::from_timestamp_millis);
+    time.map_or_else(|| "-".to_owned(), |time| time.to_rfc3339_opts(SecondsFormat::Millis, true))
 }
 
 impl Printer {
+    pub(crate) fn show_log_times(&mut self) {
+        self.columns.shows_times = true;
+    }
+
     pub(crate) fn log_lines(&mut self, service: &ServiceName, of: &LogLines) {
         let mut text = String::new();
         if self.json {
@@ -41,7 +55,8 @@ impl Printer {
         } else {
             let label = self.columns.label(service, of, self.paint);
             for line in &of.lines {
-                let _ = writeln!(text, "{label} {}", line_text(line, of.restored, self.paint));
+                let time = self.columns.time(line.at_ms, line.estimated, self.paint);
+                let _ = writeln!(text, "{time}{label} {}", line_text(line, of.restored, self.paint));
             }
         }
         self.write(text.trim_end_matches('\n'));
@@ -52,7 +67,8 @@ impl Printer {
             log_gap(service.as_str(), gap).to_string()
         } else {
             let spot = gap.from.clone().unwrap_or_default().spot();
-            format!("{service} {} {}", self.columns.host(&spot), self.paint.bad(&gap_text(gap)))
+            let time = self.columns.time(None, false, self.paint);
+            format!("{time}{service} {} {}", self.columns.host(&spot), self.paint.bad(&gap_text(gap)))
         };
         self.write(&text);
     }
@@ -101,14 +117,52 @@ impl Printer {
         eprintln!("({})", waits.reason);
     }
 
-    pub(crate) fn log_nothing(&mut self, service: &ServiceName) {
+    /// Warns that the time filter could not apply to lines of these hosts, if there are any.
+    pub(crate) fn log_unfiltered(&mut self, service: &ServiceName, hosts: &[String]) {
+        if hosts.is_empty() {
+            return;
+        }
+        if self.json {
+            return self
+                .write(&json!({ "item": "unfiltered", "service": service, "hosts": hosts }).to_string());
+        }
+        eprintln!(
+            "{}: --since and --until cannot apply to lines without a time, so the last of those are shown unfiltered. \
+             Times need agents of 0.3.0 or later, and a restart of {service} after the upgrade.",
+            hosts.join(", ")
+        );
+    }
+
+    /// Names the range as it was understood, which reveals a mistaken time zone.
+    pub(crate) fn log_nothing(
+        &mut self,
+        service: &ServiceName,
+        since_ms: Option<u64>,
+        until_ms: Option<u64>,
+    ) {
         if !self.json {
-            eprintln!("no log lines of {service} match");
+            let bound = |word, at_ms: Option<u64>| {
+                at_ms.map(|at_ms| format!(" {word} {}", timestamp(at_ms))).unwrap_or_default()
+            };
+            eprintln!(
+                "no log lines of {service} match{}{}",
+                bound("since", since_ms),
+                bound("until", until_ms)
+            );
         }
     }
 }
 
 impl Columns {
+    /// The time column and the space after it, if times are shown.
+    fn time(&self, at_ms: Option<u64>, estimated: bool, paint: Paint) -> String {
+        if !self.shows_times {
+            return String::new();
+        }
+        let time = pad(&at_ms.map_or_else(|| "-".to_owned(), timestamp), TIME);
+        format!("{}{} ", paint.faint(&time), if estimated { "~" } else { "" })
+    }
+
     /// "web h1       dir-86f0b2eb #3   serve    │", with an instance as "h1/2".
     fn label(&mut self, service: &ServiceName, of: &LogLines, paint: Paint) -> String {
         let release = of.release.as_deref().map_or_else(|| "?".to_owned(), short);
@@ -183,7 +237,7 @@ mod tests {
     }
 
     fn line(text: &str) -> LogLine {
-        LogLine { offset: 7, next: 12, text: text.into(), cut: false, continued: false }
+        LogLine { offset: 7, next: 12, text: text.into(), ..LogLine::default() }
     }
 
     #[test]

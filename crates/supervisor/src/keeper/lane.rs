@@ -9,7 +9,7 @@ use model::Backoff;
 use ports::supervisor::Exit;
 use tokio::{sync::oneshot, task::JoinHandle};
 
-use crate::{processes::Identity, protocol::Reply};
+use crate::{logs::Recorder, processes::Identity, protocol::Reply};
 
 /// Pauses before a service that exited by itself is restarted.
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(100), max: Duration::from_secs(10) };
@@ -25,6 +25,8 @@ pub(super) struct ProcessSlot {
     pub(super) alive: bool,
     /// The file that its output goes to.
     pub(super) output: Option<std::fs::File>,
+    /// Records when that output is written.
+    pub(super) times: Option<Recorder>,
     /// Whether it is our child. An adopted one's exit cannot be seen, only its end.
     pub(super) owned: bool,
     /// Waits for an adopted process's end.
@@ -56,6 +58,7 @@ impl ProcessSlot {
             identity: None,
             alive: false,
             output: None,
+            times: None,
             owned: false,
             vigil: None,
             environment: None,

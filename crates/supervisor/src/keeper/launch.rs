@@ -60,6 +60,7 @@ impl Keeper {
         let log = log.map_err(|e| Reply::fault(&attempted, &e))?;
         self.lane_mut(writer).output = log.try_clone().ok();
         self.keep_room(writer);
+        self.start_recording(writer);
         let ears = self.ears.as_ref().filter(|_| writer == Writer::Service);
         let output = log.try_clone().map_err(|e| Reply::fault(&attempted, &e))?.into();
         let streams = Streams {

@@ -1,4 +1,4 @@
-//! Keeps what programs write within its limit, however fast they write.
+//! Keeps what programs write within its limit, however fast they write, and records when they write.
 //!
 //! Nobody stands between a program and its file, so it is looked at, and cut: the sooner, the faster it grows. A program that
 //! writes nothing wakes nobody; its next write does.
@@ -21,7 +21,7 @@ use tokio::{
 };
 
 use super::state::{Event, Keeper};
-use crate::logs::{self, Writer};
+use crate::logs::{self, Recorder, Writer};
 
 /// Shortest pause between two looks.
 const LEAST: Duration = Duration::from_millis(2);
@@ -35,6 +35,8 @@ const WATCHED: Duration = Duration::from_secs(10);
 const UNWATCHED: Duration = Duration::from_millis(250);
 /// Looks until a program that goes on as it does has written this part of its limit.
 const PART: u32 = 4;
+/// Time between two records of a growing log's length, and so the precision of its lines' times.
+const RECORD_INTERVAL: Duration = Duration::from_millis(20);
 /// Longest log of the keeper itself, in bytes.
 const OWN_LOG_LIMIT_BYTES: u64 = 256 << 10;
 
@@ -155,11 +157,32 @@ impl Keeper {
     /// Something is written.
     pub(super) fn wrote(&mut self) {
         self.logs_due = self.growth.wake(Instant::now());
+        self.record_times();
+    }
+
+    /// Starts recording times for the newest log of a program that is started or adopted.
+    pub(super) fn start_recording(&mut self, writer: Writer) {
+        let recorder = self.logs.newest_path(writer).map(|log| Recorder::new(&log)).transpose();
+        self.lane_mut(writer).times = recorder.unwrap_or_else(|error| {
+            tracing::warn!(%error, "failed to open a log; its lines get no times");
+            None
+        });
+    }
+
+    /// Records the time of new output. This is much cheaper than a look, so it can be done more often.
+    pub(super) fn record_times(&mut self) {
+        let limit = self.log_limit_bytes();
+        for lane in [&mut self.service, &mut self.migration] {
+            lane.times.iter_mut().for_each(|times| times.record(limit));
+        }
+        self.times_due = Some(Instant::now() + RECORD_INTERVAL);
     }
 
     /// Cuts what is too long, and plans the next look.
     pub(super) fn look_at_logs(&mut self) {
         let limit = self.log_limit_bytes();
+        // Before cutting and reserving, which both change a log's modification time.
+        self.record_times();
         let bounded = self.logs.bound(limit).map(|bytes| bytes + self.bound_open_files(limit));
         let _ = logs::bound(&self.dir.join(logs::OWN), OWN_LOG_LIMIT_BYTES);
         if bounded.as_ref().is_ok_and(|bytes| self.growth.is_new(*bytes)) {
@@ -168,6 +191,12 @@ impl Keeper {
                 .into_iter()
                 .filter(|writer| self.lane(*writer).alive)
                 .for_each(|each| self.keep_room(each));
+        }
+        for lane in [&mut self.service, &mut self.migration] {
+            lane.times.iter_mut().for_each(|times| times.follow_cut(limit));
+            if !lane.is_busy() {
+                lane.times = None;
+            }
         }
         let now = Instant::now();
         let pause = match bounded {
@@ -191,8 +220,12 @@ impl Keeper {
     }
 
     /// Waits for the next write.
-    fn quiet(&self) -> Duration {
-        match self.alarm.as_ref().map(|alarm| alarm.arm(self.open_files())) {
+    fn quiet(&mut self) -> Duration {
+        let armed = self.alarm.as_ref().map(|alarm| alarm.arm(self.open_files()));
+        // The alarm misses a write between the last record and now.
+        self.record_times();
+        self.times_due = None;
+        match armed {
             Some(Ok(())) => WATCHED,
             // The system has only so many watches.
             Some(Err(_)) | None => UNWATCHED,

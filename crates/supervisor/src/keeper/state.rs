@@ -69,6 +69,8 @@ pub(super) struct Keeper {
     pub(super) idle_since: Instant,
     pub(super) clients: ClientCount,
     pub(super) logs_due: Instant,
+    /// When to record the time of new output; `None` while all programs are quiet.
+    pub(super) times_due: Option<Instant>,
     pub(super) growth: Growth,
     /// Wakes the keeper when a quiet program writes; none where the system has no more of them.
     pub(super) alarm: Option<Alarm>,
@@ -123,6 +125,7 @@ impl Keeper {
             idle_since: now,
             clients,
             logs_due: now,
+            times_due: None,
             growth: Growth::new(now),
             alarm,
             ears: None,
@@ -168,6 +171,7 @@ impl Keeper {
             (Some(identity), Some(vigil)) => {
                 tracing::info!(pid = identity.pid, "adopted");
                 self.lane_mut(writer).output = self.logs.open_newest(writer);
+                self.start_recording(writer);
                 self.lane_mut(writer).up(identity, Some(vigil));
                 Stage::Running(identity)
             }

@@ -190,7 +190,7 @@ impl Keeper {
         }
         for lane in [&self.service, &self.migration] {
             if lane.alive {
-                due = due.min(self.logs_due);
+                due = due.min(self.logs_due).min(self.times_due.unwrap_or(due));
             }
             if let Some(stopping) = &lane.stopping {
                 let waits = lane.alive && now < stopping.until;
@@ -210,6 +210,8 @@ impl Keeper {
         }
         if self.logs_due <= now {
             self.look_at_logs();
+        } else if self.times_due.is_some_and(|at| at <= now) {
+            self.record_times();
         }
         if self.listen_again.is_some_and(|at| at <= now) {
             self.listen_on();

@@ -1,8 +1,8 @@
 //! Where a reader is, and where one begins who wants the last lines.
 
-use std::{fs::File, io, os::unix::fs::FileExt, path::Path};
+use std::{fs::File, io, ops::Range, os::unix::fs::FileExt, path::Path};
 
-use super::{LogFile, Writer, below, cut, files};
+use super::{LogFile, TimeRange, Writer, below, cut, files, times::Times};
 
 /// Bytes that are looked at in one step backwards.
 const STEP_BYTES: u64 = 64 << 10;
@@ -39,6 +39,17 @@ pub struct Wanted {
     pub release: Option<String>,
     /// This attempt only.
     pub attempt: Option<u64>,
+    /// Lines that were, or may have been, written in this range.
+    pub range: TimeRange,
+}
+
+/// How many of the wanted lines to read, counted from the end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Tail {
+    /// This many.
+    Lines(u64),
+    /// Only lines without a time count towards the limit.
+    Untimed(u64),
 }
 
 impl Wanted {
@@ -50,7 +61,7 @@ impl Wanted {
     }
 }
 
-/// Where each writer's reader begins, so that together they read the last `lines` lines of a keeper's directory, the newest
+/// Where each writer's reader begins, so that together they read the last lines of a keeper's directory, the newest
 /// attempts first.
 ///
 /// # Errors
@@ -59,7 +70,7 @@ pub fn last_lines(
     keeper: &Path,
     writers: &[Writer],
     wanted: &Wanted,
-    lines: u64,
+    tail: Tail,
 ) -> io::Result<Vec<(Writer, Place)>> {
     let mut files = files(&below(keeper))?;
     files.retain(|file| writers.contains(&file.writer) && wanted.takes(file));
@@ -72,15 +83,24 @@ pub fn last_lines(
         };
         places.push((writer, place));
     }
-    let mut left = lines;
+    let (Tail::Lines(mut left) | Tail::Untimed(mut left)) = tail;
+    let counts_timed = matches!(tail, Tail::Lines(_));
     for file in files.iter().rev() {
-        if left == 0 {
+        if left == 0 && counts_timed {
             break;
         }
-        let Some((offset, found)) = from_end(file, left)? else { continue };
-        left -= found;
+        let open = match File::open(&file.path) {
+            Ok(open) => open,
+            Err(e) if e.kind() == io::ErrorKind::NotFound => continue,
+            Err(e) => return Err(e),
+        };
+        let counted = Times::open(&file.path, &open)?.matching(wanted.range, counts_timed);
+        let start = from_end(&open, &counted, &mut left)?;
         if let Some((_, place)) = places.iter_mut().find(|(writer, _)| *writer == file.writer) {
-            *place = Place { attempt: file.number, offset };
+            *place = Place { attempt: file.number, offset: start.unwrap_or(0) };
+        }
+        if start.is_some() {
+            break;
         }
     }
     Ok(places)
@@ -95,36 +115,31 @@ fn length(file: &LogFile) -> io::Result<u64> {
     }
 }
 
-/// Where the last `lines` lines of a file begin, and how many of them there are. What was cut off its front makes no line: a reader from
-/// there says what is missing. None when the file has just been removed.
-fn from_end(file: &LogFile, lines: u64) -> io::Result<Option<(u64, u64)>> {
-    let open = match File::open(&file.path) {
-        Ok(open) => open,
-        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(e) => return Err(e),
-    };
-    let length = open.metadata()?.len();
-    let first = cut::first(&open, length)?;
-    let mut found = 0;
-    let mut end = length;
+/// Counts `left` down for each line that begins in `spans`, from the last one. Returns the offset at which it reaches zero, or `None`
+/// if the file is to be read from its start: a reader from there reports what was cut off its front.
+fn from_end(file: &File, spans: &[Range<u64>], left: &mut u64) -> io::Result<Option<u64>> {
+    let first = cut::first(file, file.metadata()?.len())?;
     let mut bytes = Vec::new();
-    while first < end {
-        let from = end.saturating_sub(STEP_BYTES).max(first);
-        bytes.resize(usize::try_from(end - from).unwrap_or_default(), 0);
-        let read = open.read_at(&mut bytes, from)?;
-        bytes.truncate(read);
-        for (at, byte) in (from..).zip(&bytes).collect::<Vec<_>>().into_iter().rev() {
-            // The last byte ends the last line, or is of one that has not ended.
-            let ends_line = *byte == b'\n' && at + 1 < length;
-            if ends_line {
-                found += 1;
-                if found == lines {
-                    return Ok(Some((at + 1, found)));
+    for span in spans.iter().rev().filter(|span| first < span.end) {
+        if *left == 0 {
+            return Ok(Some(span.end));
+        }
+        // A line begins one byte after a newline.
+        let (start, mut end) = (span.start.saturating_sub(1).max(first), span.end - 1);
+        while start < end {
+            let from = end.saturating_sub(STEP_BYTES).max(start);
+            bytes.resize(usize::try_from(end - from).unwrap_or_default(), 0);
+            let read = file.read_at(&mut bytes, from)?;
+            for (at, _) in bytes[..read].iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
+                *left -= 1;
+                if *left == 0 {
+                    return Ok(Some(from + at as u64 + 1));
                 }
             }
+            end = from;
         }
-        end = from;
+        // The first line has no newline before it.
+        *left -= u64::from(span.start <= first);
     }
-    // The first line has no end before it.
-    Ok(Some((0, found + u64::from(first < length))))
+    Ok(None)
 }

@@ -1,7 +1,7 @@
 //! Reads what programs write, while they write it, and while the keeper cuts it and removes it.
 //!
 //! Promise: each line once and in order, from any place that an earlier reader was at; what is gone is a gap, and is said.
-//! Absent on purpose: time, and waiting. Whoever follows asks again a little later; nothing is kept between two questions but the place.
+//! Absent on purpose: waiting. Whoever follows asks again a little later; nothing is kept between two questions but the place.
 
 use std::{
     fs::File,
@@ -11,7 +11,7 @@ use std::{
 };
 
 pub use super::lines::LINE_LIMIT_BYTES;
-use super::{Attempt, LogFile, Place, Wanted, Writer, below, cut, files, lines};
+use super::{Attempt, LogFile, Place, Wanted, Writer, below, cut, files, lines, times::Times};
 
 /// Most that is read in one step, in bytes. More than a line.
 const BATCH_BYTES: u64 = 32 << 10;
@@ -19,7 +19,7 @@ const BATCH_BYTES: u64 = 32 << 10;
 const LOOKS: u32 = 6;
 
 /// A line.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Line {
     /// Where it begins, in bytes into its attempt's output.
     pub offset: u64,
@@ -31,6 +31,10 @@ pub struct Line {
     pub cut: bool,
     /// Its beginning was a line before, because its end was long in coming.
     pub continued: bool,
+    /// When its first byte was written, in milliseconds since 1970; `None` if no keeper recorded that.
+    pub at_ms: Option<u64>,
+    /// It may have been written considerably earlier than `at_ms`.
+    pub estimated: bool,
 }
 
 /// Output that is no longer there.
@@ -75,6 +79,7 @@ pub struct Reader {
 #[derive(Debug)]
 struct Open {
     file: File,
+    path: PathBuf,
     of: Attempt,
     /// How much of the present line was shown already, in bytes.
     within: usize,
@@ -157,6 +162,14 @@ impl Reader {
         if length <= self.place.offset {
             return self.at_end();
         }
+        let times = Times::open(&open.path, &open.file)?;
+        let wanted = times.next_match(self.place.offset, self.wanted.range).unwrap_or(length).min(length);
+        if self.place.offset < wanted {
+            self.place.offset = wanted;
+            // A line that began out of range is skipped to its end.
+            open.within = if within(&open.file, wanted)? == 0 { 0 } else { LINE_LIMIT_BYTES };
+            return Ok(Step::Again);
+        }
         let data = cut::data(&open.file, self.place.offset)?.unwrap_or(length).min(length);
         if self.place.offset < data {
             let from = self.place;
@@ -167,11 +180,11 @@ impl Reader {
             return Ok(Step::Found(Read::Gap(Gap { from, to: self.place, lost_bytes })));
         }
         let end = cut::hole(&open.file, data, length)?.min(data + BATCH_BYTES);
-        self.take(end, length)
+        self.take(end, length, &times)
     }
 
     /// Reads lines up to `end`, in a file of this length.
-    fn take(&mut self, end: u64, length: u64) -> io::Result<Step> {
+    fn take(&mut self, end: u64, length: u64, times: &Times) -> io::Result<Step> {
         let Some(open) = &mut self.open else { return Ok(Step::Again) };
         let from = self.place.offset;
         let mut bytes = vec![0; usize::try_from(end - from).unwrap_or_default()];
@@ -189,6 +202,7 @@ impl Reader {
                 text: String::from_utf8_lossy(line.text).into_owned(),
                 cut: line.cut,
                 continued: line.continued,
+                ..Line::default()
             });
         });
         if done == 0 {
@@ -205,10 +219,12 @@ impl Reader {
                 text: String::from_utf8_lossy(&bytes).into_owned(),
                 cut: false,
                 continued: open.within > 0,
+                ..Line::default()
             });
             open.within += done;
         }
         self.place.offset += done as u64;
+        times.date_and_filter(&mut found, self.wanted.range);
         if found.is_empty() {
             return Ok(Step::Again);
         }
@@ -246,7 +262,8 @@ impl Reader {
             Err(e) => return Err(e),
         };
         let from = self.place;
-        let mut open = Open { file, of: next.attempt(), within: 0, over: false, waits: (0, 0) };
+        let mut open =
+            Open { file, path: next.path.clone(), of: next.attempt(), within: 0, over: false, waits: (0, 0) };
         if from.attempt == next.number {
             open.within = within(&open.file, from.offset)?;
         } else {

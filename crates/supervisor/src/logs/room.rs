@@ -36,11 +36,15 @@ pub(super) fn keep(path: &Path, limit_bytes: u64) -> io::Result<()> {
 /// Gives up the room behind the end of a file that nobody writes to any more.
 pub(super) fn give_up(path: &Path) -> io::Result<()> {
     let file = OpenOptions::new().write(true).open(path)?;
-    file.set_len(file.metadata()?.len())
+    let before = file.metadata()?;
+    file.set_len(before.len())?;
+    // Readers date unrecorded output by this time. A later one is less precise, but still an upper bound.
+    let _ = file.set_modified(before.modified()?);
+    Ok(())
 }
 
 /// Whether there is so much room behind the end of a file now, or no way to reserve any.
-fn reserve(file: &File, length: u64, bytes: u64) -> io::Result<bool> {
+pub(super) fn reserve(file: &File, length: u64, bytes: u64) -> io::Result<bool> {
     if bytes == 0 {
         return Ok(true);
     }

@@ -38,7 +38,9 @@ fn only_the_newest_files_are_kept() {
     let logs = Logs::open(dir.path()).unwrap();
     for attempt in 0..20 {
         write(&logs, fence(20 - attempt), attempt, b"x");
+        Recorder::new(&logs.newest_path(Writer::Service).unwrap()).unwrap();
     }
+    assert_eq!(fs::read_dir(logs.dir()).unwrap().count(), 3 * FILES_LIMIT, "a label and times for each");
     let left = files(&dir.path().join("logs")).unwrap();
     assert_eq!(left.len(), FILES_LIMIT);
     assert!(left[0].path.ends_with("serve-1.8-0000000012.log"), "{left:?}");

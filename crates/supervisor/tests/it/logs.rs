@@ -10,11 +10,13 @@ use rustix::process::Signal;
 
 use crate::world::{LOG_LIMIT_BYTES, World, fence, until};
 
-/// Room that the logs take on the disk, in bytes.
+/// Room that the logs take on the disk, in bytes. Their times have a limit of their own.
 pub(crate) fn logged_bytes(world: &World) -> u64 {
     fs::read_dir(world.dir().join("logs"))
         .unwrap()
-        .map(|entry| entry.unwrap().metadata().unwrap().blocks() * 512)
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| !path.extension().unwrap().to_string_lossy().starts_with("times"))
+        .map(|path| path.metadata().unwrap().blocks() * 512)
         .sum()
 }
 

@@ -20,7 +20,7 @@ use super::{answers::find_service, dispatch::Dispatcher, refusals, routing::Stre
 use crate::grpc::backend::Backend;
 use crate::{
     context::Membership,
-    services::logs::{BacklogLock, Channel, Cursors, Gone, Host, LocalLogs, Sender},
+    services::logs::{Channel, Cursors, Gone, Host, Inlets, LocalLogs},
 };
 
 /// How often to check for hosts that have joined or left.
@@ -60,20 +60,20 @@ pub(crate) async fn all_hosts(
     }
     let (to, receiver) = mpsc::channel(1);
     let places = Cursors::new(&std::mem::take(&mut request.after));
-    let merger = Merger {
+    let (inlets, merge) = Inlets::new(hosts.keys());
+    let relays = Relays {
         dispatcher: dispatcher.clone(),
         membership,
         service,
         request,
-        to,
+        inlets,
         places,
         readers: BTreeMap::new(),
         running: JoinSet::new(),
-        turns: BacklogLock::default(),
     };
     tokio::spawn(async move {
         // Ends when the client disconnects or has received everything.
-        let _ = merger.run(hosts).await;
+        let _ = tokio::try_join!(relays.run(hosts), merge.run(&to));
         drop(permit);
     });
     Ok(into_stream(receiver))
@@ -116,20 +116,20 @@ struct HostReader {
     running: AbortHandle,
 }
 
-struct Merger {
+/// The tasks that read the hosts for one caller. Dropping it ends them.
+struct Relays {
     dispatcher: Dispatcher,
     membership: Arc<Membership>,
     service: ServiceName,
     request: LogsRequest,
-    to: Sender,
+    inlets: Inlets,
     /// Includes the positions of hosts that have left, because they may return.
     places: Cursors,
     readers: BTreeMap<HostId, HostReader>,
     running: JoinSet<Result<(), Gone>>,
-    turns: BacklogLock,
 }
 
-impl Merger {
+impl Relays {
     async fn run(mut self, hosts: BTreeMap<HostId, SocketAddr>) -> Result<(), Gone> {
         self.read_from(hosts).await?;
         if !self.request.follow {
@@ -139,10 +139,7 @@ impl Merger {
             return Ok(());
         }
         loop {
-            tokio::select! {
-                () = self.to.closed() => return Err(Gone),
-                () = tokio::time::sleep(HOST_REFRESH_INTERVAL) => (),
-            }
+            tokio::time::sleep(HOST_REFRESH_INTERVAL).await;
             // On an error, keep the current set of hosts.
             if let Ok(hosts) =
                 hosts_of(&self.dispatcher, &self.membership, &self.service, &self.request.hosts).await
@@ -161,8 +158,8 @@ impl Merger {
                 reader.running.abort();
             }
             let reason = format!("it no longer declares {}", self.service);
-            let left = Item::Host(LogHost { host: host.into(), reason, ..LogHost::default() });
-            self.to.send(Ok(left)).await.map_err(|_| Gone)?;
+            let left = Item::Host(LogHost { host: host.to_string(), reason, ..LogHost::default() });
+            self.inlets.of(&host).send(left).await?;
         }
         for (host, address) in hosts {
             if let Some(known) = self.readers.get(&host) {
@@ -177,9 +174,8 @@ impl Merger {
                 // The host filter is irrelevant to a single host.
                 request: LogsRequest { hosts: Vec::new(), ..self.request.clone() },
                 places: self.places.of(&host),
-                turns: self.turns.clone(),
             };
-            let to = self.to.clone();
+            let to = self.inlets.of(&host);
             let running = self.running.spawn(async move { reader.run(&to).await });
             self.readers.insert(host, HostReader { address, running });
         }

@@ -11,12 +11,18 @@ use api::{
     LogSpot,
     v1::{LogGap, LogHost, LogLine, LogLines, LogPlace, LogStream, LogsRequest, logs_response::Item},
 };
-use model::{HostId, ServiceName};
+use model::{Fence, HostId, ServiceName};
 use ports::supervisor::EnvironmentFile;
-use supervisor::logs::{Gap, Line, Place, Read, Reader, Wanted, Writer, last_lines};
+use supervisor::logs::{
+    Attempt, Gap, Line, Place, Read, Reader, Tail, TimeRange, Wanted, Writer, last_lines,
+};
 use tonic::Status;
 
-use super::{Gone, Sender, send};
+use super::{
+    Gone, Sender,
+    merge::{first_time, split_front},
+    send,
+};
 use crate::context::Context;
 use host::{
     instances,
@@ -47,9 +53,12 @@ struct Readers {
     follow: bool,
     instances: BTreeSet<u32>,
     all: Vec<(u32, Reader)>,
-    /// Batches that wait for older ones, each with the position before it.
-    held: BTreeMap<LogSpot, (Place, Read)>,
+    /// Lines that were read, and wait for older lines of other readers.
+    held: BTreeMap<LogSpot, (Age, LogLines)>,
 }
+
+/// The order of attempts, for lines with the same time or none.
+type Age = (Option<Fence>, u64);
 
 /// A caller's position, by instance and program.
 type Positions = BTreeMap<(u32, LogStream), Place>;
@@ -98,21 +107,26 @@ impl Readers {
         let after: Positions = here.map(|at| ((at.instance, at.stream()), place(at))).collect();
         let mut readers = Self {
             writers: Writer::ALL.into_iter().filter(is_wanted).collect(),
-            wanted: Wanted { release: request.release.clone(), attempt: request.attempt },
+            wanted: Wanted {
+                release: request.release.clone(),
+                attempt: request.attempt,
+                range: TimeRange { since_ms: request.since_ms, until_ms: request.until_ms },
+            },
             follow: request.follow,
             instances: BTreeSet::new(),
             all: Vec::new(),
             held: BTreeMap::new(),
             own,
         };
-        let lines = after.is_empty().then_some(request.tail_lines);
+        let tail = if request.whole_range { Tail::Untimed } else { Tail::Lines };
+        let lines = after.is_empty().then_some(tail(request.tail_lines.into()));
         readers.open_new(lines, &after)?;
         Ok(readers)
     }
 
     /// Opens readers for new instances, at their last `lines` lines or else at the caller's position. Returns whether there
     /// were any.
-    fn open_new(&mut self, lines: Option<u32>, after: &Positions) -> io::Result<bool> {
+    fn open_new(&mut self, lines: Option<Tail>, after: &Positions) -> io::Result<bool> {
         let mut keepers = instances::dirs_in(&self.own.service);
         let beside = instances::beside_dir(&self.own.service);
         if beside.is_dir() {
@@ -123,7 +137,7 @@ impl Readers {
         keepers.retain(|instance, _| !self.instances.contains(instance));
         for (&instance, keeper) in &keepers {
             let places = match lines {
-                Some(lines) => last_lines(keeper, &self.writers, &self.wanted, u64::from(lines))?,
+                Some(lines) => last_lines(keeper, &self.writers, &self.wanted, lines)?,
                 None => {
                     let known = |writer| after.get(&(instance, stream_of(writer))).copied();
                     let place = |writer: &Writer| (*writer, known(*writer).unwrap_or(Place::START));
@@ -183,50 +197,59 @@ impl Readers {
         Item::Host(LogHost { host, reached: true, reason: String::new(), places, current })
     }
 
-    /// Reads one batch from each reader that has one, older attempts first.
+    /// Reads one batch from each reader that has one, and merges their lines by time.
     fn read_batches(&mut self, current: bool) -> io::Result<Vec<Item>> {
-        self.all.sort_by_key(|(_, reader)| reader.place().attempt);
-        let mut reads = Vec::new();
+        let mut items = Vec::new();
         for at in 0..self.all.len() {
             let spot = self.spot(at);
-            let reader = &mut self.all[at].1;
-            let (before, read) = match self.held.remove(&spot) {
-                Some(held) => held,
-                None => (reader.place(), reader.read()?),
-            };
-            reads.push((spot, before, read));
-        }
-        // Each side counts its own attempts, so only grants put them in order.
-        let has_sides = self.instances.contains(&LogSpot::BESIDE);
-        let age = |read: &Read| match read {
-            Read::Lines { of, .. } if has_sides => Some((Some(of.fence), 0)),
-            Read::Lines { of, .. } => Some((None, of.number)),
-            _ => None,
-        };
-        let oldest = reads.iter().filter_map(|(.., read)| age(read)).min().filter(|_| !current);
-        let mut items = Vec::new();
-        for (spot, before, read) in reads {
-            if oldest.is_some() && oldest < age(&read) {
-                self.held.insert(spot, (before, read));
-                continue;
+            while !self.held.contains_key(&spot) {
+                match self.all[at].1.read()? {
+                    Read::AtEnd => break,
+                    Read::Gap(gap) => items.push(Item::Gap(write_gap(&spot, gap))),
+                    Read::Lines { of, lines } => self.hold(&spot, of, lines),
+                }
             }
-            items.extend(match read {
-                Read::AtEnd => None,
-                Read::Gap(gap) => Some(Item::Gap(write_gap(&spot, gap))),
-                Read::Lines { of, lines } => Some(Item::Lines(LogLines {
-                    host: spot.host,
-                    instance: spot.instance,
-                    stream: spot.stream,
-                    attempt: of.number,
-                    fence: Some(of.fence.into()),
-                    release: of.release.map(Into::into),
-                    restored: of.restored,
-                    task: of.task,
-                    lines: write_lines(lines, &self.own.masks.with(&self.own.environment_files)),
-                })),
-            });
+        }
+        while let Some(lines) = self.take_oldest() {
+            let is_used_up = !self.held.contains_key(&lines.spot());
+            items.push(Item::Lines(lines));
+            // In a backlog, this reader's next batch may be older than the lines that are held.
+            if is_used_up && !current {
+                break;
+            }
         }
         Ok(items)
+    }
+
+    fn hold(&mut self, spot: &LogSpot, of: Attempt, lines: Vec<Line>) {
+        // Each side counts its own attempts, so only grants put them in order.
+        let has_sides = self.instances.contains(&LogSpot::BESIDE);
+        let age = if has_sides { (Some(of.fence), 0) } else { (None, of.number) };
+        let batch = LogLines {
+            host: spot.host.clone(),
+            instance: spot.instance,
+            stream: spot.stream,
+            attempt: of.number,
+            fence: Some(of.fence.into()),
+            release: of.release.map(Into::into),
+            restored: of.restored,
+            task: of.task,
+            lines: write_lines(lines, &self.own.masks.with(&self.own.environment_files)),
+        };
+        self.held.insert(spot.clone(), (age, batch));
+    }
+
+    /// Takes the oldest held line, and those after it in its batch that no other batch precedes.
+    fn take_oldest(&mut self) -> Option<LogLines> {
+        let order = |(age, batch): &(Age, LogLines)| (first_time(batch), *age);
+        let spot = self.held.iter().min_by_key(|(_, held)| order(held))?.0.clone();
+        let (age, mut batch) = self.held.remove(&spot)?;
+        let next = self.held.values().map(order).min();
+        let oldest = split_front(&mut batch, |time| next.is_none_or(|next| (time, age) <= next));
+        if !batch.lines.is_empty() {
+            self.held.insert(spot, (age, batch));
+        }
+        Some(oldest)
     }
 
     fn spot(&self, at: usize) -> LogSpot {
@@ -238,7 +261,10 @@ impl Readers {
     fn places(&self) -> Vec<LogPlace> {
         let place = |at: usize| {
             let spot = self.spot(at);
-            write_place(&spot, self.held.get(&spot).map_or(self.all[at].1.place(), |(before, _)| *before))
+            let held = self.held.get(&spot).and_then(|(_, batch)| {
+                Some(Place { attempt: batch.attempt, offset: batch.lines.first()?.offset })
+            });
+            write_place(&spot, held.unwrap_or(self.all[at].1.place()))
         };
         (0..self.all.len()).map(place).collect()
     }
@@ -261,9 +287,10 @@ fn write_gap(spot: &LogSpot, gap: Gap) -> LogGap {
 }
 
 fn write_lines(lines: Vec<Line>, mask: &Mask) -> Vec<LogLine> {
-    let write = |Line { offset, next, text, cut, continued }| {
+    let write = |Line { offset, next, text, cut, continued, at_ms, estimated }| {
         let is_unfinished = next - offset <= text.len() as u64;
-        LogLine { offset, next, text: mask.apply(&text, cut || continued || is_unfinished), cut, continued }
+        let text = mask.apply(&text, cut || continued || is_unfinished);
+        LogLine { offset, next, text, cut, continued, at_ms, estimated }
     };
     lines.into_iter().map(write).collect()
 }

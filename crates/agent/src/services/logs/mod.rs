@@ -1,12 +1,13 @@
 //! Service logs: read from this host's files, fetched from other agents, and merged for a caller.
 //!
-//! A slow caller slows only its own stream. The agent buffers one batch per host, in addition to the connections' buffers.
+//! A slow caller slows only its own stream. The agent buffers a few batches per host, in addition to the connections' buffers.
 //! Unread output stays in the files, and output that is trimmed from them meanwhile is reported as a gap.
 //!
 //! Keepers are not involved: the agent reads the files itself.
 
 mod cursor;
 mod local;
+mod merge;
 mod relay;
 
 use api::v1::logs_response::Item;
@@ -16,7 +17,8 @@ use tonic::Status;
 pub(crate) use self::{
     cursor::{Cursors, HostCursor},
     local::LocalLogs,
-    relay::{BacklogLock, Channel, Host},
+    merge::{Inlet, Inlets},
+    relay::{Channel, Host},
 };
 
 /// The stream of log items to a caller.

@@ -1,21 +1,18 @@
 //! Relays one host's logs to one caller, from local files or from the host's agent. Reconnects if the stream is lost.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, time::Duration};
 
 use api::v1::{self, LogHost, LogsRequest, agent_client::AgentClient, logs_response::Item};
 use model::{ClusterId, HostId};
 use tokio::{sync::mpsc, time::timeout};
 use tonic::{Code, Status, Streaming};
 
-use super::{Gone, HostCursor, LocalLogs, Sender, send};
+use super::{Gone, HostCursor, Inlet, LocalLogs};
 use crate::cluster::{connections::Connections, link::VERSION};
 
 /// Time for a host to answer before it is reported as unreachable.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
-
-/// Longest wait for another host to finish sending its backlog.
-const TURN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The source of a host's logs.
 pub(crate) enum Channel {
@@ -32,72 +29,49 @@ pub(crate) struct Host {
     pub(crate) request: LogsRequest,
     /// The caller's position.
     pub(crate) places: HostCursor,
-    pub(crate) turns: BacklogLock,
 }
 
-/// Hosts send their backlogs one at a time, to keep the output readable. Later lines are sent as they arrive.
-pub(crate) type BacklogLock = Arc<tokio::sync::Mutex<()>>;
-
 impl Host {
-    /// Forwards the host's logs, and reports when the host becomes unreachable or reachable again. Returns when all is sent
-    /// or the caller disconnects; without `follow`, also when the host is unreachable.
-    pub(crate) async fn run(self, to: &Sender) -> Result<(), Gone> {
-        let (mut unreachable, mut in_backlog) = (false, true);
+    /// Forwards the host's logs, and reports when the host becomes unreachable or reachable again. Without `follow`, it
+    /// returns when all is sent or the host is unreachable.
+    pub(crate) async fn run(self, to: &Inlet) -> Result<(), Gone> {
+        let mut unreachable = false;
         loop {
             let lost = match self.open().await {
-                Ok(stream) => self.forward(stream, &mut unreachable, &mut in_backlog, to).await?,
+                Ok(stream) => self.forward(stream, &mut unreachable, to).await?,
                 Err(reason) => Some(reason),
             };
             let Some(reason) = lost else { return Ok(()) };
             if !unreachable {
                 let host = LogHost { host: self.host.to_string(), reason, ..LogHost::default() };
-                send(to, Item::Host(host)).await?;
+                to.send(Item::Host(host)).await?;
             }
             if !self.request.follow {
                 return Ok(());
             }
-            (unreachable, in_backlog) = (true, false);
-            tokio::select! {
-                () = to.closed() => return Err(Gone),
-                () = tokio::time::sleep(RECONNECT_DELAY) => (),
-            }
+            unreachable = true;
+            tokio::time::sleep(RECONNECT_DELAY).await;
         }
     }
 
-    /// Forwards one stream, waiting for this host's turn to send the backlog. Returns the reason if the stream ended early.
+    /// Forwards one stream. Returns the reason if it ended early.
     async fn forward(
         &self,
         mut stream: Stream,
         unreachable: &mut bool,
-        in_backlog: &mut bool,
-        to: &Sender,
+        to: &Inlet,
     ) -> Result<Option<String>, Gone> {
-        let mut turn = None;
         loop {
-            let next = tokio::select! {
-                () = to.closed() => return Err(Gone),
-                next = stream.next() => next,
-            };
-            let item = match next {
+            let item = match stream.next().await {
                 Ok(Some(item)) => item,
                 Ok(None) if self.request.follow => return Ok(Some("its agent ended the stream".into())),
                 Ok(None) => return Ok(None),
                 Err(status) => return Ok(Some(describe(&status))),
             };
             *unreachable = false;
-            match &item {
-                Item::Host(host) if host.current => (*in_backlog, turn) = (false, None),
-                Item::Host(_) => (),
-                Item::Lines(_) | Item::Gap(_) if *in_backlog && turn.is_none() => {
-                    turn = timeout(TURN_TIMEOUT, self.turns.lock()).await.ok();
-                    // A stalled host must not delay the others for long.
-                    *in_backlog = turn.is_some();
-                }
-                Item::Lines(_) | Item::Gap(_) => (),
-            }
             // Advance the position only after sending, so that undelivered items are requested again.
             let sent = item.clone();
-            send(to, item).await?;
+            to.send(item).await?;
             self.places.note(&sent);
         }
     }

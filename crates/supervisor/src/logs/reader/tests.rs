@@ -4,7 +4,7 @@ use model::{Fence, Incarnation, ReleaseId, Revision};
 use tempfile::TempDir;
 
 use super::*;
-use crate::logs::{Logs, last_lines};
+use crate::logs::{Logs, Tail, last_lines};
 
 fn fence(revision: u64) -> Fence {
     Fence { incarnation: Incarnation(1), revision: Revision(revision) }
@@ -43,7 +43,7 @@ impl Desk {
     }
 
     fn places(&self, lines: u64) -> Vec<(Writer, Place)> {
-        last_lines(self.dir.path(), &Writer::ALL, &Wanted::default(), lines).unwrap()
+        last_lines(self.dir.path(), &Writer::ALL, &Wanted::default(), Tail::Lines(lines)).unwrap()
     }
 }
 
@@ -159,7 +159,7 @@ fn only_what_is_wanted_is_read() {
         desk.begin(Writer::Service, number, number, release).write_all(b"x\n").unwrap();
     }
     let read = |release: Option<&str>, attempt| {
-        let wanted = Wanted { release: release.map(str::to_owned), attempt };
+        let wanted = Wanted { release: release.map(str::to_owned), attempt, ..Wanted::default() };
         let mut reader = Reader::new(desk.dir.path(), Writer::Service, wanted, Place::START, false).unwrap();
         all(&mut reader)
     };
@@ -346,7 +346,11 @@ fn the_last_lines_are_those_of_the_newest_attempts() {
         let wanted = [(Writer::Service, serve), (Writer::Migration, migrate)];
         assert_eq!(desk.places(lines), wanted, "{lines} lines");
     }
-    let one =
-        last_lines(desk.dir.path(), &[Writer::Service], &Wanted { attempt: Some(1), ..Wanted::default() }, 2);
+    let one = last_lines(
+        desk.dir.path(),
+        &[Writer::Service],
+        &Wanted { attempt: Some(1), ..Wanted::default() },
+        Tail::Lines(2),
+    );
     assert_eq!(one.unwrap(), [(Writer::Service, at(1, 2))]);
 }

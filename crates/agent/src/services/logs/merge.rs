@@ -1,0 +1,132 @@
+//! Merges the streams of several hosts into one, by time. `order` decides; this file waits, and bounds the memory.
+
+mod order;
+
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
+
+use api::v1::{LogLine, LogLines, logs_response::Item};
+use model::HostId;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+
+use self::order::Order;
+use super::{Gone, Sender, send};
+
+/// The buffer for one caller, which is divided among the hosts. Each host can buffer two items, whatever its share.
+const BUFFER_BYTES: usize = 4 << 20;
+const HOST_BUFFER_LIMIT_BYTES: usize = 512 << 10;
+
+/// Hands out the inputs of a [`Merge`], which ends when this and all of them are dropped.
+pub(crate) struct Inlets {
+    /// Bounded by each inlet's `space`.
+    sender: mpsc::UnboundedSender<Arrival>,
+    share_bytes: usize,
+    hosts: BTreeMap<HostId, Inlet>,
+}
+
+/// The input for one host's items.
+#[derive(Clone)]
+pub(crate) struct Inlet {
+    source: usize,
+    sender: mpsc::UnboundedSender<Arrival>,
+    share_bytes: usize,
+    space: Arc<Semaphore>,
+}
+
+/// An item in the buffer.
+struct Arrival {
+    source: usize,
+    item: Item,
+    /// Its part of the host's share, which is freed when it has been sent.
+    space: OwnedSemaphorePermit,
+}
+
+/// The merging end of the inlets.
+pub(crate) struct Merge {
+    arrivals: mpsc::UnboundedReceiver<Arrival>,
+    order: Order,
+}
+
+impl Inlets {
+    /// Creates a merge that waits for the existing lines of these hosts. Further hosts can be added, but are not waited for.
+    pub(crate) fn new<'h>(hosts: impl ExactSizeIterator<Item = &'h HostId>) -> (Self, Merge) {
+        let (sender, arrivals) = mpsc::unbounded_channel();
+        let share_bytes = (BUFFER_BYTES / hosts.len().max(1)).min(HOST_BUFFER_LIMIT_BYTES);
+        // No item takes more than half of a share, so a host is never blocked while its lines are held back.
+        let order = Order::new(hosts.len(), share_bytes / 2);
+        let mut inlets = Self { sender, share_bytes, hosts: BTreeMap::new() };
+        for host in hosts {
+            inlets.of(host);
+        }
+        (inlets, Merge { arrivals, order })
+    }
+
+    pub(crate) fn of(&mut self, host: &HostId) -> Inlet {
+        let (source, share_bytes) = (self.hosts.len(), self.share_bytes);
+        let new = || Inlet {
+            source,
+            sender: self.sender.clone(),
+            share_bytes,
+            space: Arc::new(Semaphore::new(share_bytes)),
+        };
+        self.hosts.entry(host.clone()).or_insert_with(new).clone()
+    }
+}
+
+impl Inlet {
+    /// Waits for space in this host's share of the buffer, and adds an item.
+    pub(crate) async fn send(&self, item: Item) -> Result<(), Gone> {
+        let lines_bytes: usize = match &item {
+            Item::Lines(batch) => batch.lines.iter().map(|line| size_of::<LogLine>() + line.text.len()).sum(),
+            Item::Host(_) | Item::Gap(_) => 0,
+        };
+        let bytes = (size_of::<Arrival>() + lines_bytes).min(self.share_bytes / 2);
+        let space = self.space.clone().acquire_many_owned(bytes as u32).await.map_err(|_| Gone)?;
+        self.sender.send(Arrival { source: self.source, item, space }).map_err(|_| Gone)
+    }
+}
+
+impl Merge {
+    /// Sends the merged items, until all inlets are dropped or the caller disconnects.
+    pub(crate) async fn run(mut self, to: &Sender) -> Result<(), Gone> {
+        loop {
+            let now = Instant::now();
+            while let Ok(arrival) = self.arrivals.try_recv() {
+                self.order.push(arrival, now);
+            }
+            while let Some(item) = self.order.pop(now) {
+                send(to, item).await?;
+            }
+            // Time spent on a slow caller does not count against any host.
+            let idle_since = Instant::now();
+            let wait = self.order.wait(idle_since);
+            let received = tokio::select! {
+                () = to.closed() => return Err(Gone),
+                received = tokio::time::timeout(wait, self.arrivals.recv()) => received,
+            };
+            self.order.waited(idle_since.elapsed());
+            match received {
+                Ok(Some(arrival)) => self.order.push(arrival, Instant::now()),
+                Ok(None) => break,
+                Err(_elapsed) => (),
+            }
+        }
+        while let Some(item) = self.order.take_oldest() {
+            send(to, item).await?;
+        }
+        Ok(())
+    }
+}
+
+/// The time by which a batch is merged. Lines without one come first.
+pub(super) fn first_time(batch: &LogLines) -> u64 {
+    batch.lines.first().and_then(|line| line.at_ms).unwrap_or(0)
+}
+
+/// Removes the leading lines whose times pass a test, and returns them as a batch of their own.
+pub(super) fn split_front(batch: &mut LogLines, passes: impl Fn(u64) -> bool) -> LogLines {
+    let mut rest = std::mem::take(&mut batch.lines);
+    let count = rest.iter().take_while(|line| passes(line.at_ms.unwrap_or(0))).count();
+    let front = LogLines { lines: rest.drain(..count).collect(), ..batch.clone() };
+    batch.lines = rest;
+    front
+}

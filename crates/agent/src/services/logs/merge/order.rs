@@ -1,0 +1,257 @@
+//! Decides which buffered item is sent next, and when. The items of one host always keep their order.
+//!
+//! - A host's *backlog* is the lines that existed when it was asked. No line is sent while a host with more backlog has nothing
+//!   buffered, because its next line may be older. A host that is too slow is no longer waited for.
+//! - Later lines are held back briefly, so that older lines of other hosts can overtake them.
+//!
+//! Waits never depend on the lines' own times, so a host with a wrong clock delays nothing.
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    time::{Duration, Instant},
+};
+
+use api::v1::logs_response::Item;
+
+use super::{Arrival, first_time, split_front};
+
+/// How long a new line is held back: the interval at which hosts poll their files, and as much again for the network.
+const HOLD: Duration = Duration::from_millis(400);
+/// How long a host's backlog may keep the others waiting.
+const PATIENCE: Duration = Duration::from_secs(3);
+/// The patience that a host regains with each item. A long backlog stays in order, but a trickle does not hold up the others.
+const PATIENCE_PER_ITEM: Duration = Duration::from_millis(250);
+
+#[derive(Default)]
+struct Source {
+    /// Each item, with the time when it arrived.
+    queue: VecDeque<(Instant, Arrival)>,
+    bytes: usize,
+    /// The remaining patience; `None` once its backlog has arrived.
+    patience: Option<Duration>,
+    /// How many of the queued items belong to its backlog.
+    backlog: usize,
+}
+
+/// The buffered items of all hosts. The sets index `sources`, so that the cost of a line does not grow with the fleet.
+#[derive(Default)]
+pub(super) struct Order {
+    sources: Vec<Source>,
+    /// A source that has buffered more than this is not held back.
+    hold_limit_bytes: usize,
+    /// Sources by the time of their first item, which is `None` unless it is a batch of lines.
+    by_time: BTreeSet<(Option<u64>, usize)>,
+    /// Sources by when their first item is to be sent.
+    by_deadline: BTreeSet<(Instant, usize)>,
+    /// Sources that have nothing buffered, and are waited for.
+    awaited: BTreeSet<usize>,
+}
+
+impl Order {
+    /// Waits for the backlogs of the sources numbered below `sources`.
+    pub(super) fn new(sources: usize, hold_limit_bytes: usize) -> Self {
+        Self {
+            sources: (0..sources).map(|_| Source { patience: Some(PATIENCE), ..Source::default() }).collect(),
+            awaited: (0..sources).collect(),
+            hold_limit_bytes,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn push(&mut self, arrival: Arrival, now: Instant) {
+        if self.sources.len() <= arrival.source {
+            self.sources.resize_with(arrival.source + 1, Source::default);
+        }
+        self.change(arrival.source, |source| {
+            let ends_backlog = matches!(&arrival.item, Item::Host(host) if host.current || !host.reached);
+            source.backlog += usize::from(source.patience.is_some());
+            source.patience = source
+                .patience
+                .filter(|_| !ends_backlog)
+                .map(|left| (left + PATIENCE_PER_ITEM).min(PATIENCE));
+            source.bytes += arrival.space.num_permits();
+            source.queue.push_back((now, arrival));
+        });
+    }
+
+    /// The next item, if it is time to send it. A line that is due takes all older ones with it.
+    pub(super) fn pop(&mut self, now: Instant) -> Option<Item> {
+        let needs_no_merge = self.by_time.first()?.0.is_none() || self.sources.len() == 1;
+        let is_due = self.awaited.is_empty() && self.by_deadline.first()?.0 <= now;
+        if needs_no_merge || is_due { self.take_oldest() } else { None }
+    }
+
+    /// The next item, without waiting for any host.
+    pub(super) fn take_oldest(&mut self) -> Option<Item> {
+        let &(_, number) = self.by_time.first()?;
+        let next = self.by_time.iter().nth(1).copied();
+        let is_older = |time| next.is_none_or(|next| (Some(time), number) < next);
+        self.change(number, |source| {
+            if let Item::Lines(batch) = &mut source.queue.front_mut()?.1.item {
+                let front = split_front(batch, is_older);
+                if !batch.lines.is_empty() {
+                    return Some(Item::Lines(front));
+                }
+                *batch = front;
+            }
+            let (_, arrival) = source.queue.pop_front()?;
+            source.bytes -= arrival.space.num_permits();
+            source.backlog = source.backlog.saturating_sub(1);
+            Some(arrival.item)
+        })
+    }
+
+    /// How long to wait for an arrival before calling `pop` again.
+    pub(super) fn wait(&self, now: Instant) -> Duration {
+        let Some((deadline, _)) = self.by_deadline.first() else { return Duration::MAX };
+        let patience = self.awaited.iter().filter_map(|number| self.sources[*number].patience).max();
+        patience.unwrap_or_else(|| deadline.saturating_duration_since(now))
+    }
+
+    /// Charges a wait to the sources that kept others' lines from being sent.
+    pub(super) fn waited(&mut self, time: Duration) {
+        if self.by_time.is_empty() {
+            return;
+        }
+        self.awaited.retain(|number| {
+            let source = &mut self.sources[*number];
+            source.patience = source.patience.map(|left| left.saturating_sub(time));
+            source.is_awaited()
+        });
+    }
+
+    /// Changes a source, and updates the indexes.
+    fn change<T>(&mut self, number: usize, change: impl FnOnce(&mut Source) -> T) -> T {
+        let source = &mut self.sources[number];
+        if let Some((time, deadline)) = source.head(self.hold_limit_bytes) {
+            self.by_time.remove(&(time, number));
+            self.by_deadline.remove(&(deadline, number));
+        }
+        self.awaited.remove(&number);
+        let result = change(source);
+        if let Some((time, deadline)) = source.head(self.hold_limit_bytes) {
+            self.by_time.insert((time, number));
+            self.by_deadline.insert((deadline, number));
+        }
+        self.awaited.extend(source.is_awaited().then_some(number));
+        result
+    }
+}
+
+impl Source {
+    fn is_awaited(&self) -> bool {
+        self.queue.is_empty() && self.patience.is_some_and(|left| !left.is_zero())
+    }
+
+    /// The time and the deadline of its first item.
+    fn head(&self, hold_limit_bytes: usize) -> Option<(Option<u64>, Instant)> {
+        let (arrived, arrival) = self.queue.front()?;
+        let time = if let Item::Lines(batch) = &arrival.item { Some(first_time(batch)) } else { None };
+        let is_held = self.backlog == 0 && self.bytes <= hold_limit_bytes;
+        Some((time, if is_held { *arrived + HOLD } else { *arrived }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use api::v1::{LogHost, LogLine, LogLines};
+    use tokio::sync::Semaphore;
+
+    use super::*;
+
+    /// Two hosts, of which each may have three items held back.
+    struct Rig {
+        order: Order,
+        now: Instant,
+    }
+
+    impl Rig {
+        fn new() -> Self {
+            Self { order: Order::new(2, 3), now: Instant::now() }
+        }
+
+        fn following() -> Self {
+            let mut rig = Self::new();
+            rig.current(0);
+            rig.current(1);
+            rig
+        }
+
+        /// Returns the times of the lines that are sent as a result, as do the other methods.
+        fn push(&mut self, source: usize, item: Item) -> Vec<u64> {
+            let space = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+            self.order.push(Arrival { source, item, space }, self.now);
+            self.pass(Duration::ZERO)
+        }
+
+        fn lines(&mut self, source: usize, times: &[u64]) -> Vec<u64> {
+            let lines =
+                times.iter().map(|time| LogLine { at_ms: Some(*time), ..LogLine::default() }).collect();
+            self.push(source, Item::Lines(LogLines { lines, ..LogLines::default() }))
+        }
+
+        fn current(&mut self, source: usize) -> Vec<u64> {
+            self.push(source, Item::Host(LogHost { reached: true, current: true, ..LogHost::default() }))
+        }
+
+        fn pass(&mut self, time: Duration) -> Vec<u64> {
+            self.order.waited(time);
+            self.now += time;
+            let lines = |item| if let Item::Lines(batch) = item { batch.lines } else { Vec::new() };
+            std::iter::from_fn(|| self.order.pop(self.now))
+                .flat_map(lines)
+                .filter_map(|line| line.at_ms)
+                .collect()
+        }
+    }
+
+    #[test]
+    fn backlogs_are_merged_across_batches_and_a_clock_step_keeps_the_order_of_its_host() {
+        let mut rig = Rig::new();
+        assert!(rig.lines(0, &[1, 4, 7, 2]).is_empty());
+        assert_eq!(rig.lines(1, &[2, 3]), [1, 2, 3]);
+        assert_eq!(rig.lines(1, &[5, 8]), [4, 5, 7, 2]);
+        assert_eq!(rig.current(0), [8]);
+    }
+
+    #[test]
+    fn a_slow_host_is_waited_for_once_and_an_unreachable_one_not_at_all() {
+        let mut rig = Rig::new();
+        rig.lines(0, &[5]);
+        assert_eq!(rig.order.wait(rig.now), PATIENCE);
+        assert_eq!(rig.pass(PATIENCE), [5]);
+        assert_eq!(rig.lines(0, &[6]), [6]);
+        rig.lines(1, &[1]);
+        assert_eq!(rig.lines(0, &[7]), [1]);
+        assert_eq!(rig.order.wait(rig.now), PATIENCE_PER_ITEM);
+        assert_eq!(rig.push(1, Item::Host(LogHost::default())), [7]);
+    }
+
+    #[test]
+    fn an_older_line_overtakes_one_that_is_held_back() {
+        let mut rig = Rig::following();
+        rig.lines(0, &[20]);
+        assert!(rig.pass(HOLD / 2).is_empty());
+        rig.lines(1, &[10, 30]);
+        assert_eq!(rig.pass(HOLD / 2), [10, 20]);
+        assert_eq!(rig.pass(HOLD / 2), [30]);
+    }
+
+    #[test]
+    fn a_new_host_with_a_clock_far_ahead_is_not_starved() {
+        let mut rig = Rig::following();
+        rig.lines(2, &[u64::MAX]);
+        rig.pass(HOLD / 2);
+        rig.lines(0, &[1]);
+        assert_eq!(rig.pass(HOLD / 2), [1, u64::MAX]);
+    }
+
+    #[test]
+    fn a_chatty_host_is_not_slowed_down_by_holding() {
+        let mut rig = Rig::following();
+        let sent: Vec<u64> = (1..=6).flat_map(|time| rig.lines(0, &[time])).collect();
+        assert_eq!(sent, [1, 2, 3]);
+    }
+}

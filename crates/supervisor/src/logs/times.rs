@@ -1,0 +1,137 @@
+//! The times of a log's lines, stored in a `.times` file beside it.
+//!
+//! Programs write straight to their logs, so the keeper never sees a line. Instead it records marks: at this time, the log had this
+//! length. A line has the time of the first mark beyond its first byte. The cost does not depend on the number of lines.
+//!
+//! Marks are ordered by length, but not by time: the clock can be set back. Missing or damaged marks make times less precise, and
+//! never make a log unreadable.
+
+mod marks;
+mod recorder;
+
+use std::{
+    fs::{self, File},
+    io,
+    ops::Range,
+    path::Path,
+};
+
+use self::marks::{Mark, MarkFile, Precision};
+pub(crate) use self::recorder::Recorder;
+use super::Line;
+
+/// Replaces `log` in the file's name, so that neither `*.log` nor `*.log*` matches it.
+const EXTENSION: &str = "times";
+/// The extension of a file that is being rewritten.
+const DRAFT_EXTENSION: &str = "times-new";
+
+/// An inclusive range of times, in milliseconds since 1970.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct TimeRange {
+    /// Its start, if it has one.
+    pub since_ms: Option<u64>,
+    /// Its end, if it has one.
+    pub until_ms: Option<u64>,
+}
+
+/// The bytes between two marks.
+#[derive(Debug)]
+struct Span {
+    previous: Mark,
+    mark: Mark,
+}
+
+impl Span {
+    /// Whether any of its bytes can have been written in the range.
+    fn overlaps(&self, range: TimeRange) -> bool {
+        let earliest_ms = match self.mark.precision {
+            Precision::Exact => self.mark.at_ms,
+            Precision::Estimated => self.previous.at_ms.min(self.mark.at_ms),
+            Precision::Unknown => 0,
+        };
+        range.since_ms.is_none_or(|since| since <= self.mark.at_ms)
+            && range.until_ms.is_none_or(|until| earliest_ms <= until)
+    }
+}
+
+/// A snapshot of one log's times.
+#[derive(Debug)]
+pub(super) struct Times {
+    recorded: Option<MarkFile>,
+    /// Covers the bytes for which no mark has been recorded yet.
+    last: Mark,
+}
+
+impl Times {
+    /// The times of the log at `path`, which is open as `log`.
+    pub(super) fn open(path: &Path, log: &File) -> io::Result<Self> {
+        let current = Mark::of(log)?;
+        let recorded = File::open(path.with_extension(EXTENSION)).and_then(MarkFile::new).ok();
+        let last = current.unobserved_since(recorded.as_ref().and_then(MarkFile::last));
+        Ok(Self { recorded, last })
+    }
+
+    /// The span that contains `offset`, and all later ones.
+    fn spans(&self, offset: u64) -> impl Iterator<Item = Span> {
+        let recorded = self.recorded.iter().flat_map(move |file| file.read_from(file.index_before(offset)));
+        let mut previous = Mark::default();
+        recorded.chain([self.last]).filter_map(move |mark| {
+            let mark = Mark { end: mark.end.min(self.last.end).max(previous.end), ..mark };
+            let previous = std::mem::replace(&mut previous, mark);
+            (previous.end.max(offset) < mark.end).then_some(Span { previous, mark })
+        })
+    }
+
+    /// The first byte at or after `offset` that can have been written in the range.
+    pub(super) fn next_match(&self, offset: u64, range: TimeRange) -> Option<u64> {
+        if range == TimeRange::default() {
+            return Some(offset);
+        }
+        self.spans(offset).find(|span| span.overlaps(range)).map(|span| span.previous.end.max(offset))
+    }
+
+    /// All bytes that can have been written in the range; without `includes_timed`, only those that have no time.
+    pub(super) fn matching(&self, range: TimeRange, includes_timed: bool) -> Vec<Range<u64>> {
+        if includes_timed && range == TimeRange::default() {
+            return std::iter::once(0..self.last.end).collect();
+        }
+        let is_included = |span: &Span| includes_timed || span.mark.precision == Precision::Unknown;
+        let mut found: Vec<Range<u64>> = Vec::new();
+        for Span { previous, mark } in self.spans(0).filter(|span| is_included(span) && span.overlaps(range))
+        {
+            match found.last_mut() {
+                Some(last) if last.end == previous.end => last.end = mark.end,
+                _ => found.push(previous.end..mark.end),
+            }
+        }
+        found
+    }
+
+    /// Gives consecutive lines their times, and removes those that are out of range.
+    pub(super) fn date_and_filter(&self, lines: &mut Vec<Line>, range: TimeRange) {
+        let Some(first) = lines.first() else { return };
+        let mut spans = self.spans(first.offset).peekable();
+        lines.retain_mut(|line| {
+            while spans.next_if(|span| span.mark.end <= line.offset).is_some() {}
+            let Some(span) = spans.peek() else { return true };
+            line.at_ms = (span.mark.precision != Precision::Unknown).then_some(span.mark.at_ms);
+            line.estimated = span.mark.precision == Precision::Estimated;
+            span.overlaps(range)
+        });
+    }
+}
+
+/// Removes the times of all logs that are gone, including those that an older keeper removed without knowing of their times.
+pub(super) fn remove_orphans(dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let path = entry?.path();
+        let holds_times = path.extension().is_some_and(|it| it == EXTENSION || it == DRAFT_EXTENSION);
+        if holds_times && !path.with_extension("log").try_exists()? {
+            fs::remove_file(path)?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

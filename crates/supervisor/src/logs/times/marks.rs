@@ -1,0 +1,156 @@
+//! The format of a `.times` file: records of 16 bytes, without a header.
+//!
+//! | bytes | content, little-endian |
+//! |---|---|
+//! | 6 | length of the log |
+//! | 6 | milliseconds since 1970 |
+//! | 1 | precision; a record with an unknown value is skipped |
+//! | 3 | checksum |
+//!
+//! The file is never flushed, like the log itself. After a power failure, the checksum tells which records reached the disk.
+
+use std::{
+    fs::File,
+    io,
+    os::unix::fs::FileExt as _,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use crate::record::checksum;
+
+pub(super) const MARK_BYTES: u64 = 16;
+/// Records that are read at once.
+const PAGE_MARKS: usize = 256;
+/// The kernel takes modification times from a coarse clock, which is behind by up to this much.
+const KERNEL_TICK: Duration = Duration::from_millis(10);
+/// A time that may be later than the write by more than this is an estimate.
+pub(super) const TOLERANCE_MS: u64 = 1024;
+
+/// What a mark's time says about the bytes since the previous mark.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Precision {
+    /// They were written just before it.
+    #[default]
+    Exact = 1,
+    /// They were written between the two marks.
+    Estimated = 2,
+    /// They were written at any earlier time.
+    Unknown = 3,
+}
+
+/// The length of a log at some time.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Mark {
+    pub(super) end: u64,
+    pub(super) at_ms: u64,
+    pub(super) precision: Precision,
+}
+
+impl Mark {
+    /// The log's length, and the time of its last write. That time is right even if the caller is late.
+    pub(super) fn of(log: &File) -> io::Result<Self> {
+        let about = log.metadata()?;
+        let now = SystemTime::now();
+        let at = about.modified()?.checked_add(KERNEL_TICK).map_or(now, |at| at.min(now));
+        let at_ms =
+            at.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis().try_into().unwrap_or(u64::MAX);
+        Ok(Self { end: about.len(), at_ms, precision: Precision::Exact })
+    }
+
+    /// This mark, given that writes since `previous` may have been missed.
+    pub(super) fn unobserved_since(self, previous: Option<Self>) -> Self {
+        let precision = match previous {
+            None if 0 < self.end => Precision::Unknown,
+            Some(previous) if TOLERANCE_MS < previous.at_ms.abs_diff(self.at_ms) => Precision::Estimated,
+            _ => Precision::Exact,
+        };
+        self.at_best(precision)
+    }
+
+    /// This mark, with no better precision than the given one.
+    pub(super) fn at_best(self, precision: Precision) -> Self {
+        Self { precision: self.precision.max(precision), ..self }
+    }
+
+    pub(super) fn encode(self) -> [u8; MARK_BYTES as usize] {
+        let mut record = [0; MARK_BYTES as usize];
+        record[..6].copy_from_slice(&self.end.to_le_bytes()[..6]);
+        record[6..12].copy_from_slice(&self.at_ms.to_le_bytes()[..6]);
+        record[12] = self.precision as u8;
+        let sum = checksum(&record[..13]).to_le_bytes();
+        record[13..].copy_from_slice(&sum[..3]);
+        record
+    }
+
+    fn decode(record: &[u8; MARK_BYTES as usize]) -> Option<Self> {
+        let number = |bytes: &[u8]| bytes.iter().rfold(0, |number, byte| number << 8 | u64::from(*byte));
+        let known = [Precision::Exact, Precision::Estimated, Precision::Unknown];
+        let precision = known.into_iter().find(|precision| *precision as u8 == record[12])?;
+        let mark = Self { end: number(&record[..6]), at_ms: number(&record[6..12]), precision };
+        (mark.encode() == *record).then_some(mark)
+    }
+}
+
+/// An open `.times` file. A record that cannot be read counts as damaged.
+#[derive(Debug)]
+pub(super) struct MarkFile {
+    pub(super) file: File,
+    /// The number of whole records.
+    pub(super) count: u64,
+}
+
+impl MarkFile {
+    pub(super) fn new(file: File) -> io::Result<Self> {
+        Ok(Self { count: file.metadata()?.len() / MARK_BYTES, file })
+    }
+
+    /// Appends a mark, overwriting what a torn write has left.
+    pub(super) fn append(&mut self, mark: Mark) -> io::Result<()> {
+        self.file.write_all_at(&mark.encode(), self.count * MARK_BYTES)?;
+        self.count += 1;
+        Ok(())
+    }
+
+    fn get(&self, index: u64) -> Option<Mark> {
+        let mut record = [0; MARK_BYTES as usize];
+        self.file.read_exact_at(&mut record, index * MARK_BYTES).ok()?;
+        Mark::decode(&record)
+    }
+
+    /// The last intact mark.
+    pub(super) fn last(&self) -> Option<Mark> {
+        let mut pages = (0..self.count.div_ceil(PAGE_MARKS as u64)).rev();
+        pages.find_map(|page| self.page(page * PAGE_MARKS as u64).rev().flatten().next())
+    }
+
+    /// The index of the last mark at or before `offset`, or 0. Damaged records can make it lower.
+    pub(super) fn index_before(&self, offset: u64) -> u64 {
+        let (mut low, mut high) = (0, self.count);
+        while low + 1 < high {
+            let middle = low.midpoint(high);
+            if self.get(middle).is_some_and(|mark| mark.end <= offset) {
+                low = middle;
+            } else {
+                high = middle;
+            }
+        }
+        low
+    }
+
+    /// The intact marks from an index on. A mark that follows a damaged one also covers that one's bytes, so it is an estimate.
+    pub(super) fn read_from(&self, index: u64) -> impl Iterator<Item = Mark> {
+        let mut was_damaged = false;
+        (index..self.count).step_by(PAGE_MARKS).flat_map(|index| self.page(index)).filter_map(move |mark| {
+            let follows_damage = std::mem::replace(&mut was_damaged, mark.is_none());
+            mark.map(|mark| if follows_damage { mark.at_best(Precision::Estimated) } else { mark })
+        })
+    }
+
+    fn page(&self, index: u64) -> impl DoubleEndedIterator<Item = Option<Mark>> {
+        let marks = usize::try_from(self.count - index).map_or(PAGE_MARKS, |left| left.min(PAGE_MARKS));
+        let mut records = vec![[0; MARK_BYTES as usize]; marks];
+        // Records that are not read stay zero, which is invalid.
+        let _ = self.file.read_exact_at(records.as_flattened_mut(), index * MARK_BYTES);
+        records.into_iter().map(|record| Mark::decode(&record))
+    }
+}

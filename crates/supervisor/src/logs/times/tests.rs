@@ -1,0 +1,205 @@
+use std::{
+    io::Write as _,
+    os::unix::fs::FileExt as _,
+    path::PathBuf,
+    time::{Duration, Instant, UNIX_EPOCH},
+};
+
+use tempfile::TempDir;
+
+use super::*;
+use crate::logs::{Read, Reader, Tail, Wanted, Writer, cut, last_lines};
+
+const LIMIT_BYTES: u64 = 64 << 10;
+const ALL: Tail = Tail::Lines(u64::MAX);
+
+/// A log whose writes happen at chosen times.
+struct Log {
+    keeper: TempDir,
+    path: PathBuf,
+    file: File,
+    recorder: Option<Recorder>,
+}
+
+impl Log {
+    fn unrecorded() -> Self {
+        let keeper = tempfile::tempdir().unwrap();
+        fs::create_dir(keeper.path().join("logs")).unwrap();
+        let path = keeper.path().join("logs/serve-1.1-0000000001.log");
+        let file = File::options().append(true).create(true).open(&path).unwrap();
+        file.set_modified(UNIX_EPOCH).unwrap();
+        Self { keeper, path, file, recorder: None }
+    }
+
+    fn with(writes: &[(u64, &str)]) -> Self {
+        let mut log = Self::unrecorded();
+        log.start_keeper();
+        writes.iter().for_each(|(secs, text)| log.write(*secs, text));
+        log
+    }
+
+    fn start_keeper(&mut self) {
+        self.recorder = Some(Recorder::new(&self.path).unwrap());
+    }
+
+    fn write(&mut self, secs: u64, text: &str) {
+        self.file.write_all(text.as_bytes()).unwrap();
+        self.file.set_modified(UNIX_EPOCH + Duration::from_millis(secs * 1000 - 10)).unwrap();
+        self.recorder.iter_mut().for_each(|recorder| recorder.record(LIMIT_BYTES));
+    }
+
+    fn times(&self) -> PathBuf {
+        self.path.with_extension(EXTENSION)
+    }
+
+    /// Lines as "TEXT@SECONDS", with `~` for an estimate.
+    fn read(&self, since_secs: u64, until_secs: u64, tail: Tail) -> Vec<String> {
+        let range = TimeRange { since_ms: Some(since_secs * 1000), until_ms: Some(until_secs * 1000) };
+        let wanted = Wanted { range, ..Wanted::default() };
+        let (writer, place) = last_lines(self.keeper.path(), &[Writer::Service], &wanted, tail).unwrap()[0];
+        let mut reader = Reader::new(self.keeper.path(), writer, wanted, place, false).unwrap();
+        let show = |line: Line| match line.at_ms {
+            Some(at_ms) => {
+                format!("{}{}{}", line.text.trim(), if line.estimated { '~' } else { '@' }, at_ms / 1000)
+            }
+            None => line.text,
+        };
+        let mut found = Vec::new();
+        loop {
+            match reader.read().unwrap() {
+                Read::Lines { lines, .. } => found.extend(lines.into_iter().map(show)),
+                Read::Gap(_) => found.push("gap".into()),
+                Read::AtEnd => return found,
+            }
+        }
+    }
+
+    fn all(&self) -> Vec<String> {
+        self.read(0, 1_000_000, ALL)
+    }
+}
+
+#[test]
+fn the_stored_format_does_not_change() {
+    let mark = Mark { end: 0x0102, at_ms: 0x0003_0405, precision: Precision::Estimated };
+    assert_eq!(mark.encode(), [2, 1, 0, 0, 0, 0, 5, 4, 3, 0, 0, 0, 2, 84, 97, 124]);
+}
+
+#[test]
+fn a_line_has_the_time_of_its_first_byte_and_the_limit_counts_lines_in_range() {
+    let log = Log::with(&[(10, "a\nb"), (20, "b\nc\nd"), (30, "d\n"), (40, "e\n")]);
+    assert_eq!(log.all(), ["a@10", "bb@10", "c@20", "dd@20", "e@40"]);
+    assert_eq!(log.read(20, 20, ALL), ["c@20", "dd@20"]);
+    assert_eq!(log.read(21, 39, ALL), [""; 0]);
+    assert_eq!(log.read(0, 30, Tail::Lines(3)), ["bb@10", "c@20", "dd@20"]);
+    assert_eq!(log.read(20, 99, Tail::Untimed(0)), ["c@20", "dd@20", "e@40"]);
+    assert_eq!(fs::read_to_string(&log.path).unwrap(), "a\nbb\nc\ndd\ne\n");
+}
+
+#[test]
+fn lines_on_both_sides_of_a_clock_step_are_found() {
+    let log = Log::with(&[(10, "a\n"), (20, "b\n"), (9000, "c\n"), (11, "d\n"), (21, "e\n")]);
+    assert_eq!(log.read(15, 25, ALL), ["b@20", "e@21"]);
+    assert_eq!(log.read(0, 15, Tail::Lines(2)), ["a@10", "d@11"]);
+}
+
+#[test]
+fn lines_written_without_a_keeper_are_estimated_and_match_any_range_they_may_be_in() {
+    let mut log = Log::with(&[(10, "a\n")]);
+    log.recorder = None;
+    log.write(20, "b\n");
+    log.write(30, "c\n");
+    assert_eq!(log.all(), ["a@10", "b~30", "c~30"]);
+    log.start_keeper();
+    log.write(40, "d\n");
+    assert_eq!(log.read(15, 25, ALL), ["b~30", "c~30"]);
+    assert_eq!(log.read(31, 99, ALL), ["d@40"]);
+}
+
+#[test]
+fn lines_of_an_older_keeper_have_no_time_and_are_shown_unless_known_to_be_too_old() {
+    let mut log = Log::unrecorded();
+    log.write(20, "a\nb\n");
+    assert_eq!(log.read(5, 6, ALL), ["a", "b"]);
+    assert_eq!(log.read(21, 99, ALL), [""; 0]);
+    log.start_keeper();
+    log.write(30, "c\nd\n");
+    assert_eq!(log.read(5, 99, Tail::Untimed(1)), ["b", "c@30", "d@30"]);
+    assert_eq!(log.read(21, 99, ALL), ["c@30", "d@30"]);
+}
+
+#[test]
+fn damaged_and_torn_marks_cost_only_their_own_precision() {
+    let mut log = Log::with(&[(10, "a\n"), (20, "b\n"), (30, "c\n"), (40, "d\n"), (50, "e\n")]);
+    let times = File::options().write(true).open(log.times()).unwrap();
+    times.write_all_at(&[0xff], 2 * 16 + 7).unwrap();
+    times.set_len(5 * 16 + 9).unwrap();
+    log.start_keeper();
+    log.write(60, "f\n");
+    assert_eq!(log.all(), ["a@10", "b~30", "c~30", "d@40", "e~50", "f@60"]);
+    fs::write(log.times(), [0; 5000]).unwrap();
+    assert_eq!(log.all(), ["a", "b", "c", "d", "e", "f"]);
+}
+
+#[test]
+fn recording_resumes_when_the_file_can_be_written_again() {
+    let mut log = Log::unrecorded();
+    fs::create_dir(log.times()).unwrap();
+    log.start_keeper();
+    log.write(10, "a\n");
+    assert_eq!(log.all(), ["a"]);
+    fs::remove_dir(log.times()).unwrap();
+    let started = Instant::now();
+    while !log.times().exists() {
+        assert!(started.elapsed() < Duration::from_secs(30), "the recorder did not retry");
+        std::thread::sleep(Duration::from_millis(20));
+        log.write(10, "");
+    }
+    log.write(20, "b\n");
+    assert_eq!(log.all(), ["a", "b@20"]);
+}
+
+#[test]
+fn times_stay_exact_while_the_log_is_cut_and_a_gap_is_reported_only_in_its_range() {
+    let mut log = Log::with(&[]);
+    for secs in 1..=5000 {
+        log.write(secs, &format!("{secs:99}\n"));
+        cut::bound(&log.path, LIMIT_BYTES).unwrap();
+    }
+    let all = log.all();
+    let kept = (5002 - all.len()..=5000).map(|secs| format!("{secs}@{secs}"));
+    assert!(300 < all.len());
+    assert_eq!(all[1..], kept.collect::<Vec<_>>());
+    assert_eq!(log.read(4999, 9999, ALL), ["4999@4999", "5000@5000"]);
+    assert_eq!(log.read(100, 200, ALL), ["gap"]);
+}
+
+#[test]
+fn very_many_short_lines_get_coarser_times_within_the_limit() {
+    let mut log = Log::with(&[]);
+    for secs in 1..=5000 {
+        log.write(secs, "\n");
+        assert!(fs::metadata(log.times()).unwrap().len() <= LIMIT_BYTES / 4);
+    }
+    let all = log.all();
+    assert_eq!(all.len(), 5000);
+    for (written, line) in (1..).zip(all) {
+        let allowed = if line.starts_with('~') { 8 } else { 1 };
+        assert!(
+            (written..=written + allowed).contains(&line[1..].parse::<u64>().unwrap()),
+            "{written}: {line}"
+        );
+    }
+}
+
+#[test]
+fn times_follow_a_log_that_is_copied_to_its_front_or_emptied() {
+    let mut log = Log::with(&[(10, "a\n"), (20, "b\n"), (30, "c\n"), (40, "d\n")]);
+    cut::copy_tail(&log.path, &log.file, 5).unwrap();
+    log.recorder.as_mut().unwrap().follow_cut(LIMIT_BYTES);
+    log.write(50, "e\n");
+    assert_eq!(log.all(), ["c@30", "d@40", "e@50"]);
+    log.file.set_len(0).unwrap();
+    log.write(60, "f\n");
+    assert_eq!(log.all(), ["f@60"]);
+}
