@@ -10,12 +10,15 @@ use crate::{
     cluster::link::Link,
     context::Context,
     leader::{CHANNEL_TASK_PREFIX, HostProfile, ServiceReports},
+    monitoring::notifications,
     services::{self, Running, RunningServices},
     tasks::{Task, Tasks},
     trust::roles,
 };
 use host::clock;
 
+/// The name of the task that runs [`send`].
+pub(crate) const TASK: &str = "status reports";
 /// Time between two comparisons of this host with its configuration files.
 const NOTICES_INTERVAL: Duration = Duration::from_secs(2);
 /// A task appears in `status` after failing for this long. Shorter failures are normal during elections and restarts.
@@ -24,7 +27,9 @@ const FAILING_NOTICE_AFTER: Duration = Duration::from_secs(300);
 /// Notices about background tasks that keep failing. `status` shows the errors of channels elsewhere.
 fn task_notices(tasks: &Tasks) -> impl Iterator<Item = String> + use<> {
     let failing = tasks.statuses().into_iter().filter(|task| {
-        FAILING_NOTICE_AFTER <= task.failing_for() && !task.name.starts_with(CHANNEL_TASK_PREFIX)
+        // A failing receiver appears at once, because no notification can report it.
+        task.name.starts_with(notifications::TASK_PREFIX)
+            || FAILING_NOTICE_AFTER <= task.failing_for() && !task.name.starts_with(CHANNEL_TASK_PREFIX)
     });
     failing.filter_map(|task| {
         Some(format!(
@@ -48,6 +53,7 @@ fn own_profile(context: &Context, roster: &RunningServices) -> HostProfile {
         keys: credentials.map(tls::Credentials::keys).unwrap_or_default(),
         expiries: credentials.map(tls::Credentials::expiries).unwrap_or_default(),
         signed_services: signed.map(|name| name.to_string()).collect(),
+        notify_targets: settings.notify.keys().cloned().collect(),
     }
 }
 

@@ -1,5 +1,5 @@
-//! Detects differences between hosts in TLS, roles, signature requirements and clocks, and certificates that expire
-//! soon.
+//! Detects differences between hosts in TLS, roles, signature requirements, notification targets and clocks, and
+//! certificates that expire soon.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,11 +11,14 @@ use model::{
 };
 use tls::{Expiries, Expiry};
 
+use crate::monitoring::notifications::LEVEL_NOTICE;
+
 /// A clock that is off by more than this is reported. New proofs fail at five minutes.
 const MAX_CLOCK_SKEW_MS: u64 = 120_000;
 
 const MAX_NOTICES: usize = 16;
 const MAX_NOTICE_CHARS: usize = 400;
+const MAX_TARGETS: usize = 64;
 
 /// Facts about a host that accompany each status report.
 #[derive(Debug, Clone, Default)]
@@ -32,6 +35,8 @@ pub(crate) struct HostProfile {
     pub(crate) expiries: Expiries,
     /// The services for which it requires signatures.
     pub(crate) signed_services: BTreeSet<String>,
+    /// The names of its notification targets.
+    pub(crate) notify_targets: Vec<String>,
 }
 
 impl HostProfile {
@@ -45,6 +50,20 @@ impl HostProfile {
             ahead_ms,
             ..Self::default()
         }
+    }
+
+    /// A remote host's notification targets, limited like its notices.
+    pub(crate) fn bounded_targets(names: &[String]) -> Vec<String> {
+        let is_plain = |name: &&String| name.len() <= MAX_NOTICE_CHARS && !name.contains(char::is_control);
+        names.iter().filter(is_plain).take(MAX_TARGETS).cloned().collect()
+    }
+
+    fn notification_notices(&self, level: u32, targets: &BTreeSet<&String>) -> Vec<String> {
+        if level < LEVEL_3 {
+            return self.notify_targets.first().map(|_| LEVEL_NOTICE.to_owned()).into_iter().collect();
+        }
+        let missing = targets.iter().filter(|name| !self.notify_targets.contains(name));
+        missing.map(|name| format!("lacks notify.{name}, whose messages wait while this host leads: configure all hosts alike")).collect()
     }
 }
 
@@ -72,11 +91,21 @@ impl HostProfiles {
         self.hosts(|profile| own.is_some_and(|own| !profile.roles.is_empty() && profile.roles != *own))
     }
 
+    /// Whether every host has reported that it does not have this notification target.
+    pub(crate) fn all_lack_target(&self, fleet: &Fleet, name: &String) -> bool {
+        !self.0.is_empty()
+            && fleet
+                .present()
+                .all(|(host, _)| self.0.get(host).is_some_and(|it| !it.notify_targets.contains(name)))
+    }
+
     /// Each notice, with the hosts that have it. `expired`: hosts that were refused for their certificates.
     pub(crate) fn notices(&self, fleet: &Fleet, expired: &BTreeMap<HostId, Expiry>) -> Vec<api::v1::Notice> {
         let mut all: BTreeMap<String, Vec<String>> = BTreeMap::new();
         let signed: BTreeSet<&String> =
             self.0.values().flat_map(|profile| &profile.signed_services).collect();
+        let targets =
+            self.0.values().flat_map(|it| &it.notify_targets).chain(fleet.outbox.targets.keys()).collect();
         for (host, record) in fleet.present() {
             let profile = self.0.get(host);
             let expiries = profile.map(|profile| profile.expiries).unwrap_or_default();
@@ -93,7 +122,8 @@ impl HostProfiles {
             });
             let unsigned = unsigned.map(|service| format!("runs unsigned releases of {service}, while other hosts require signatures: set service.{service}.signatures"));
             let own = profile.into_iter().flat_map(|profile| profile.notices.iter().cloned());
-            for text in own.chain(certificate).chain(ca).chain(unsigned) {
+            let notify = profile.into_iter().flat_map(|it| it.notification_notices(fleet.level, &targets));
+            for text in own.chain(certificate).chain(ca).chain(unsigned).chain(notify) {
                 all.entry(text).or_default().push(host.to_string());
             }
         }

@@ -1,4 +1,4 @@
-//! The leader's tasks: planning, managing the voters, and polling release channels.
+//! The leader's tasks: planning, managing the voters, polling release channels, and sending notifications.
 //!
 //! No task assumes that it is the only leader: the fleet machine validates every step again, and each plan names the
 //! revision it is based on.
@@ -33,6 +33,7 @@ use crate::{
     cluster::{link::Link, recovery::announce::Announcement, throttle::Throttle},
     context::Context,
     distribution::Distribution,
+    monitoring::notifications,
     tasks::Task,
 };
 use host::clock;
@@ -195,6 +196,7 @@ pub(crate) async fn run(context: Arc<Context>, link: Link, distribution: Arc<Dis
             () = tasks.repeat(voters::Voters::new(link.clone(), inventory.clone(), leadership.clone())) => (),
             Some(()) = OptionFuture::from(sweep) => (),
             () = tasks.repeat(Announcement { context: context.clone(), link: link.clone() }) => (),
+            () = notifications::run(&context, &link) => (),
             () = tasks.run("channels".into(), |_| release_channels::run(&link, leadership, &context, &distribution)) => (),
         }
         *leadership.lock() = None;

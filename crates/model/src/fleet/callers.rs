@@ -56,6 +56,7 @@ impl Fleet {
             | Act::Silent { .. }
             | Act::Plan { .. }
             | Act::ParkHost { .. }
+            | Act::Outbox(_)
             | Act::Key(_)
             | Act::RaiseLevel { .. } => Err(Refusal::NotNow(format!(
                 "the agent of {proposer} does not lead, and only the leader says this"

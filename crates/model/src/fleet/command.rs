@@ -107,6 +107,8 @@ pub enum Act {
     },
     /// The leader has verified a key.
     Key(KeyChange),
+    /// The leader queues a notification, or records its delivery.
+    Outbox(super::outbox::OutboxChange),
     /// Agents with TLS take no more plaintext, or take it again where their configuration allows it.
     RequireTls {
         /// Which of the two.

@@ -77,6 +77,7 @@ impl Act {
                 ..
             } => (!policy.beside).then_some(("policies with beside = false", OVERLAPS)),
             Self::Ask { request: Request::Stop | Request::Start, .. } => Some(("stop and start", LEVEL_3)),
+            Self::Outbox(_) => Some(("notifications", LEVEL_3)),
             Self::Ban { .. } | Self::LiftBan { .. } => Some(("bans", LEVEL_3)),
             Self::DrainHost { .. } | Self::ParkHost { .. } => {
                 Some(("drains of several services at once", LEVEL_3))

@@ -11,6 +11,7 @@ pub mod command;
 pub mod event;
 pub mod host;
 pub mod migration;
+pub mod outbox;
 pub mod provenance;
 pub mod reply;
 pub mod report;
@@ -120,6 +121,9 @@ pub struct Fleet {
     /// Whom it trusts.
     #[serde(default, skip_serializing_if = "Keyring::is_empty")]
     pub keyring: Arc<Keyring>,
+    /// Undelivered notifications.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub outbox: Arc<outbox::Outbox>,
     /// The signed calls that were answered.
     #[serde(default, skip_serializing_if = "Tickets::is_empty")]
     calls: Arc<Tickets>,
@@ -190,6 +194,7 @@ impl Fleet {
             Act::RequireTls { required, by } => self.require_tls(*required, by, writer),
             Act::Ban { ban, by } => self.check_readable(act).and_then(|()| self.ban(ban, by, writer)),
             Act::LiftBan { ban, by } => self.check_readable(act).map(|()| self.lift_ban(ban, by, writer)),
+            Act::Outbox(change) => self.check_readable(act).map(|()| self.change_outbox(change, writer)),
             Act::RaiseLevel { level } => self.raise_level(*level, writer),
         }
     }
@@ -210,6 +215,7 @@ impl Fleet {
     }
 
     fn keep(&mut self, writer: EventWriter) {
+        self.record_endings(&writer);
         let may_flood = LEVEL_3 <= self.level && writer.events.iter().any(Event::is_flap);
         self.events.extend(writer.events.into_iter().map(Arc::new));
         if may_flood {

@@ -74,6 +74,7 @@ impl Link {
             certificate_expires_ms: millis(profile.expiries.certificate),
             ca_expires_ms: millis(profile.expiries.ca),
             signed_services: profile.signed_services.iter().cloned().collect(),
+            notify_targets: profile.notify_targets.clone(),
         };
         let answer = within(limit, self.client(address).sight(request)).await;
         let answer = answer.inspect_err(|status| {

@@ -40,6 +40,7 @@ pub(crate) fn check_proposer(
         | Act::Depart { evidence: Evidence::Removed(_), .. } => Ok(()),
         Act::Plan { .. }
         | Act::ParkHost { .. }
+        | Act::Outbox(_)
         | Act::Key(_)
         | Act::Silent { .. }
         | Act::Depart { .. }

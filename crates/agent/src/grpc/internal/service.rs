@@ -116,6 +116,7 @@ impl InternalService {
                 ca: expiry(sighting.ca_expires_ms),
             },
             signed_services: sighting.signed_services.iter().take(MAX_SIGNED_SERVICES).cloned().collect(),
+            notify_targets: HostProfile::bounded_targets(&sighting.notify_targets),
             ..HostProfile::new(sighting.roles.clone(), &sighting.notices, ahead_ms)
         };
         Ok(self.backend.handle.context().leadership.record_report(&host, seen, profile))
@@ -238,6 +239,7 @@ impl Agent for InternalService {
             .notices
             .iter()
             .chain(&sighting.signed_services)
+            .chain(&sighting.notify_targets)
             .chain([&sighting.roles, &sighting.host])
             .map(|text| text.len() + 2);
         let fits = sighting.sightings.len() + texts.sum::<usize>() <= MAX_STATUS_BYTES;

@@ -97,6 +97,7 @@ pub(super) fn every_act() -> Vec<Act> {
     acts.extend(super::bans::every_act());
     acts.extend(database_acts());
     acts.extend(super::system::every_act(fence));
+    acts.extend(super::outbox::every_act());
     acts
 }
 

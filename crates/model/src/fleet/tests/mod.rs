@@ -18,6 +18,7 @@ mod keyring;
 mod maintenance;
 mod migration;
 mod operators;
+mod outbox;
 mod overlap;
 mod proposals;
 mod quarantine;

@@ -191,6 +191,8 @@ fn a_voter_waits_until_the_others_are_a_majority() {
     for _ in 0..10 {
         let mut sightings = sightings(&lab);
         sightings.set_voters(h(2), [h(1), h(2), h(9)].into());
+        let holds = planner::plan(&lab.fleet, &sightings, NOW).holds;
+        assert!(holds.iter().all(|(hold, _)| hold.needs_person == (hold.why.name() == "voter_needed")));
         for act in planner::plan(&lab.fleet, &sightings, NOW).acts {
             lab.apply(act);
         }

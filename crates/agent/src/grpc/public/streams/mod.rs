@@ -1,7 +1,7 @@
 //! The `events` and `watch` streams. Events are numbered by revision, so a client can resume at another agent.
 
 mod advice;
-mod outcome;
+pub(crate) mod outcome;
 mod sender;
 
 use std::{sync::Arc, time::Duration};

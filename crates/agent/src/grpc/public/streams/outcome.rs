@@ -24,7 +24,7 @@ const WORST_FIRST: [Exit; 5] =
 
 /// The services of a push or its rollback, in their order. `Rollout::joint` is not enough: it is empty in a rollback, and in a
 /// rollout that could not follow the others back.
-pub(super) fn services(fleet: &Fleet, service: &ServiceName, id: RolloutId) -> Vec<ServiceName> {
+pub(crate) fn services(fleet: &Fleet, service: &ServiceName, id: RolloutId) -> Vec<ServiceName> {
     let cause = |rollout: &Rollout| match rollout.kind {
         RolloutKind::RollbackOf { rollout, .. } => rollout,
         _ => rollout.id,
@@ -37,7 +37,7 @@ pub(super) fn services(fleet: &Fleet, service: &ServiceName, id: RolloutId) -> V
 }
 
 /// A halt as soon as any service is halted; otherwise the worst result, once all have one.
-pub(super) fn of_all(fleet: &Fleet, services: &[ServiceName], id: RolloutId) -> Option<Ended> {
+pub(crate) fn of_all(fleet: &Fleet, services: &[ServiceName], id: RolloutId) -> Option<Ended> {
     if let [only] = services {
         return of_one(fleet, only, id);
     }

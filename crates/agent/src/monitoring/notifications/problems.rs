@@ -1,0 +1,216 @@
+//! Decides when a hold or an outage has lasted long enough to be reported, and when it is over. It does no I/O.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use api::{Condition, v1};
+use model::{
+    RolloutId, ServiceName, Timestamp,
+    fleet::outbox::{Outbox, OutboxChange, Problem},
+};
+
+use super::messages;
+
+type Timers = BTreeMap<(ServiceName, Problem), Timestamp>;
+
+/// One leader's observations. The outbox knows what has been reported.
+pub(super) struct Tracker {
+    silent_after: Duration,
+    observing_since: Option<Timestamp>,
+    present_since: Timers,
+    /// Only for open problems.
+    absent_since: Timers,
+}
+
+impl Tracker {
+    pub(super) fn new(silent_after: Duration) -> Self {
+        Self {
+            silent_after,
+            observing_since: None,
+            present_since: Timers::new(),
+            absent_since: Timers::new(),
+        }
+    }
+
+    /// Notes that no status was available. The next ones may be as incomplete as a new leader's.
+    pub(super) fn interrupt(&mut self) {
+        self.observing_since = None;
+        self.absent_since.clear();
+    }
+
+    pub(super) fn observe(
+        &mut self,
+        status: &v1::StatusResponse,
+        outbox: &Outbox,
+        now: Timestamp,
+    ) -> Vec<OutboxChange> {
+        let services: BTreeMap<ServiceName, &v1::ServiceStatus> =
+            status.with_system().filter_map(|it| Some((it.service.parse().ok()?, it))).collect();
+        let open: BTreeSet<_> =
+            outbox.targets.values().flat_map(|target| target.open.iter().cloned()).collect();
+        let mut present = BTreeSet::new();
+        for (name, service) in &services {
+            let down = (name.clone(), Problem::Down);
+            if is_down(service, open.contains(&down) || self.present_since.contains_key(&down)) {
+                present.insert(down);
+            }
+            let holds = service.holds.iter().filter(|hold| hold.waits_for_person());
+            present.extend(holds.map(|hold| (name.clone(), problem_of(hold))));
+        }
+        keep_timing(&mut self.absent_since, &open - &present, now);
+        keep_timing(&mut self.present_since, present, now);
+        // Until then, some hosts have neither reported to this leader nor become silent.
+        if now.since(*self.observing_since.get_or_insert(now)) < self.silent_after {
+            return Vec::new();
+        }
+        let mut changes = Vec::new();
+        for ((service, problems), to) in self.due(outbox, now) {
+            let message = match problems.contains(&Problem::Down) {
+                true => messages::down(&service, services[&service]),
+                false => messages::needs_person(&service, services[&service]),
+            };
+            changes.push(OutboxChange::Open { to, service, problems, message: Box::new(message) });
+        }
+        // A new leader misses a silent host for `silent_after`, so a shorter absence proves nothing.
+        let over = self.absent_since.iter().filter(|(_, since)| 2 * self.silent_after <= now.since(**since));
+        for (service, problem) in over.map(|(key, _)| key.clone()) {
+            let status = services.get(&service).filter(|_| problem == Problem::Down);
+            let message = status.map(|status| Box::new(messages::recovered(&service, status)));
+            changes.push(OutboxChange::Close { service, problem, message });
+        }
+        changes
+    }
+
+    /// The problems of each message that is due, with its targets. A service's holds share one message.
+    fn due(
+        &self,
+        outbox: &Outbox,
+        now: Timestamp,
+    ) -> BTreeMap<(ServiceName, BTreeSet<Problem>), BTreeSet<String>> {
+        let mut due = BTreeMap::<_, BTreeSet<_>>::new();
+        for (name, target) in &outbox.targets {
+            let mut groups = BTreeMap::<_, BTreeSet<_>>::new();
+            for (key @ (service, problem), since) in &self.present_since {
+                let has_lasted = target.subscription.after_ms <= api::millis(now.since(*since));
+                if has_lasted && target.subscription.covers(problem) && !target.open.contains(key) {
+                    groups.entry((service, *problem == Problem::Down)).or_default().insert(problem.clone());
+                }
+            }
+            for ((service, _), problems) in groups {
+                due.entry((service.clone(), problems)).or_default().insert(name.clone());
+            }
+        }
+        due
+    }
+}
+
+fn keep_timing(timers: &mut Timers, keys: BTreeSet<(ServiceName, Problem)>, now: Timestamp) {
+    timers.retain(|key, _| keys.contains(key));
+    for key in keys {
+        timers.entry(key).or_insert(now);
+    }
+}
+
+/// An attempt to repair a service counts as an orderly change, but the outage lasts until a host serves.
+fn is_down(service: &v1::ServiceStatus, was_down: bool) -> bool {
+    let capacity = service.capacity();
+    let is_planned = service.active.iter().flat_map(|it| &it.downtime).any(|downtime| downtime.stopped);
+    match capacity.condition {
+        Condition::Down => was_down || !is_planned || service.needs_person(),
+        Condition::Ok => was_down && capacity.serving == 0 && 0 < capacity.expected,
+        Condition::Degraded | Condition::Stopped => false,
+    }
+}
+
+fn problem_of(hold: &v1::Hold) -> Problem {
+    // These pairs alternate while a host keeps retrying, which must not reset the timer.
+    let name = match hold.name.as_str() {
+        "changing" => "retry_later",
+        "no_free_slot" => "budget_spent",
+        name => name,
+    };
+    Problem::Hold { name: name.to_owned(), rollout: hold.rollout.map(RolloutId) }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::{
+        Revision,
+        fleet::{Act, Command, Fleet, LEVEL_3, outbox::Subscription},
+        time::WallTime,
+    };
+
+    use super::*;
+
+    fn status(words: &str) -> v1::StatusResponse {
+        let mut host = v1::HostStatus { current: Some(Default::default()), ..Default::default() };
+        let mut service = v1::ServiceStatus { service: "web".into(), ..Default::default() };
+        host.set_availability(v1::Availability::In);
+        for word in words.split('+') {
+            match word {
+                "ok" => (),
+                "out" => host.set_availability(v1::Availability::Out),
+                "probing" => {
+                    host.change =
+                        Some(v1::Change { phase: v1::HostPhase::Probing.into(), ..Default::default() })
+                }
+                "planned" => {
+                    service.active.get_or_insert_default().downtime.get_or_insert_default().stopped = true
+                }
+                "stopped" => service.stopped = Some(Default::default()),
+                name => service.holds.push(v1::Hold {
+                    name: name.into(),
+                    needs_person: Some(true),
+                    ..Default::default()
+                }),
+            }
+        }
+        service.hosts.push(host);
+        v1::StatusResponse { services: vec![service], ..Default::default() }
+    }
+
+    fn apply(fleet: &mut Fleet, change: OutboxChange) {
+        let (sequence, act) = (fleet.revision.0 + 1, Act::Outbox(change));
+        fleet.apply(Revision(sequence), &Command { proposer: "h1/x".into(), sequence, at: WallTime(0), act });
+    }
+
+    /// Each word is the status of one second, and `|` is a change of leader.
+    fn sent(after_ms: u64, script: &str) -> String {
+        let mut fleet = Fleet::default();
+        fleet.level = LEVEL_3;
+        let subscription = Subscription { needs_person: true, ended: true, down: true, after_ms };
+        apply(&mut fleet, OutboxChange::Subscribe("a".into(), subscription));
+        for term in script.split(" | ") {
+            let mut tracker = Tracker::new(Duration::from_secs(1));
+            for (second, words) in (0..).zip(term.split(' ')) {
+                for change in tracker.observe(&status(words), &fleet.outbox, Timestamp(second * 1000)) {
+                    apply(&mut fleet, change);
+                }
+            }
+        }
+        fleet.outbox.pending("a").map(|it| it.message.kind.as_str()).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn a_lasting_problem_is_reported_once_whoever_leads() {
+        for (after_ms, script, expected) in [
+            (2000, "out out ok out out", ""),
+            (2000, "out out out out", "service_down"),
+            (2000, "changing retry_later changing retry_later", "needs_person"),
+            (0, "out ok", ""),
+            (0, "ok out+planned", ""),
+            (0, "ok out+planned+halted", "service_down needs_person"),
+            (0, "out+stopped out+stopped out+probing", ""),
+            (0, "out out | ok ok out out", "service_down"),
+            (0, "out out | out+probing out+probing out+probing", "service_down"),
+            (0, "out out | ok ok ok out", "service_down service_recovered service_down"),
+            (0, "ok halted+host_stuck | ok ok halted", "needs_person"),
+            (0, "ok paused paused+halted", "needs_person needs_person"),
+            (0, "ok paused ok ok ok paused", "needs_person needs_person"),
+        ] {
+            assert_eq!(sent(after_ms, script), expected, "{script}");
+        }
+    }
+}

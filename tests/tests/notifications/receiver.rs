@@ -1,0 +1,136 @@
+//! An HTTP server that records notifications, and the configuration that points to it.
+
+use std::{
+    fs,
+    net::SocketAddr,
+    sync::{Arc, Mutex},
+};
+
+use anyhow::{Context, Result};
+use aws_lc_rs::hmac;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use http_body_util::BodyExt as _;
+use hyper::{HeaderMap, Request, Response, body::Incoming, server::conn::http1, service::service_fn};
+use hyper_util::rt::TokioIo;
+use serde_json::Value;
+use tests::within;
+use tokio::{net::TcpSocket, time::Instant};
+
+/// Appears in both the URL and the secret.
+const MARKER: &str = "hush";
+
+#[derive(Debug, Clone)]
+pub(super) struct Received {
+    pub(super) at: Instant,
+    pub(super) text: String,
+    pub(super) json: Value,
+    headers: HeaderMap,
+}
+
+pub(super) struct Receiver {
+    /// Bound but not listening, so that it refuses connections and keeps its port.
+    socket: Option<TcpSocket>,
+    address: SocketAddr,
+    pub(super) files: tempfile::TempDir,
+    received: Arc<Mutex<Vec<Received>>>,
+}
+
+impl Received {
+    pub(super) fn assert_signed(&self) {
+        let [id, time, signature] = ["id", "timestamp", "signature"]
+            .map(|it| self.headers[format!("webhook-{it}")].to_str().unwrap());
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &STANDARD.decode(MARKER.repeat(8)).unwrap());
+        let tag = hmac::sign(&key, format!("{id}.{time}.{}", self.text).as_bytes());
+        assert_eq!(signature, format!("v1,{}", STANDARD.encode(tag)));
+        assert_eq!(self.json["id"], id);
+    }
+}
+
+impl Receiver {
+    pub(super) fn down() -> Result<Self> {
+        let (socket, files) = (TcpSocket::new_v4()?, tempfile::tempdir()?);
+        socket.bind("127.0.0.1:0".parse()?)?;
+        let address = socket.local_addr()?;
+        fs::write(files.path().join("url"), format!("http://{address}/{MARKER}\n"))?;
+        fs::write(files.path().join("secret"), format!("whsec_{}\n", MARKER.repeat(8)))?;
+        Ok(Self { socket: Some(socket), address, files, received: Arc::default() })
+    }
+
+    pub(super) fn up(answer: fn(usize, &str) -> Option<u16>) -> Result<Self> {
+        let mut receiver = Self::down()?;
+        receiver.start(answer)?;
+        Ok(receiver)
+    }
+
+    /// `answer` gets a request's number, from 1, and its body. `None` leaves it unanswered.
+    pub(super) fn start(&mut self, answer: fn(usize, &str) -> Option<u16>) -> Result<()> {
+        let listener = self.socket.take().context("it is already running")?.listen(16)?;
+        let received = self.received.clone();
+        let service = service_fn(move |request| handle(request, received.clone(), answer));
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service.clone()));
+            }
+        });
+        Ok(())
+    }
+
+    pub(super) fn slack(&self, name: &str) -> String {
+        format!(
+            "[notify.{name}]\nformat = 'slack'\nafter = '1s'\nurl_file = {:?}\n",
+            self.files.path().join("url")
+        )
+    }
+
+    pub(super) fn webhook(&self, name: &str) -> String {
+        format!(
+            "{}secret_file = {:?}\n",
+            self.slack(name).replace("'slack'", "'webhook'"),
+            self.files.path().join("secret")
+        )
+    }
+
+    pub(super) fn all(&self) -> Vec<Received> {
+        self.received.lock().unwrap().clone()
+    }
+
+    /// The bodies without repeated deliveries.
+    pub(super) fn distinct(&self) -> Vec<Value> {
+        let mut bodies: Vec<_> = self.all().into_iter().map(|it| it.json).collect();
+        bodies.dedup();
+        bodies
+    }
+
+    pub(super) async fn gets(&self, words: &str) -> Result<Received> {
+        let found = async || self.all().into_iter().find(|it| it.text.contains(words));
+        within(&format!("a message says {words:?}"), found)
+            .await
+            .with_context(|| format!("{:#?}", self.distinct()))
+    }
+
+    pub(super) fn assert_not_revealed(&self, text: &str) {
+        assert!(!text.contains(MARKER) && !text.contains(&self.address.to_string()), "{text}");
+    }
+}
+
+async fn handle(
+    request: Request<Incoming>,
+    received: Arc<Mutex<Vec<Received>>>,
+    answer: fn(usize, &str) -> Option<u16>,
+) -> Result<Response<String>> {
+    let (head, body) = request.into_parts();
+    let text = String::from_utf8(body.collect().await?.to_bytes().to_vec())?;
+    let status = {
+        let (json, mut all) = (serde_json::from_str(&text)?, received.lock().unwrap());
+        all.push(Received { at: Instant::now(), text: text.clone(), json, headers: head.headers });
+        answer(all.len(), &text)
+    };
+    let response = match status {
+        None => std::future::pending().await,
+        Some(307) => Response::builder().status(307).header("location", format!("/{MARKER}/moved")),
+        Some(429) => Response::builder().status(429).header("retry-after", "3"),
+        Some(status) => Response::builder().status(status),
+    };
+    // Error pages often repeat the URL.
+    Ok(response.body(head.uri.to_string())?)
+}
