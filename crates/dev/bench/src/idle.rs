@@ -1,5 +1,7 @@
 //! What agents and keepers take while nothing happens, and how large the programs are.
 
+mod monitoring;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
@@ -27,6 +29,9 @@ const AGENT_MB: f64 = 25.0;
 const KEEPER_MB: f64 = 5.0;
 /// Most of one core that an agent takes, in hundredths.
 const AGENT_CPU: f64 = 0.5;
+/// The largest ratio of an agent's memory with monitoring to that without.
+const MONITORING_RATIO: f64 = 1.1;
+const RELEASES: [&str; 2] = ["a", "b"];
 /// Largest size of both programs, in MB.
 const PROGRAM_MB: f64 = 15.0;
 
@@ -38,6 +43,12 @@ enum Role {
     Follower,
 }
 
+const ROLES: [(Role, &str); 3] = [
+    (Role::Leader, "agent that leads"),
+    (Role::Voter, "agent with a vote"),
+    (Role::Follower, "agent that follows"),
+];
+
 /// What one process takes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Taken {
@@ -47,35 +58,107 @@ pub(crate) struct Taken {
     pub(crate) cpu: f64,
 }
 
+/// The processes of a fleet at rest, by pid.
+struct Sample {
+    agents: BTreeMap<u32, Role>,
+    keepers: BTreeSet<u32>,
+    taken: BTreeMap<u32, Taken>,
+    interval: Duration,
+}
+
 pub(crate) async fn measure(run: &Run) -> Result<Section> {
-    let hosts = run.size(3, 10);
-    let stage = Stage::over_tls(&run.dir, Shape { hosts, ..Shape::default() }).await?;
-    for name in ["a", "b"] {
+    let shape = Shape { hosts: run.size(3, 10), ..Shape::default() };
+    let stage = Stage::over_tls(&run.dir, shape.clone()).await?;
+    roll(&stage).await?;
+    let off = sample(run, &stage).await?;
+    let mut section = conclude(run, &stage, &off);
+    drop(stage);
+
+    let mut stage = Stage::unstarted_over_tls(&run.dir, shape).await?;
+    let mut receiver = monitoring::Receiver::configure(&mut stage).await?;
+    stage.form().await?;
+    let measured = async {
+        roll(&stage).await?;
+        receiver.notified_of(RELEASES.len()).await?;
+        sample(run, &stage).await
+    };
+    let on = tokio::select! {
+        on = measured => on?,
+        failed = monitoring::poll(&stage) => match failed? {},
+    };
+    compare(&mut section, &off, &on);
+    Ok(section)
+}
+
+async fn roll(stage: &Stage) -> Result<()> {
+    for name in RELEASES {
         stage.roll(0, &stage.release(name, Service::default())?, &policy(1, Duration::ZERO)).await?;
     }
+    Ok(())
+}
+
+async fn sample(run: &Run, stage: &Stage) -> Result<Sample> {
+    let hosts = stage.fleet.agents.len();
     sleep(if run.quick { Duration::ZERO } else { REST }).await;
-    let roles = roles(&stage).await?;
+    let roles = roles(stage).await?;
     let interval = Duration::from_secs(if run.quick { 1 } else { 20 });
     let mut agents = BTreeMap::new();
     for agent in &stage.fleet.agents {
         let pid = agent.pid().with_context(|| format!("the agent of {} does not run", agent.host))?;
         agents.insert(pid, roles[&agent.host]);
     }
-    let keepers = helpers(&stage, "keeper");
+    let keepers = helpers(stage, "keeper");
     anyhow::ensure!(keepers.len() == hosts, "there are {} keepers on {hosts} hosts", keepers.len());
     let pids: Vec<u32> = agents.keys().chain(&keepers).copied().collect();
     let taken = watch(&pids, interval).await?;
-    Ok(conclude(run, &stage, &agents, &keepers, &taken, interval))
+    Ok(Sample { agents, keepers, taken, interval })
 }
 
-fn conclude(
-    run: &Run,
-    stage: &Stage,
-    agents: &BTreeMap<u32, Role>,
-    keepers: &BTreeSet<u32>,
-    taken: &BTreeMap<u32, Taken>,
-    interval: Duration,
-) -> Section {
+/// Adds the cost of monitoring.
+fn compare(section: &mut Section, off: &Sample, on: &Sample) {
+    let mut table = Table::new(
+        "Monitoring off → on, median",
+        ["process", "resident", "of that its own memory", "of a core"],
+    );
+    let mut worst: f64 = 0.0;
+    for (role, name) in ROLES {
+        if [off, on].iter().any(|sample| !sample.agents.values().any(|it| *it == role)) {
+            continue;
+        }
+        let medians = |which: fn(&Taken) -> f64| {
+            [off, on].map(|sample| {
+                let agents = sample.agents.iter().filter(|(_, it)| **it == role);
+                median(agents.map(|(pid, _)| which(&sample.taken[pid])))
+            })
+        };
+        let cell = |[off, on]: [f64; 2], unit| format!("{off:.2} → {on:.2} {unit}");
+        let rss = medians(|it| it.rss_mb);
+        worst = worst.max(rss[1] / rss[0]);
+        table.row([
+            name.into(),
+            cell(rss, "MB"),
+            cell(medians(|it| it.anonymous_mb), "MB"),
+            cell(medians(|it| it.cpu), "%"),
+        ]);
+    }
+    let (most, samples) =
+        (on.agents.keys().map(|pid| on.taken[pid].rss_mb).fold(0.0, f64::max), on.agents.len());
+    section.figures.extend([
+        Figure::new("agent at rest with monitoring, resident, most", format!("{most:.2} MB"), samples)
+            .number(most, "MB"),
+        Figure::new("resident with monitoring by without, worst role", format!("{worst:.3}"), samples)
+            .number(worst, "ratio")
+            .target(format!("≤ {MONITORING_RATIO}"), worst <= MONITORING_RATIO),
+    ]);
+    section.tables.push(table);
+    section.notes.push(format!(
+        "Monitoring is on in a second fleet: every {} s each agent is scraped and the status is read, and each rollout is \
+         reported to two HTTPS receivers. Log times are always on.",
+        monitoring::POLL_INTERVAL.as_secs()
+    ));
+}
+
+fn conclude(run: &Run, stage: &Stage, Sample { agents, keepers, taken, interval }: &Sample) -> Section {
     let mut section = run.section();
     let of = |pids: &[u32]| -> Vec<Taken> { pids.iter().filter_map(|pid| taken.get(pid).copied()).collect() };
     let agents_taken = of(&agents.keys().copied().collect::<Vec<_>>());
@@ -114,11 +197,7 @@ fn conclude(
             number,
         ]);
     };
-    for (role, name) in [
-        (Role::Leader, "agent that leads"),
-        (Role::Voter, "agent with a vote"),
-        (Role::Follower, "agent that follows"),
-    ] {
+    for (role, name) in ROLES {
         let pids: Vec<u32> = agents.iter().filter(|(_, of)| **of == role).map(|(pid, _)| *pid).collect();
         if !pids.is_empty() {
             row(name, &of(&pids));

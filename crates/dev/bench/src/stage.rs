@@ -86,6 +86,11 @@ impl Stage {
         Self::set(below, Shape { plaintext: true, ..shape }, Fleet::new).await
     }
 
+    /// A fleet with TLS that is not started.
+    pub(crate) async fn unstarted_over_tls(below: &Path, shape: Shape) -> Result<Self> {
+        Self::set(below, shape, Fleet::new).await
+    }
+
     /// Starts a fleet, and waits until it has formed.
     pub(crate) async fn form(&mut self) -> Result<()> {
         self.fleet.start_all()?;

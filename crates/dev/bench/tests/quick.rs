@@ -14,7 +14,7 @@ const PARTS: [(&str, usize); 13] = [
     ("handoff", 1),
     ("push", 2),
     ("leader", 2),
-    ("idle", 5),
+    ("idle", 7),
     ("responder", 1),
     ("traffic", 1),
     // Where there is something to compare with.
