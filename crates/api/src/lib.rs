@@ -16,6 +16,7 @@ mod cursor;
 pub mod exit;
 #[cfg(any(test, feature = "fake"))]
 pub mod fake;
+pub mod format;
 pub mod limits;
 mod logs;
 mod operation;
@@ -23,6 +24,7 @@ pub mod refusal;
 #[cfg(test)]
 mod released;
 mod texts;
+pub mod view;
 pub mod warrant;
 mod words;
 

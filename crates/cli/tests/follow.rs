@@ -45,6 +45,7 @@ async fn a_pipe_gets_the_status_and_then_only_its_changes() {
     let mut changed = later();
     changed.services[0].holds.clear();
     changed.services[0].hosts[0].trouble = "the disk is full".into();
+    changed.services[0].mixed = true;
     changed.services[0].hosts.remove(2);
     let said = run(&[&playing(vec![fleet::status(), later(), changed]).await], &["status", "--follow"]).await;
     let ["", first, change] = said.out.split("--- ").collect::<Vec<_>>()[..] else { panic!("{}", said.out) };
@@ -56,6 +57,7 @@ async fn a_pipe_gets_the_status_and_then_only_its_changes() {
         !change.contains("  h4  ") && !change.contains("cluster") && !said.out.contains('\x1b'),
         "{change}"
     );
+    assert!(change.contains("different releases") && !change.contains("rollout slots"), "{change}");
     assert_eq!(said.code, Some(5), "a refusal is not retried");
 }
 

@@ -55,7 +55,12 @@ pub(crate) fn status() -> StatusResponse {
             h2,
             HostStatus { current: None, ..host("h3", PartState::Pending) },
         ],
-        holds: vec![v1::Hold { name: "system_change".into(), host: Some("h2".into()), ..Default::default() }],
+        holds: vec![v1::Hold {
+            name: "system_change".into(),
+            needs_person: Some(false),
+            host: Some("h2".into()),
+            ..Default::default()
+        }],
         ..Default::default()
     };
     StatusResponse { services: vec![web], system: Some(system), fleet_level: 3, ..fleet::status() }

@@ -32,8 +32,10 @@ mod setup;
 mod shell;
 mod sign;
 mod source;
+mod status;
 mod stopping;
 mod system;
+mod ui;
 mod waiting;
 
 use api::{
@@ -88,7 +90,8 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
         Command::Stop(args) => service::stop(context, args).await,
         Command::Start(args) => service::start(context, args).await,
         Command::Watch(args) => follow::watch(context, args).await,
-        Command::Status(args) => asking::status(context, args).await,
+        Command::Status(args) => status::status(context, args).await,
+        Command::Ui(args) => ui::run(context, &args, &common).await,
         Command::History(args) => asking::history(context, args).await,
         Command::Events(args) => events::events(context, args).await,
         Command::Logs(args) => logs::logs(context, args).await,

@@ -5,10 +5,10 @@ mod again;
 mod database;
 mod done;
 mod fleets;
+mod follow;
 mod health;
 mod holds;
 mod hosts;
-mod ids;
 mod json;
 mod lists;
 mod live;
@@ -24,12 +24,14 @@ mod status;
 mod system;
 mod table;
 mod text;
+mod ui;
 
 use std::{
     io::{IsTerminal as _, Write as _},
     path::PathBuf,
 };
 
+use api::format as ids;
 use api::v1::{
     ClusterShowResponse, Ended, Event, Gap, HistoryResponse, PreviewPushResponse, PushResponse,
     StatusResponse,
@@ -41,7 +43,9 @@ pub(crate) use self::{
     again::suggest_with,
     database::{contract_line, contract_remedy, contract_report, database_lines},
     done::Done,
+    follow::StatusFeed,
     ids::{prefix, short},
+    logs::timestamp,
     lists::{host_sentence, migration_line},
     locks::{Lock, locks_of},
     meter::Meter,

@@ -326,7 +326,12 @@ pub(crate) fn lines() -> Item {
         attempt: 3,
         fence: fence(40),
         release: Some("dir-2222".into()),
-        lines: vec![LogLine { next: 10, text: "listening".into(), ..LogLine::default() }],
+        lines: vec![LogLine {
+            next: 10,
+            text: "listening".into(),
+            at_ms: Some(1_795_230_245_120),
+            ..LogLine::default()
+        }],
         ..LogLines::default()
     })
 }

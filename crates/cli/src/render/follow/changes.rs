@@ -97,14 +97,16 @@ impl Versions<'_> {
         }
     }
 
-    /// The whole part, if it has changed.
+    /// The new lines of one part of a service.
     fn part(&self, render: fn(&ServiceStatus, How, &mut String)) -> String {
         let rendered = |service| {
             let mut text = String::new();
             render(service, self.how, &mut text);
             text
         };
-        if rendered(self.old) == rendered(self.new) { String::new() } else { rendered(self.current) }
+        let [old, new, current] = [self.old, self.new, self.current].map(rendered);
+        let pairs = new.lines().zip(current.split_inclusive('\n'));
+        pairs.filter(|(new, _)| !old.lines().any(|old| old == *new)).map(|(_, current)| current).collect()
     }
 
     fn hosts(&self, text: &mut String) {
