@@ -43,7 +43,7 @@ pub(super) fn draw(status: &StatusResponse, warning: Option<&str>, updated: &str
     let room = height.saturating_sub(RESERVED_ROWS + total_rows(&lines, width));
     let whole = split(&status::status(status, how), width);
     let fits = total_rows(&whole, width) <= room;
-    lines.extend(if fits { whole } else { most_important(summary(status, how), width, room) });
+    lines.extend(if fits { whole } else { most_important(&summary(status, how), width, room) });
     let note = if fits { "" } else { "shortened to fit; " };
     lines.push(how.paint.faint(&cut(&format!("{note}updated {updated}; Ctrl-C to quit"), width)));
 
@@ -82,7 +82,7 @@ fn summary(status: &StatusResponse, how: How) -> Vec<(Priority, String)> {
 }
 
 /// The lines that fit into `room` rows, in their original order.
-fn most_important(parts: Vec<(Priority, String)>, width: usize, mut room: usize) -> Vec<String> {
+fn most_important(parts: &[(Priority, String)], width: usize, mut room: usize) -> Vec<String> {
     let lines = parts
         .iter()
         .flat_map(|(priority, text)| split(text, width).into_iter().map(|line| (*priority, line)));
