@@ -17,7 +17,7 @@ pub(crate) struct Suggestion {
 pub(crate) fn remedies(hold: &Hold, service: &str) -> Vec<Suggestion> {
     // Older agents may declare no remedies. Their advice quotes no output.
     let is_undeclared = hold.needs_person.is_none() && hold.remedies.is_empty();
-    split(&format!("Until {}", hold.ends_when), |command| {
+    split(&format!("It waits until {}", hold.ends_when), |command| {
         is_undeclared
             || hold.remedies.iter().any(|remedy| remedy.command == command)
             || command.strip_prefix("deployinator locks list --service ") == Some(service)

@@ -27,6 +27,15 @@ fn failing(output: &str) -> Recipe {
     Recipe { bad: Some(Bad::Exit), first: format!("echo '{output}'"), ..Recipe::good("bad") }
 }
 
+/// Runs a command in a shell that has none of the variables that told the page about its fleet.
+async fn paste(stage: &Stage, command: &str) -> Result<()> {
+    let mut shell = tokio::process::Command::new("/bin/sh");
+    shell.env_clear().env("PATH", stage.agent_program().parent().context("a folder")?);
+    let output = shell.args(["-c", command]).output().await?;
+    assert!(output.status.success(), "{command}: {output:?}");
+    Ok(())
+}
+
 fn signal(page: &Page, signal: Signal) -> Result<()> {
     let pid = page.process.id().and_then(|id| Pid::from_raw(id.cast_signed())).context("a process id")?;
     Ok(kill_process(pid, signal)?)
@@ -42,13 +51,15 @@ async fn a_good_rollout_is_followed_by_keyboard() -> Result<()> {
     browser.shows("h1", "web is healthy").await?;
 
     let release = stage.release(&Recipe { start_ms: 1_500, migrate_ms: 1_500, ..Recipe::good("second") })?;
-    let push =
-        stage.push(&release, Policy { max_unavailable: Some(2), soak_ms: Some(3_000), ..policy() }).await?;
+    let file = stage.dir().join("policy.toml");
+    fs::write(&file, "max_unavailable = 2\nsoak = '3s'")?;
+    tests::done(&stage, &[0], &format!("push {release} web --by engineer --policy {}", file.display()))
+        .await?;
     browser.shows("h1", "web is being updated").await?;
     browser.shows("#waits", "No action needed").await?;
     browser.until("3 < $$('.bar.probing').length").await?;
     browser.inspect("rolling").await?;
-    browser.shows(&format!("#history-{}", push.rollout), "Completed").await?;
+    browser.shows("#history tbody tr:first-child", "Completed").await?;
     browser.until("$$('.bar.soaking').length == 5 && $$('.bar.migrating').length == 1").await?;
     browser.inspect("completed").await
 }
@@ -68,11 +79,7 @@ async fn a_halted_rollout_is_ended_by_the_copied_command() -> Result<()> {
     browser.shows("#toast", "Copied").await?;
     let command = browser.clipboard().await?;
     assert!(command.starts_with("deployinator abort "), "{command}");
-    // This shell has none of the variables that told the page about its fleet.
-    let mut shell = tokio::process::Command::new("/bin/sh");
-    shell.env_clear().env("PATH", stage.agent_program().parent().context("a folder")?);
-    let output = shell.args(["-c", &command]).output().await?;
-    assert!(output.status.success(), "{command}: {output:?}");
+    paste(&stage, &command).await?;
     browser.shows("h1", "web is healthy").await
 }
 
@@ -97,9 +104,11 @@ async fn a_lost_majority_and_a_lost_command_line_are_shown_until_they_return() -
     browser.shows("#attention-web", "h1").await?;
     stage.fleet.kill(1)?;
     browser.shows("#outage", "The fleet has no majority").await?;
-    browser.shows("#outage .command", "cluster recover").await?;
+    browser.shows("#outage .command", "--lost h1 h2").await?;
     browser.until("document.title.startsWith('Unknown')").await?;
     browser.inspect("no-majority").await?;
+    let preview = browser.eval("$('#outage code').textContent").await?;
+    paste(&stage, preview.as_str().context("a command")?).await?;
     stage.fleet.start(0)?;
     stage.fleet.start(1)?;
     browser.shows("h1", "healthy").await?;

@@ -36,6 +36,7 @@ pub(super) fn render<'a>(
                             @for name in event.service.iter().filter(|_| names_services).chain(&event.host) {
                                 strong { (name) } " "
                             }
+                            @if let (Some(id), None) = (event.rollout, &event.host) { strong { "r" (id) } " " }
                             (shortened(&event.text))
                             @if !event.tail.is_empty() {
                                 details { summary.muted { "Output" } (widgets::output(&event.tail)) }

@@ -14,7 +14,7 @@ use super::{
 use crate::command::{self, Suggestion, is_placeholder, quote};
 
 const HOLDS_SHOWN: usize = 4;
-const HOSTS_NAMED: usize = 6;
+const HOSTS_NAMED: usize = 3;
 
 /// The problems that need a person.
 pub(super) fn attention(page: &Page<'_>, service: &ServiceStatus) -> Markup {
@@ -83,6 +83,7 @@ fn suggestions(page: &Page<'_>, suggestions: &[Suggestion]) -> Markup {
 }
 
 fn copyable(page: &Page<'_>, command: &str) -> Markup {
+    let options = page.fleet_options.iter().map(|option| quote(option)).collect::<Vec<_>>().join(" ");
     html! {
         div.command {
             code {
@@ -90,7 +91,7 @@ fn copyable(page: &Page<'_>, command: &str) -> Markup {
                     @if 0 < position { " " }
                     @if is_placeholder(word) { var title="Replace this" { (word) } } @else { span { (quote(word)) } }
                 }
-                @for option in page.fleet_options { " " span.muted { (quote(option)) } }
+                " " span.options.muted title=(options) { (options) }
             }
             button type="button" aria-label={ "Copy: " (command) } { "Copy" }
         }
@@ -109,7 +110,7 @@ fn reason(HoldGroup { first, others }: &HoldGroup<'_>) -> Markup {
         }
         span.aside {
             @if let Some(left_ms) = first.ends_in_ms { (seconds(left_ms)) " left" }
-            @else { "for " (seconds(first.lasted_ms)) }
+            @else { "waited " (seconds(first.lasted_ms)) }
         }
     }
 }

@@ -55,7 +55,7 @@ pub(super) fn render(page: &Page<'_>, timeline: &Timeline<'_>, is_system: bool) 
             }
             @if !lanes.is_empty() {
                 div.more.inline {
-                    span { "Sum of all hosts:" }
+                    span { "Total:" }
                     @for (activity, total_ms) in timeline.totals() { (chart.key(activity, total_ms)) }
                 }
             }

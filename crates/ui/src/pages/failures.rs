@@ -71,7 +71,12 @@ pub(super) fn of_service(page: &Page<'_>, service: &ServiceStatus, current: Opti
         }
     });
     let contract = service.contract().and_then(|it| of_program("bin/contract", it.state.as_ref()?));
-    card(page, "crashes", "Last output", &contract.into_iter().chain(on_hosts).collect::<Vec<_>>())
+    card(
+        page,
+        "crashes",
+        "Failures outside rollouts",
+        &contract.into_iter().chain(on_hosts).collect::<Vec<_>>(),
+    )
 }
 
 fn of_host<'a>(failure: &'a HostFailure, service: &ServiceStatus) -> Failure<'a> {

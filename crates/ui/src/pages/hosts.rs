@@ -161,7 +161,9 @@ fn notes(host: &HostStatus) -> Vec<String> {
     if let Some(silent_ms) = host.silent_ms {
         notes.push(format!("silent for {}", seconds(silent_ms)));
     } else {
-        notes.extend((!host.trouble.is_empty()).then(|| host.trouble.clone()));
+        let probe = host.health.as_ref().and_then(|it| it.probe.as_ref()).filter(|it| !it.passed);
+        let trouble = (!host.trouble.is_empty()).then(|| host.trouble.clone());
+        notes.extend(trouble.or_else(|| probe.map(|it| format!("probe: {}", it.reason))));
         notes.extend(host.health.iter().flat_map(health_notes));
     }
     notes
@@ -176,7 +178,6 @@ fn health_notes(health: &Health) -> Vec<String> {
     }
     let restarts: usize = health.instances.iter().map(|it| it.restarts as usize).sum();
     notes.extend((0 < restarts).then(|| count(restarts, "restart")));
-    notes.extend(health.probe.iter().filter(|it| !it.passed).map(|it| format!("probe: {}", it.reason)));
     notes.extend(health.other.iter().map(|it| format!("beside {} ({})", short(&it.release), it.step)));
     notes
 }

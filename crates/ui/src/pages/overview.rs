@@ -71,7 +71,7 @@ fn row(page: &Page<'_>, service: &ServiceStatus) -> Markup {
                     @else if let Some(at_ms) = current.ended_ms {
                         span.muted { " at " (widgets::time(at_ms, snapshot.polled_at_ms)) }
                     }
-                } @else { span.muted { "None yet" } }
+                } @else { span.muted { "No rollouts" } }
                 @if let Some(group) = hold_groups(&service.holds).first() {
                     p.small.muted { (shortened(&group.first.text)) }
                 }
