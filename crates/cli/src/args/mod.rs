@@ -20,13 +20,14 @@ mod schema;
 mod setup;
 mod sign;
 mod system;
+mod ui;
 mod which;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 pub(crate) use self::{
     ban::*, ca::*, fleets::*, logs::*, meant::explain, operators::*, rollouts::*, runs::*, schema::*,
-    setup::*, sign::*, system::*, which::*,
+    setup::*, sign::*, system::*, ui::*, which::*,
 };
 
 /// Roll out releases to a fleet of Linux hosts.
@@ -134,6 +135,8 @@ pub(crate) enum Command {
     Watch(Watch),
     /// Show services, hosts and rollouts, and why a rollout waits.
     Status(Status),
+    /// Open a live, read-only web page of the fleet.
+    Ui(Ui),
     /// List the recent rollouts of a service.
     History(History),
     /// Roll a service back to its previous release.

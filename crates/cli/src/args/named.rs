@@ -27,7 +27,7 @@ pub(super) fn files(dir: &Path, extension: &str, found: &mut Vec<PathBuf>) {
 
 fn sources() -> Vec<PathBuf> {
     let mut found = Vec::new();
-    for name in ["agent", "api", "cli", "host", "model"] {
+    for name in ["agent", "api", "cli", "host", "model", "ui"] {
         files(&root().join("crates").join(name).join("src"), "rs", &mut found);
     }
     found.retain(|path| !["args/named.rs", "args/runbooks.rs"].iter().any(|tests| path.ends_with(tests)));

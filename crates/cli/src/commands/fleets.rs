@@ -120,13 +120,13 @@ fn token(common: &Common) -> Result<Option<Token>, Failure> {
         .map_err(|why| Failure::new(Exit::Usage, format!("--oidc: {why}"), Some(next)))
 }
 
-fn shown(common: &Common) -> Option<Shown> {
+pub(super) fn shown(common: &Common) -> Option<Shown> {
     let listed = || env::var("DEPLOYINATOR_TLS").ok().filter(|shown| !shown.is_empty());
     common.tls.clone().or_else(listed).as_deref().map(Shown::read)
 }
 
 /// The agents to ask: those that were typed, or of the fleet that was; else those of the environment, of the fleet in use, or this host's.
-fn asked(common: &Common) -> Result<Known, Failure> {
+pub(super) fn asked(common: &Common) -> Result<Known, Failure> {
     let only =
         |agents: Vec<Address>| Known { agents: agents.iter().map(ToString::to_string).collect(), tls: None };
     let typed = args::typed_agents(&common.agents).map_err(misread)?;

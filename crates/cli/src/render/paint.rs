@@ -1,7 +1,6 @@
 //! Colours, where they are wanted.
 
-/// Marks the lines that a service or a migration wrote.
-pub(super) const GUTTER: char = '│';
+pub(super) use api::format::GUTTER;
 /// The start of a suggested command.
 const COMMAND: &str = "deployinator ";
 

@@ -2,6 +2,7 @@
 
 use std::{fmt::Write as _, time::Duration};
 
+pub(crate) use api::format::{seconds, some_of};
 use api::{
     v1::{
         Ended, Event, HistoryResponse, HostFailure, HostPhase, Operator, Outcome, PushResponse, Rollout,
@@ -38,16 +39,6 @@ pub(crate) fn date(at_ms: u64) -> String {
         .replace('Z', "")
 }
 
-/// A time that has passed or is left, short: "9.5 s", "90 s", "3 min 20 s", "2 h 5 min".
-pub(crate) fn seconds(ms: u64) -> String {
-    match ms / 1000 {
-        0..=9 => format!("{:.1} s", Duration::from_millis(ms).as_secs_f64()),
-        secs @ 10..=119 => format!("{secs} s"),
-        secs @ 120..=7199 => format!("{} min {} s", secs / 60, secs % 60),
-        secs => format!("{} h {} min", secs / 3600, secs / 60 % 60),
-    }
-}
-
 /// The name of a host's phase on screens. JSON has the API's own.
 pub(crate) fn host_phase(phase: i32) -> String {
     match HostPhase::try_from(phase) {
@@ -74,14 +65,6 @@ pub(crate) fn event(event: &Event, paint: Paint) -> String {
     );
     line.push_str(&tail(&event.tail, paint));
     line
-}
-
-/// The first of them by name, and how many more there are.
-pub(crate) fn some_of(names: &[impl AsRef<str>], shown: usize) -> String {
-    let named: Vec<&str> = names.iter().take(shown).map(AsRef::as_ref).collect();
-    let more = names.len().saturating_sub(shown);
-    let more = if more == 0 { String::new() } else { format!(" and {more} more") };
-    named.join(", ") + &more
 }
 
 pub(super) fn tail(text: &str, paint: Paint) -> String {
