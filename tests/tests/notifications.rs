@@ -20,6 +20,9 @@ const ACCEPT: fn(usize, &str) -> Option<u16> = |_, _| Some(200);
 
 async fn formed(hosts: usize, tables: &str) -> Result<Stage> {
     let mut stage = Stage::headless(hosts, tables)?;
+    for number in 0..hosts {
+        daemon(&stage, number).replace("[agent]", "[agent]\nlog = 'info,agent=debug,hyper_util=debug'")?;
+    }
     stage.fleet.start_all()?;
     stage.fleet.formed().await?;
     within("all hosts vote", async || show(&stage, 0).await.ok().filter(|it| it.voters.len() == hosts))
@@ -73,7 +76,8 @@ async fn a_receiver_that_was_down_while_leaders_were_killed_gets_every_message()
 
     let pausing = v1::Policy { on_failure: v1::OnFailure::Pause.into(), ..policy() };
     let halted = stage.push(&bad("release-3")?, pausing).await?;
-    assert!(live.gets("explain halted").await?.text.contains("deployinator abort"));
+    let text = live.gets("explain halted").await?.text;
+    assert!(text.contains("exited") && text.contains("deployinator abort"), "{text}");
     replace_leader(&mut stage).await?;
     // The new leader reports this outage, so it has also had the time to repeat the halt.
     break_service(&stage)?;

@@ -60,6 +60,14 @@ enum Command {
         #[arg(long, hide = true)]
         describe: bool,
     },
+    /// Send a test notification from this host. The agent need not be running.
+    NotifyTest {
+        /// Configuration file, or a directory whose *.toml files are merged in name order.
+        #[arg(long, default_value = "/etc/deployinator")]
+        config: PathBuf,
+        /// The receiver. The default is all of them.
+        name: Option<String>,
+    },
     /// Run as PID 1 of a container: reap orphans, pass on signals, and restart the agent while services keep running.
     Init {
         /// Configuration file, or a directory whose *.toml files are merged in name order.
@@ -141,6 +149,9 @@ pub fn main(version: &'static str) -> ExitCode {
                 check(&settings, describe, metadata_runtime)
             })
         }
+        Command::NotifyTest { config, name } => {
+            with_settings(&config, adapters::CHECK_TIMEOUT, |it, _| notify_test(&it, name.as_deref()))
+        }
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Arguments::command(), "deployinatord", &mut script);
@@ -190,6 +201,19 @@ fn check(settings: &Settings, describe: bool, metadata_runtime: Option<Runtime>)
         }
     }
     ExitCode::SUCCESS
+}
+
+fn notify_test(settings: &Settings, name: Option<&str>) -> ExitCode {
+    let tests = crate::monitoring::notifications::send_tests(settings, name);
+    match single_threaded_runtime().map(|runtime| runtime.block_on(tests)) {
+        Ok(Ok(true)) => ExitCode::SUCCESS,
+        Ok(Ok(false)) => ExitCode::FAILURE,
+        Ok(Err(usage)) => {
+            eprintln!("deployinatord: {usage}");
+            ExitCode::from(EXIT_USAGE)
+        }
+        Err(error) => fail(&error),
+    }
 }
 
 /// A runtime for commands that only wait for I/O.

@@ -12,6 +12,7 @@ use std::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use config::{Notify, NotifyFormat, Settings};
 use host::clock;
+use tracing::{instrument::WithSubscriber as _, subscriber::NoSubscriber};
 use web::{Client, Limits, Method, Request, Url};
 
 use super::formats::{self, Envelope};
@@ -114,7 +115,10 @@ pub(super) async fn send(settings: &Settings, target: &Notify, envelope: &Envelo
         }
     };
     // A new client each time, so that an agent at rest keeps no root certificates in memory.
-    let response = Client::new().send(request, Limits { total: Some(TIMEOUT), ..Limits::default() }).await;
+    let client = Client::new();
+    let sending = client.send(request, Limits { total: Some(TIMEOUT), ..Limits::default() });
+    // The HTTP library would log the receiver's IP address at the debug level.
+    let response = sending.with_subscriber(NoSubscriber::new()).await;
     let response = response.map_err(|error| Failure::NoAnswer(without_address(&error)))?;
     if response.status().is_success() {
         return Ok(());

@@ -72,12 +72,13 @@ pub(super) fn needs_person(name: &ServiceName, status: &v1::ServiceStatus) -> Me
     let runbooks = holds.iter().map(|hold| format!("`deployinator explain {hold}` prints the runbook"));
     let rollout = groups.iter().find_map(|group| group.first.rollout);
     let waiting = status.active.iter().chain(&status.next).find(|it| Some(it.id) == rollout);
+    let failure = waiting.and_then(|it| it.failures.last()).map(|it| format!("{}: {}", it.host, it.reason));
     let release = waiting.map_or(&status.completed, |it| &it.target);
     Message {
         kind: NotifyEvent::NeedsPerson.word().into(),
         title: format!("{name} needs a person"),
         rollout: rollout.map(RolloutId),
-        details: lines(reasons),
+        details: lines(reasons.chain(failure)),
         next: lines(remedies.chain(runbooks)),
         holds,
         ..about(name, release.as_ref())
