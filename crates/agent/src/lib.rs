@@ -28,6 +28,7 @@ mod context;
 mod distribution;
 mod grpc;
 mod leader;
+mod monitoring;
 mod services;
 mod startup;
 mod system;
