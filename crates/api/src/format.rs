@@ -1,6 +1,12 @@
-//! Short ids, for text that people read.
+//! Short ids, durations and lists, for text that people read.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+/// Precedes each line of a program's output.
+pub const GUTTER: char = '│';
 
 /// Length of the hash in a store path's name.
 const STORE_HASH: usize = 32;
@@ -8,7 +14,8 @@ const STORE_HASH: usize = 32;
 const SHORT_STORE_HASH: usize = 6;
 
 /// Enough of a release's id to recognise it. A store path has its name and version behind a long hash.
-pub(crate) fn short(release: &str) -> String {
+#[must_use]
+pub fn short(release: &str) -> String {
     if let Some((hash, name)) = release.split_once('-').filter(|(hash, _)| hash.len() == STORE_HASH) {
         let name = system_name(name).map_or_else(|| name.chars().take(20).collect(), str::to_owned);
         return format!("{}-{name}", hash.chars().take(SHORT_STORE_HASH).collect::<String>());
@@ -27,12 +34,14 @@ fn system_name(name: &str) -> Option<&str> {
 }
 
 /// The part of a short id that is a prefix of the whole one.
-pub(crate) fn prefix(short: &str) -> &str {
+#[must_use]
+pub fn prefix(short: &str) -> &str {
     short.split_once('-').map(|(hash, _)| hash).filter(|hash| hash.len() == SHORT_STORE_HASH).unwrap_or(short)
 }
 
 /// Cuts the UUID at the end of a cluster's or node's id to its first eight digits.
-pub(super) fn without_long_uuid(id: &str) -> &str {
+#[must_use]
+pub fn without_long_uuid(id: &str) -> &str {
     let ends_in = |lengths: &[usize]| {
         let mut groups = id.rsplit(|c: char| !c.is_ascii_hexdigit());
         lengths.iter().all(|length| groups.next().is_some_and(|group| group.len() == *length))
@@ -55,7 +64,8 @@ fn abbreviation(word: &str) -> Option<String> {
 }
 
 /// Shortens the ids in a text. Paths, quoted input, a program's output and ids that would look alike stay whole.
-pub(super) fn shortened(text: &str) -> String {
+#[must_use]
+pub fn shortened(text: &str) -> String {
     let ends_word = |c: char| c.is_whitespace() || "`,:;()\x1b".contains(c);
     let id_of = |word: &str| word.trim_end_matches(ends_word).trim_end_matches('.').len();
     let mut ids: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
@@ -66,7 +76,7 @@ pub(super) fn shortened(text: &str) -> String {
     }
     let mut out = String::with_capacity(text.len());
     for line in text.split_inclusive('\n') {
-        let (ours, output) = line.split_at(line.find(super::paint::GUTTER).unwrap_or(line.len()));
+        let (ours, output) = line.split_at(line.find(GUTTER).unwrap_or(line.len()));
         for word in ours.split_inclusive(ends_word) {
             let (id, end) = word.split_at(id_of(word));
             let short = abbreviation(id).filter(|short| ids.get(short).is_some_and(|ids| ids.len() == 1));
@@ -76,6 +86,26 @@ pub(super) fn shortened(text: &str) -> String {
         out.push_str(output);
     }
     out
+}
+
+/// A time that has passed or is left, short: "9.5 s", "90 s", "3 min 20 s", "2 h 5 min".
+#[must_use]
+pub fn seconds(ms: u64) -> String {
+    match ms / 1000 {
+        0..=9 => format!("{:.1} s", Duration::from_millis(ms).as_secs_f64()),
+        secs @ 10..=119 => format!("{secs} s"),
+        secs @ 120..=7199 => format!("{} min {} s", secs / 60, secs % 60),
+        secs => format!("{} h {} min", secs / 3600, secs / 60 % 60),
+    }
+}
+
+/// The first of them by name, and how many more there are.
+#[must_use]
+pub fn some_of(names: &[impl AsRef<str>], shown: usize) -> String {
+    let named: Vec<&str> = names.iter().take(shown).map(AsRef::as_ref).collect();
+    let more = names.len().saturating_sub(shown);
+    let more = if more == 0 { String::new() } else { format!(" and {more} more") };
+    named.join(", ") + &more
 }
 
 #[cfg(test)]
