@@ -104,18 +104,21 @@ async fn the_system_stays_out_of_the_way_of_a_service() -> Result<()> {
     assert_eq!(status["services"].as_array().map(Vec::len), Some(1));
     assert_eq!(status["system"]["service"], "@system");
     assert!(!done(&stage, &[0], "policy show").await?.contains("@system"));
-    for released in [Released::FIRST, Released::LAST] {
-        for arguments in ["status", "events", "locks list", "hosts list", "cluster show", "policy show"] {
-            let mut old = tokio::process::Command::new(released.agent()?.with_file_name("deployinator"));
-            old.env_clear().env("DEPLOYINATOR_AGENTS", stage.fleet.agents[0].address.to_string());
-            let output = old.args(arguments.split(' ')).output().await?;
-            let names_system = String::from_utf8_lossy(&output.stdout).contains("@system");
-            assert!(
-                output.status.success() && !names_system,
-                "{arguments} of {}: {output:?}",
-                released.commit
-            );
-        }
+    Ok(())
+}
+
+tests::for_each_release!(an_older_command_line_does_not_see_the_system);
+
+async fn an_older_command_line_does_not_see_the_system(released: Released) -> Result<()> {
+    let stage = started(Stage::plaintext(1).await?).await?;
+    let push = format!("system push {} --wait", release(&stage)?);
+    ends_with(&stage, &[], 0, &push, (3, "h1 refuses this system")).await?;
+    for arguments in ["status", "events", "locks list", "hosts list", "cluster show", "policy show"] {
+        let mut old = tokio::process::Command::new(released.agent()?.with_file_name("deployinator"));
+        old.env_clear().env("DEPLOYINATOR_AGENTS", stage.fleet.agents[0].address.to_string());
+        let output = old.args(arguments.split(' ')).output().await?;
+        let names_system = String::from_utf8_lossy(&output.stdout).contains("@system");
+        assert!(output.status.success() && !names_system, "{arguments}: {output:?}");
     }
     Ok(())
 }
