@@ -4,7 +4,7 @@ use super::{
     command::{Lock, Operator, Refusal, Reply},
     context::ServiceContext,
     event::EventKind,
-    host::HostService,
+    host::{HostService, PhaseKind},
     migration::MigrationState,
     rollout::PartState,
 };
@@ -62,6 +62,14 @@ impl ServiceContext<'_> {
         if here.is_parked() && here.current.as_ref().is_some_and(is_barred) {
             return Err(Refusal::NotNow(format!(
                 "{host} would start a release that the database has outgrown; use `deployinator hosts admit {host}`"
+            )));
+        }
+        // Only its slot tells an admitted host not to start its old release.
+        let is_stopped = here.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Parked);
+        let is_outgrown = |old| !self.service.allows(old) || self.service.keeps_down(old);
+        if is_stopped && !here.is_parked() && here.current.as_ref().is_some_and(is_outgrown) {
+            return Err(Refusal::NotNow(format!(
+                "{host} would start a release that the database has outgrown; wait for its agent, or use `deployinator hosts remove {host}`"
             )));
         }
         let change = self.host_mut(host)?.change.take();

@@ -139,10 +139,12 @@ impl Host {
 
     /// What the fleet should believe of the two sides.
     pub(super) fn overlap(&self) -> Overlap {
+        let overlaps = self.ledger.change.as_ref().is_some_and(|change| !change.order.replaces());
+        let reported = self.believed_overlap().and_then(|it| it.retiring.as_ref());
         let retiring = self.ledger.other().filter(|other| match other.step {
             Retirement::Serving => false,
-            // A release that failed may never have joined.
-            Retirement::Stopping => other.warm,
+            // A release that failed may never have joined. If it outlives its change, it must still hold a migration (P14).
+            Retirement::Stopping => other.warm || !overlaps || reported == Some(&other.release),
             _ => true,
         });
         Overlap {

@@ -109,6 +109,17 @@ fn a_drained_host_returns_without_its_old_release() {
 }
 
 #[test]
+fn the_slot_of_an_admitted_host_cannot_be_broken_before_it_has_dropped_its_old_release() {
+    let mut rig = Rig::new();
+    rig.ask(WEB, set_policy(|it| it.max_unavailable = 2.try_into().unwrap()));
+    rig.ask(WEB, Request::Drain { host: h(2) });
+    rig.ask(WEB, push(schema(1, 0)));
+    rig.ask(WEB, push(schema(2, 1)));
+    rig.play.ask(&name(WEB), Request::Admit { host: h(2) });
+    assert!(rig.refusal(WEB, Request::BreakSlot { host: h(2) }).to_string().contains("outgrown"));
+}
+
+#[test]
 fn a_new_host_gets_no_release_below_the_floor() {
     let mut rig = Rig::new();
     rig.fails = "h1 m1";
