@@ -14,6 +14,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ $labels.service }} is down on all hosts of {{ $labels.cluster }}'
+          description: '`deployinator status {{ $labels.service }}` gives the reason for each host, and `deployinator logs {{ $labels.service }}` the output.'
           runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatorservicedown
 
       - alert: DeployinatorTooManyHostsOut
@@ -28,6 +29,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ $labels.service }} in {{ $labels.cluster }} has more hosts out of service than its policy allows'
+          description: 'Check that the remaining hosts can carry the load. `deployinator status {{ $labels.service }}` names those that are out.'
           runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatortoomanyhostsout
 
       - alert: DeployinatorNeedsPerson
@@ -37,6 +39,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ $labels.service }} in {{ $labels.cluster }} is waiting for a person'
+          description: '`deployinator status` shows the hold and the commands that end it.'
           runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatorneedsperson
 
       - alert: DeployinatorRollbackFailed
@@ -50,6 +53,7 @@ groups:
           severity: critical
         annotations:
           summary: 'A rollback of {{ $labels.service }} in {{ $labels.cluster }} failed'
+          description: '`deployinator status` names the hosts and their errors.'
           runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatorrollbackfailed
 
       - alert: DeployinatorNoLeader
@@ -61,6 +65,7 @@ groups:
           severity: critical
         annotations:
           summary: 'No leader of {{ $labels.cluster }} reports metrics'
+          description: 'Most other alerts cannot fire. `deployinator cluster show` names missing voters; if there are none, check the scrape targets.'
           runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatornoleader
 
       - alert: DeployinatorSystemDamaged
@@ -70,6 +75,7 @@ groups:
           severity: critical
         annotations:
           summary: 'A host of {{ $labels.cluster }} could not undo a system release'
+          description: '`deployinator system status` names the host. Read `journalctl -t deployinator-guard` there.'
           runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatorsystemdamaged
 
       - alert: DeployinatorCertificateExpiryImminent
@@ -81,6 +87,7 @@ groups:
           severity: critical
         annotations:
           summary: 'The {{ $labels.certificate }} certificate of {{ $labels.host }} in {{ $labels.cluster }} has less than 3 days left'
+          description: 'Renew the certificate or replace the CA. The agent needs no restart.'
           runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatorcertificateexpiryimminent
 
       - alert: DeployinatorCertificateExpiresSoon
@@ -92,6 +99,7 @@ groups:
           severity: warning
         annotations:
           summary: 'The {{ $labels.certificate }} certificate of {{ $labels.host }} in {{ $labels.cluster }} has less than 30 days left'
+          description: 'Renew the certificate or replace the CA. The agent needs no restart.'
           runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatorcertificateexpiressoon
 
       - alert: DeployinatorServiceDegraded
@@ -101,6 +109,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.service }} is down on some hosts of {{ $labels.cluster }}'
+          description: '`deployinator status {{ $labels.service }}` names the hosts, with reasons.'
           runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatorservicedegraded
 
       - alert: DeployinatorCrashLoop
@@ -109,6 +118,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.service }} keeps exiting on {{ $labels.host }} in {{ $labels.cluster }}'
+          description: '`deployinator status {{ $labels.service }}` shows how it exited, and `deployinator logs {{ $labels.service }}` its output.'
           runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatorcrashloop
 
       - alert: DeployinatorHostsSilent
@@ -118,6 +128,7 @@ groups:
           severity: warning
         annotations:
           summary: 'Agents of {{ $labels.cluster }} are not reporting to the leader'
+          description: '`deployinator hosts list` names them. Their services may still be running.'
           runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatorhostssilent
 
       - alert: DeployinatorRolloutSlow
@@ -129,6 +140,7 @@ groups:
           severity: warning
         annotations:
           summary: 'A rollout of {{ $labels.service }} in {{ $labels.cluster }} has taken more than 2 hours'
+          description: '`deployinator status` shows what it is waiting for.'
           runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatorrolloutslow
 
       - alert: DeployinatorChannelUnreadable
@@ -138,6 +150,7 @@ groups:
           severity: warning
         annotations:
           summary: 'The release channel of {{ $labels.service }} in {{ $labels.cluster }} cannot be read'
+          description: 'Its releases are not deployed. `deployinator status` shows the error.'
           runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatorchannelunreadable
 
       - alert: DeployinatorTaskFailing
@@ -147,6 +160,7 @@ groups:
           severity: warning
         annotations:
           summary: 'The task "{{ $labels.task }}" keeps failing on {{ $labels.host }} in {{ $labels.cluster }}'
+          description: '`deployinator status` shows the error. The agent keeps retrying.'
           runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatortaskfailing
 
       - alert: DeployinatorNotificationsUndelivered
@@ -156,4 +170,5 @@ groups:
           severity: warning
         annotations:
           summary: 'Notifications from {{ $labels.cluster }} are not reaching {{ $labels.target }}'
+          description: '`deployinator status` shows the error. Run `deployinatord notify-test {{ $labels.target }}` on the leader.'
           runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatornotificationsundelivered

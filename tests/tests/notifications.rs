@@ -27,6 +27,12 @@ async fn formed(hosts: usize, tables: &str) -> Result<Stage> {
     stage.fleet.formed().await?;
     within("all hosts vote", async || show(&stage, 0).await.ok().filter(|it| it.voters.len() == hosts))
         .await?;
+    // A target gets no message for a rollout that ends before the leader has added it.
+    let targets = tables.matches("[notify.").count();
+    within("the targets are known", async || {
+        backup(&stage).await.ok().filter(|it| it.matches("dropped_reported").count() == targets)
+    })
+    .await?;
     Ok(stage)
 }
 
@@ -85,10 +91,11 @@ async fn a_receiver_that_was_down_while_leaders_were_killed_gets_every_message()
     fs::remove_file(stage.dir().join("broken"))?;
     done(&stage, &[0, 1, 2], "abort --service web").await?;
     live.gets(&format!("rollout r{} of web: ", halted.rollout)).await?;
-    stage.serve(&Recipe::good("release-4")).await?;
+    let last = stage.serve(&Recipe::good("release-4")).await?;
     let state = backup(&stage).await?;
     replace_leader(&mut stage).await?;
     live.gets("web is up again").await?;
+    live.gets(&format!("r{} of web: completed", last.rollout)).await?;
 
     late.start(ACCEPT)?;
     late.gets("web is up again").await?;

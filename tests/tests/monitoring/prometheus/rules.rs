@@ -26,6 +26,7 @@ fn every_alert_has_a_unit_test_and_links_to_its_runbook() {
             rule.contains(&format!("/monitoring.md#{}\n", name.to_lowercase())),
             "{name} has a wrong link"
         );
+        assert!(rule.contains("description: "), "{name} does not give the first step");
         assert!(include_str!("rules.test.yaml").contains(&format!("\"{name}\"")), "{name} has no test");
     }
 }

@@ -95,13 +95,14 @@ fn rollout(out: &mut Scope<'_>, active: &v1::Rollout) {
 fn history(out: &mut Scope<'_>, service: &Service) {
     // The rollback of a failed push ends as `completed`, which would look like a successful release.
     let requested = service.rollouts.values().filter(|it| !matches!(it.kind, RolloutKind::RollbackOf { .. }));
-    let mut last_duration_ms = None;
+    let mut last = None;
     for rollout in requested {
         let (Some(outcome), Some(ended)) = (rollout.outcome(), rollout.ended) else { continue };
         out.with("outcome", snake_case(outcome.word())).set_ms(catalog::ROLLOUT_END, ended.0);
-        last_duration_ms = Some(ended.0.saturating_sub(rollout.began.0));
+        // A queued rollout that is superseded ends before the older one that runs.
+        last = last.max(Some((ended.0, ended.0.saturating_sub(rollout.began.0))));
     }
-    if let Some(ms) = last_duration_ms {
+    if let Some((_, ms)) = last {
         out.set_ms(catalog::ROLLOUT_DURATION, ms);
     }
 }

@@ -57,6 +57,10 @@ fn write(level: u32) -> (String, Fleet) {
     RECORD.take();
     let mut lab = rich();
     lab.apply(Act::RaiseLevel { level });
+    if crate::fleet::LEVEL_3 <= level {
+        // The outbox records the end of a rollout only while it has a target.
+        lab.apply(super::outbox::subscribe("early"));
+    }
     // Whoever departs takes what follows with it.
     let (last, first): (Vec<Act>, Vec<Act>) =
         every_act().into_iter().partition(|act| matches!(act, Act::Depart { .. }));

@@ -3,7 +3,7 @@
 use super::*;
 use crate::fleet::outbox::{MESSAGES_KEPT, Message, OutboxChange, Problem, Subscription};
 
-fn subscribe(name: &str) -> Act {
+pub(super) fn subscribe(name: &str) -> Act {
     let all = Subscription { needs_person: true, ended: true, down: true, after_ms: 60_000 };
     Act::Outbox(OutboxChange::Subscribe(name.into(), all))
 }
