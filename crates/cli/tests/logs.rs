@@ -33,6 +33,15 @@ async fn a_pipe_gets_the_time_column_only_on_request() {
 }
 
 #[tokio::test]
+async fn a_pipe_is_merged_by_time_only_on_request() {
+    for (arguments, merges) in
+        [(&[][..], false), (&["--output", "json"], false), (&["-t"], true), (&["--since", "1h"], true)]
+    {
+        assert_eq!(logs(arguments).await.1.unwrap().merge_by_time, merges, "{arguments:?}");
+    }
+}
+
+#[tokio::test]
 async fn times_and_durations_are_understood() {
     let since = async |text| logs(&["--since", text]).await.1.expect(text).since_ms.unwrap();
     for (text, at_ms) in [

@@ -61,7 +61,8 @@ async fn hosts_and_instances_are_merged_and_filtered_by_time() -> Result<()> {
     }
     let (b, e) = (time_of(&stage, "b").await?, time_of(&stage, "e").await?);
     for (arguments, shown) in [
-        (&[][..], "abcdef"),
+        (&[][..], "befacd"),
+        (&["-t"], "abcdef"),
         (&["--since", &b, "--until", &e], "bcde"),
         (&["--since", &b, "--until", &e, "-n", "1"], "cde"),
         (&["--until", &b, "-n", "1"], "ab"),

@@ -13,7 +13,7 @@ use crate::{
     v1::{self, deployinator_client::DeployinatorClient as Wire, logs_response::Item},
 };
 
-/// What programs wrote, merged by time.
+/// What programs wrote, host by host or merged by time.
 pub struct Logs(Resuming<LogsSource>);
 
 impl Client {

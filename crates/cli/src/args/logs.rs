@@ -36,7 +36,7 @@ pub(crate) struct Logs {
     /// Show only lines up to this time, written as for --since. With --follow, exit at that time.
     #[arg(long, value_name = "TIME", value_parser = time_ms, allow_hyphen_values = true)]
     pub(crate) until: Option<u64>,
-    /// Begin each line with its time in UTC. This is the default on a terminal.
+    /// Begin each line with its time in UTC, and merge hosts by time. This is the default on a terminal.
     #[arg(short, long, overrides_with = "no_timestamps")]
     pub(crate) timestamps: bool,
     /// Omit the times. This is the default in a pipe.

@@ -27,8 +27,10 @@ pub(super) async fn logs(context: &mut Context, args: Logs) -> Result<u8, Failur
         let next = "swap them; durations count back from now, as in --since 2h --until 1h";
         return Err(Failure::new(Exit::Usage, text, Some(next)));
     }
-    // Scripts split piped lines into columns, so they get a further one only on request.
-    if args.timestamps || (!args.no_timestamps && std::io::stdout().is_terminal()) {
+    let filters_by_time = args.since.or(args.until).is_some();
+    // Scripts rely on the columns and the order of piped lines, so these change only on request.
+    let is_terminal = std::io::stdout().is_terminal();
+    if args.timestamps || (!args.no_timestamps && is_terminal) {
         context.printer.show_log_times();
     }
     let service = context.service(args.which.name()).await?;
@@ -49,10 +51,11 @@ pub(super) async fn logs(context: &mut Context, args: Logs) -> Result<u8, Failur
         since_ms: args.since,
         until_ms: args.until,
         whole_range: args.since.is_some() && args.tail.is_none(),
+        merge_by_time: is_terminal || args.timestamps || filters_by_time,
     };
     let mut session = Session {
         service,
-        filters_by_time: args.since.or(args.until).is_some(),
+        filters_by_time,
         found: false,
         away: BTreeSet::new(),
         unfiltered: BTreeSet::new(),

@@ -60,7 +60,7 @@ pub(crate) async fn all_hosts(
     }
     let (to, receiver) = mpsc::channel(1);
     let places = Cursors::new(&std::mem::take(&mut request.after));
-    let (inlets, merge) = Inlets::new(hosts.keys());
+    let (inlets, merge) = Inlets::new(hosts.keys(), request.merge_by_time);
     let relays = Relays {
         dispatcher: dispatcher.clone(),
         membership,

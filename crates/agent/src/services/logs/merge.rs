@@ -1,4 +1,4 @@
-//! Merges the streams of several hosts into one, by time. `order` decides; this file waits, and bounds the memory.
+//! Merges the streams of several hosts into one. `order` decides; this file waits, and bounds the memory.
 
 mod order;
 
@@ -48,11 +48,14 @@ pub(crate) struct Merge {
 
 impl Inlets {
     /// Creates a merge that waits for the existing lines of these hosts. Further hosts can be added, but are not waited for.
-    pub(crate) fn new<'h>(hosts: impl ExactSizeIterator<Item = &'h HostId>) -> (Self, Merge) {
+    pub(crate) fn new<'h>(
+        hosts: impl ExactSizeIterator<Item = &'h HostId>,
+        merges_by_time: bool,
+    ) -> (Self, Merge) {
         let (sender, arrivals) = mpsc::unbounded_channel();
         let share_bytes = (BUFFER_BYTES / hosts.len().max(1)).min(HOST_BUFFER_LIMIT_BYTES);
         // No item takes more than half of a share, so a host is never blocked while its lines are held back.
-        let order = Order::new(hosts.len(), share_bytes / 2);
+        let order = Order::new(hosts.len(), share_bytes / 2, merges_by_time);
         let mut inlets = Self { sender, share_bytes, hosts: BTreeMap::new() };
         for host in hosts {
             inlets.of(host);

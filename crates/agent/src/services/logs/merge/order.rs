@@ -5,6 +5,8 @@
 //! - Later lines are held back briefly, so that older lines of other hosts can overtake them.
 //!
 //! Waits never depend on the lines' own times, so a host with a wrong clock delays nothing.
+//!
+//! Unless the caller asks to merge by time, backlogs are sent host by host and later lines at once, as clients before 0.3.0 expect.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -39,7 +41,8 @@ pub(super) struct Order {
     sources: Vec<Source>,
     /// A source that has buffered more than this is not held back.
     hold_limit_bytes: usize,
-    /// Sources by the time of their first item, which is `None` unless it is a batch of lines.
+    merges_by_time: bool,
+    /// Sources by the time of their first item, which is `None` if it need not wait for other sources.
     by_time: BTreeSet<(Option<u64>, usize)>,
     /// Sources by when their first item is to be sent.
     by_deadline: BTreeSet<(Instant, usize)>,
@@ -49,11 +52,12 @@ pub(super) struct Order {
 
 impl Order {
     /// Waits for the backlogs of the sources numbered below `sources`.
-    pub(super) fn new(sources: usize, hold_limit_bytes: usize) -> Self {
+    pub(super) fn new(sources: usize, hold_limit_bytes: usize, merges_by_time: bool) -> Self {
         Self {
             sources: (0..sources).map(|_| Source { patience: Some(PATIENCE), ..Source::default() }).collect(),
             awaited: (0..sources).collect(),
             hold_limit_bytes,
+            merges_by_time,
             ..Self::default()
         }
     }
@@ -84,7 +88,7 @@ impl Order {
     /// The next item, without waiting for any host.
     pub(super) fn take_oldest(&mut self) -> Option<Item> {
         let &(_, number) = self.by_time.first()?;
-        let next = self.by_time.iter().nth(1).copied();
+        let next = self.by_time.iter().nth(1).copied().filter(|_| self.merges_by_time);
         let is_older = |time| next.is_none_or(|next| (Some(time), number) < next);
         self.change(number, |source| {
             if let Item::Lines(batch) = &mut source.queue.front_mut()?.1.item {
@@ -123,13 +127,13 @@ impl Order {
     /// Changes a source, and updates the indexes.
     fn change<T>(&mut self, number: usize, change: impl FnOnce(&mut Source) -> T) -> T {
         let source = &mut self.sources[number];
-        if let Some((time, deadline)) = source.head(self.hold_limit_bytes) {
+        if let Some((time, deadline)) = source.head(self.hold_limit_bytes, self.merges_by_time) {
             self.by_time.remove(&(time, number));
             self.by_deadline.remove(&(deadline, number));
         }
         self.awaited.remove(&number);
         let result = change(source);
-        if let Some((time, deadline)) = source.head(self.hold_limit_bytes) {
+        if let Some((time, deadline)) = source.head(self.hold_limit_bytes, self.merges_by_time) {
             self.by_time.insert((time, number));
             self.by_deadline.insert((deadline, number));
         }
@@ -144,9 +148,14 @@ impl Source {
     }
 
     /// The time and the deadline of its first item.
-    fn head(&self, hold_limit_bytes: usize) -> Option<(Option<u64>, Instant)> {
+    fn head(&self, hold_limit_bytes: usize, merges_by_time: bool) -> Option<(Option<u64>, Instant)> {
         let (arrived, arrival) = self.queue.front()?;
-        let time = if let Item::Lines(batch) = &arrival.item { Some(first_time(batch)) } else { None };
+        let time = match &arrival.item {
+            Item::Lines(batch) if merges_by_time => Some(first_time(batch)),
+            // Equal times leave the order to the sources' numbers.
+            Item::Lines(_) | Item::Gap(_) if !merges_by_time && 0 < self.backlog => Some(0),
+            Item::Lines(_) | Item::Gap(_) | Item::Host(_) => None,
+        };
         let is_held = self.backlog == 0 && self.bytes <= hold_limit_bytes;
         Some((time, if is_held { *arrived + HOLD } else { *arrived }))
     }
@@ -169,7 +178,7 @@ mod tests {
 
     impl Rig {
         fn new() -> Self {
-            Self { order: Order::new(2, 3), now: Instant::now() }
+            Self { order: Order::new(2, 3, true), now: Instant::now() }
         }
 
         fn following() -> Self {
@@ -214,6 +223,16 @@ mod tests {
         assert_eq!(rig.lines(1, &[2, 3]), [1, 2, 3]);
         assert_eq!(rig.lines(1, &[5, 8]), [4, 5, 7, 2]);
         assert_eq!(rig.current(0), [8]);
+    }
+
+    #[test]
+    fn without_merging_backlogs_come_host_by_host_and_new_lines_at_once() {
+        let mut rig = Rig { order: Order::new(2, 3, false), now: Instant::now() };
+        assert!(rig.lines(1, &[2, 3]).is_empty());
+        assert_eq!(rig.lines(0, &[1, 4]), [1, 4]);
+        assert_eq!(rig.lines(0, &[5]), [5]);
+        assert_eq!(rig.current(0), [2, 3]);
+        assert_eq!(rig.lines(0, &[6]), [6]);
     }
 
     #[test]
