@@ -20,7 +20,9 @@ pub(crate) fn remedies(hold: &Hold, service: &str) -> Vec<Suggestion> {
     split(&format!("It waits until {}", hold.ends_when), |command| {
         is_undeclared
             || hold.remedies.iter().any(|remedy| remedy.command == command)
-            || command.strip_prefix("deployinator locks list --service ") == Some(service)
+            || command
+                .strip_prefix("deployinator locks list --service ")
+                .is_some_and(|name| name == service || name == api::SYSTEM)
     })
 }
 

@@ -232,6 +232,33 @@ async fn a_hold_of_an_older_agent_has_commands_too() {
 }
 
 #[tokio::test]
+async fn a_wait_for_a_system_change_has_its_command() {
+    let ends_when = "it is back; see its slot: `deployinator locks list --service @system`".into();
+    let holds = vec![v1::Hold { needs_person: Some(false), ends_when, ..Default::default() }];
+    with_service(v1::ServiceStatus { holds, ..Default::default() }, async |site| {
+        assert!(commands(&site.get("services/web", &[]).await).iter().any(|it| it.contains("@system")));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn abort_names_all_services_and_is_not_offered_after_an_irreversible_migration() {
+    for irreversible in [false, true] {
+        let active = Some(v1::Rollout {
+            joint: vec!["web".into(), "worker".into()],
+            downtime: Some(v1::Downtime { stopped: true, irreversible }),
+            ..Default::default()
+        });
+        with_service(v1::ServiceStatus { active, ..Default::default() }, async |site| {
+            let page = site.get("services/web", &[]).await;
+            assert_eq!(page.contains("roll back web, worker"), !irreversible);
+            assert_eq!(page.contains("deployinator abort"), !irreversible);
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
 async fn many_tabs_share_one_poll() {
     let started = Instant::now();
     with_site(async |site| {

@@ -2,7 +2,7 @@
 
 use api::{
     format::{seconds, short, shortened},
-    v1::{Database, MigrationWord, ServiceStatus},
+    v1::{Database, MigrationWord, Rollout, ServiceStatus},
     view::State,
 };
 use maud::{Markup, html};
@@ -85,7 +85,9 @@ fn commands(page: &Page<'_>, service: &ServiceStatus) -> Markup {
             advice.push(format!("Follow the rollout `deployinator watch --service {name}`"));
             if !active.is_rollback() && rollout::state(active).0 == Tone::Busy {
                 advice.push(format!("Pause it `deployinator pause --service {name}`"));
-                advice.push(format!("Abort it and roll back `deployinator abort --service {name}`"));
+                advice.extend(
+                    abort_label(active).map(|label| format!("{label} `deployinator abort --service {name}`")),
+                );
             }
         }
         None if service.completed.is_some() => {
@@ -101,6 +103,19 @@ fn commands(page: &Page<'_>, service: &ServiceStatus) -> Markup {
             header { h2 { "Commands" } }
             div.entry { @for line in &advice { (advice::own(page, line)) } }
         }
+    }
+}
+
+/// `None` if the previous release may no longer work with the database.
+fn abort_label(active: &Rollout) -> Option<String> {
+    if active.downtime.as_ref().is_some_and(|it| it.irreversible) {
+        None
+    } else if active.reboot.is_some() {
+        Some("Abort the remaining reboots".to_owned())
+    } else if active.joint.is_empty() {
+        Some("Abort it and roll back".to_owned())
+    } else {
+        Some(format!("Abort the joint push and roll back {}", active.joint.join(", ")))
     }
 }
 
