@@ -361,7 +361,9 @@ impl Host {
     }
 
     fn judge_aborting(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
-        let Some(from) = &change.from else { return Some(Outcome::Done) };
+        // After a broken slot, the grant may not know what the host serves.
+        let running = self.ledger.serving.as_ref().filter(|it| self.life(&it.id, None) == Life::Runs);
+        let Some(from) = change.from.as_ref().or(running) else { return Some(Outcome::Done) };
         if self.life(&from.id, None) == Life::Gone && change.fallback {
             return Some(self.gone());
         }

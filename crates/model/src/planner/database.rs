@@ -62,8 +62,7 @@ impl ServicePlanner<'_> {
             }
         }
         // A host that is stopping is named as such.
-        let is_stopping =
-            |host| self.here(host).is_some_and(|here| here.change.is_some() && !here.is_parked());
+        let is_stopping = |host| self.here(host).is_some_and(|here| self.is_changing(here));
         if !matches!(&running, Obstacle::OldRelease { host, .. } if is_stopping(host))
             && self.steps.is_empty()
         {

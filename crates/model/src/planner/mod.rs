@@ -320,11 +320,15 @@ impl<'a> ServicePlanner<'a> {
         Why::Changing { host, phase }
     }
 
+    fn is_changing(&self, here: &HostService) -> bool {
+        let rests = |phase| phase == PhaseKind::Parked && here.is_wanted_out(self.service);
+        here.change.as_ref().is_some_and(|change| !rests(change.phase))
+    }
+
     /// Names every host that is in the middle of a change.
     fn changing(&mut self, rollout: Option<&Rollout>) {
         for (host, here) in self.fleet.declaring(self.name) {
-            let rests = |phase| phase == PhaseKind::Parked && here.is_wanted_out(self.service);
-            if here.change.as_ref().is_some_and(|change| !rests(change.phase)) {
+            if self.is_changing(here) {
                 let why = self.why_changing(host, here);
                 self.hold_until(rollout, why, self.lost_in(host, here).filter(|left| !left.is_zero()));
             }

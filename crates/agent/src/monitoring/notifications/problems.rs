@@ -154,10 +154,10 @@ mod tests {
                 "out" => host.set_availability(v1::Availability::Out),
                 "probing" => {
                     host.change =
-                        Some(v1::Change { phase: v1::HostPhase::Probing.into(), ..Default::default() })
+                        Some(v1::Change { phase: v1::HostPhase::Probing.into(), ..Default::default() });
                 }
                 "planned" => {
-                    service.active.get_or_insert_default().downtime.get_or_insert_default().stopped = true
+                    service.active.get_or_insert_default().downtime.get_or_insert_default().stopped = true;
                 }
                 "stopped" => service.stopped = Some(Default::default()),
                 name => service.holds.push(v1::Hold {

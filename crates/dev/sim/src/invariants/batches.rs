@@ -52,13 +52,13 @@ impl Batches {
         }
     }
 
-    /// The balancer reports an instance in service. One that rejoins without a restart counts as back even if the answer predates its
-    /// drain: the guide states that limit.
+    /// The balancer reports an instance in service. One that is joining counts as back even if the answer predates its drain: the
+    /// guide states that limit.
     pub(crate) fn found_in_service(&mut self, world: &World, spot: Spot) {
         let Some(change) = &world.ledger(spot).change else { return };
-        let rejoins = change.phase.step() == Some(Step::Joining)
-            && world.keeper(spot).process().is_some_and(|process| process.fence != change.fence);
-        if rejoins {
+        let rejoins = world.keeper(spot).process().is_some_and(|process| process.fence != change.fence);
+        let predates_drain = world.at < world.target(spot).left + world.balancers[spot.service].stale;
+        if change.phase.step() == Some(Step::Joining) && (rejoins || predates_drain) {
             self.out.remove(&spot);
         }
     }

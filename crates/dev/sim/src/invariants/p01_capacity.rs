@@ -23,6 +23,8 @@ pub(crate) struct Capacity {
     known_out: BTreeSet<(ServiceNo, HostNo)>,
     /// Changes that were under way while their service was stopped.
     stopped: BTreeSet<(ServiceNo, Fence)>,
+    /// Changes that were under way while their host was excluded. Their slots may have gone to others, and `include` cannot undo that.
+    excluded: BTreeSet<(ServiceNo, HostNo, Fence)>,
 }
 
 impl Capacity {
@@ -32,6 +34,7 @@ impl Capacity {
             budget: vec![0; services],
             known_out: BTreeSet::new(),
             stopped: BTreeSet::new(),
+            excluded: BTreeSet::new(),
         }
     }
 
@@ -39,6 +42,7 @@ impl Capacity {
         for (name, service) in &applied.after.services {
             if let Some(number) = world.service_number(name) {
                 self.follow_policy(applied.after, name, number);
+                self.note_excluded(world, applied.after, number);
             }
             self.note_known_out(world, applied, name);
             if service.stopped.is_some() {
@@ -67,6 +71,18 @@ impl Capacity {
         let has_begun = changes.any(|change| change.phase != PhaseKind::Granted);
         let is_quiet = self.taken[number].is_empty() && !has_begun;
         self.budget[number] = if is_quiet { limit } else { self.budget[number].max(limit) };
+    }
+
+    fn note_excluded(&mut self, world: &World, fleet: &Fleet, service: ServiceNo) {
+        for (host, here) in fleet.declaring(&world.services[service]) {
+            if here.excluded.is_some()
+                && let Some(change) = here.change.as_ref().filter(|it| it.phase != PhaseKind::Granted)
+                && let Some(host) = world.number(host)
+            {
+                self.excluded.insert((service, host, change.fence));
+                self.taken[service].remove(&host);
+            }
+        }
     }
 
     fn note_known_out(&mut self, world: &World, applied: &Applied<'_>, name: &ServiceName) {
@@ -108,6 +124,7 @@ impl Capacity {
         if !counts(host)
             || !world.is_in_service(host, service)
             || self.taken[service].contains_key(&host)
+            || self.excluded.contains(&(service, host, fence))
             || overridden.contains(service, host)
         {
             return Ok(());

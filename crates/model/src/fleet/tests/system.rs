@@ -260,6 +260,20 @@ fn a_refusal_after_staging_halts_the_rollout() {
     assert_halted(&lab);
 }
 
+#[test]
+fn a_service_that_never_started_is_retried_on_a_new_system() {
+    for has_served in [false, true] {
+        let mut lab = staged(&["x"]);
+        assert_eq!(granted(&mut lab), [1]);
+        let host = std::sync::Arc::make_mut(lab.fleet.hosts.get_mut(&h(1)).unwrap());
+        let here = host.services.get_mut(&web()).unwrap();
+        here.current.take_if(|_| !has_served);
+        here.failed = Some((id("b"), failure(Cause::Release)));
+        keep(&mut lab, 1);
+        assert_eq!(lab.here(1).failed.is_some(), has_served);
+    }
+}
+
 #[track_caller]
 fn assert_halted(lab: &Lab) {
     let phase = &lab.fleet.services[&ServiceName::system()].active().unwrap().phase;
