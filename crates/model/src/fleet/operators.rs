@@ -306,8 +306,13 @@ impl ServiceContext<'_> {
             return;
         }
         let (id, kind, target) = (rollout.id, rollout.kind, rollout.target.clone());
-        let part = self.parts(target.as_ref(), kind).remove(host);
-        if let (Some(part), Ok(rollout)) = (part, self.rollout_mut(id)) {
+        let Some(part) = self.parts(target.as_ref(), kind).remove(host) else { return };
+        let change = self.host(host).ok().and_then(|here| here.change.as_ref());
+        let has_slot = change.is_some_and(|change| change.purpose.rollout() == Some(id));
+        if LEVEL_3 <= self.level && has_slot && part.state == PartState::Pending {
+            // The host was excluded during its turn, which is still going on.
+            self.set_part(id, host, PartState::Changing);
+        } else if let Ok(rollout) = self.rollout_mut(id) {
             rollout.parts.insert(host.clone(), part);
         }
     }

@@ -124,7 +124,7 @@ impl ServiceContext<'_> {
         if self.rollout(active)?.paused.is_some() {
             return Err(Refusal::Busy { rollout: active, phase: "paused".into() });
         }
-        // The hosts that take part stay the same, as staging was checked against them. How far they are is looked up again: the old
+        // No host is added, as staging was checked against those that take part. How far they are is looked up again: the old
         // rollout has moved them since the push.
         self.service.next = None;
         self.service.active = Some(id);
@@ -133,9 +133,13 @@ impl ServiceContext<'_> {
         self.forget_setbacks();
         let rollout = self.rollout(id)?;
         let mut now = self.parts(rollout.target.as_ref(), rollout.kind);
+        let drops_absent = LEVEL_3 <= self.level;
         for (host, part) in &mut self.rollout_mut(id)?.parts {
             if let Some(now) = now.remove(host).filter(|_| part.state != PartState::Dropped) {
                 *part = now;
+            } else if drops_absent {
+                // An excluded or drained host may no longer run the release that it had at the push.
+                part.state = PartState::Dropped;
             }
         }
         Ok(())

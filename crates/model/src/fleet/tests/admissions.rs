@@ -124,6 +124,26 @@ fn who_is_let_in_twice_keeps_its_turn_in_the_roll_back() {
 }
 
 #[test]
+fn a_host_that_is_excluded_and_included_continues_its_turn_in_the_rollback() {
+    for (mut lab, expected) in [(Lab::serving(2), PartState::Pending), (Lab::newest(2), PartState::Changing)]
+    {
+        lab.staged("b");
+        lab.wave(&[1]);
+        lab.grant(1).unwrap();
+        lab.changes(1);
+        lab.ask(Request::Abort { leave: false });
+        lab.wave(&[1]);
+        lab.grant(1).unwrap();
+        lab.begins(1);
+        lab.ask(Request::Exclude { host: h(1) });
+        lab.ask(Request::Include { host: h(1) });
+        assert_eq!(lab.part(lab.active(), 1), expected, "level {}", lab.fleet.level);
+        lab.changes(1);
+        lab.finishes();
+    }
+}
+
+#[test]
 fn who_is_admitted_during_a_push_is_not_put_into_it() {
     let mut lab = Lab::serving(3);
     let rollout = lab.staged("b");

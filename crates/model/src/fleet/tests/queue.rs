@@ -68,6 +68,25 @@ fn a_completed_release_is_pushed_again_when_a_host_is_not_on_it() {
 }
 
 #[test]
+fn a_successor_drops_a_host_that_was_excluded_or_drained_since_its_push() {
+    for out in [Request::Exclude { host: h(1) }, Request::Drain { host: h(1) }] {
+        for (mut lab, expected) in
+            [(Lab::serving(2), PartState::Changed), (Lab::newest(2), PartState::Dropped)]
+        {
+            lab.staged("b");
+            let rollout = lab.pushed("a");
+            lab.wave(&[1]);
+            lab.grant(1).unwrap();
+            lab.changes(1);
+            lab.ask(out.clone());
+            lab.stages("a");
+            lab.step(Step::EndStaging { rollout, dropped: Vec::new() }).unwrap();
+            assert_eq!(lab.part(rollout, 1), expected, "{out:?} at level {}", lab.fleet.level);
+        }
+    }
+}
+
+#[test]
 fn a_pause_holds_the_successor_too() {
     let mut lab = Lab::serving(2);
     let old = lab.staged("b");

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     HostId, RolloutId, ServiceName, Timestamp,
-    fleet::{PhaseKind, Reply, Request, Timer},
+    fleet::{Act, Halt, PhaseKind, Reply, Request, Step, Timer},
     planner::{Hold, Sightings, TimedHold, Why, plan},
 };
 
@@ -112,6 +112,26 @@ fn a_wait_goes_on_from_what_was_committed_and_stands_still_while_paused() {
     play.ask(&web, Request::Resume);
     sightings.observe(&play.fleet, at(600));
     assert_eq!(sightings.elapsed(&web, rollout, Timer::Staging, at(601)), secs(13));
+}
+
+#[test]
+fn a_halt_and_resume_between_two_plans_restarts_the_staging_deadline() {
+    let (mut play, _, web) = play();
+    let rollout = pushed(&mut play, &web);
+    let commit = |play: &mut Play, step| {
+        let planned_at = play.fleet.services[&web].changed;
+        let reply = play.apply(Act::Plan { service: web.clone(), planned_at, steps: vec![step] });
+        assert_eq!(reply, Reply::Planned(vec![Ok(())]));
+    };
+    let mut sightings = Sightings::new(SILENT_AFTER, at(0));
+    sightings.observe(&play.fleet, at(0));
+    commit(&mut play, Step::Elapsed { rollout, timer: Timer::Staging, elapsed_ms: 10_000 });
+    sightings.observe(&play.fleet, at(12));
+    assert_eq!(sightings.elapsed(&web, rollout, Timer::Staging, at(15)), secs(15));
+    commit(&mut play, Step::Halt { rollout, why: Halt::NotStaged { hosts: Vec::new() } });
+    assert_eq!(play.ask(&web, Request::Resume), Reply::Done);
+    sightings.observe(&play.fleet, at(16));
+    assert_eq!(sightings.elapsed(&web, rollout, Timer::Staging, at(18)), secs(2));
 }
 
 #[test]

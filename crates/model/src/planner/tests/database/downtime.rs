@@ -101,6 +101,19 @@ fn a_stopped_host_that_was_silent_goes_first_in_the_next_push() {
 }
 
 #[test]
+fn adopting_a_host_during_staging_does_not_begin_the_downtime() {
+    let mut rig = Rig::new();
+    rig.play.ask(&name(WORKER), push_with(plain("m"), &[], true));
+    rig.play.ask(&name(WORKER), Request::Exclude { host: h(3) });
+    rig.play.ask(&name(WORKER), Request::Include { host: h(3) });
+    let planned_at = rig.service(WORKER).changed;
+    let steps = vec![Step::Adopt { rollout: rig.service(WORKER).active.unwrap(), host: h(3) }];
+    let reply = rig.play.apply(Act::Plan { service: name(WORKER), planned_at, steps });
+    assert_eq!((reply, rig.phase(WORKER)), (Reply::Planned(vec![Ok(())]), "staging"));
+    assert_eq!(rig.run(), "h3 stops, h3 bin/migrate, h3 m");
+}
+
+#[test]
 fn a_downtime_that_loses_all_its_hosts_stops_the_next_one() {
     let mut rig = Rig::new();
     rig.ask(WEB, Request::Drain { host: h(1) });
