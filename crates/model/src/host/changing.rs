@@ -191,7 +191,13 @@ impl Host {
                 ledger.serving = change.from.filter(|_| change.fallback);
                 Report::Reverted { fence }
             }
-            Ending::Abandoned(reason) => Report::Abandoned { fence, reason },
+            Ending::Abandoned(reason) => {
+                // It has restarted the grant's old release. After a broken slot, that may not be the one that it served.
+                if matches!(change.phase, Phase::Reverting { .. }) && change.fallback {
+                    ledger.serving = change.from;
+                }
+                Report::Abandoned { fence, reason }
+            }
         };
         if !change.order.replaces() && self.believed_overlap() != Some(&self.overlap()) {
             // Before the slot is free, so that the planner knows of the drain.

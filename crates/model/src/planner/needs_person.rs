@@ -105,7 +105,7 @@ impl ServicePlanner<'_> {
                 .sightings
                 .voters()
                 .iter()
-                .any(|voter| self.is_silent(voter) || !self.fleet.hosts.contains_key(voter)),
+                .any(|voter| self.is_missing(voter) || !self.fleet.hosts.contains_key(voter)),
         }
     }
 
@@ -167,12 +167,14 @@ impl ServicePlanner<'_> {
 
     /// Whether the host is stuck, or silent for longer than a reboot in a system change explains.
     fn is_stranded(&self, host: &HostId, here: &HostService) -> bool {
-        let may_reboot = || {
-            let system = self.fleet.hosts.get(host).and_then(|record| record.system());
-            system.and_then(|system| self.lost_in(host, system)).is_some_and(|left| !left.is_zero())
-        };
-        here.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Stuck)
-            || self.is_silent(host) && !may_reboot()
+        here.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Stuck) || self.is_missing(host)
+    }
+
+    /// Whether the host is silent, and no reboot of a system change explains it.
+    fn is_missing(&self, host: &HostId) -> bool {
+        let system = self.fleet.hosts.get(host).and_then(|record| record.system());
+        self.is_silent(host)
+            && system.and_then(|system| self.lost_in(host, system)).is_none_or(|left| left.is_zero())
     }
 
     fn service_on(&self, name: &ServiceName, host: &HostId) -> Option<(&Service, &HostService)> {
