@@ -69,7 +69,7 @@ impl ServiceContext<'_> {
         let is_outgrown = |old| !self.service.allows(old) || self.service.keeps_down(old);
         if is_stopped && !here.is_parked() && here.current.as_ref().is_some_and(is_outgrown) {
             return Err(Refusal::NotNow(format!(
-                "{host} would start a release that the database has outgrown; wait for its agent, or use `deployinator hosts remove {host}`"
+                "{host} would start a release that the database has outgrown; wait for its agent, or use `deployinator hosts remove {host} --reason WHY`"
             )));
         }
         let change = self.host_mut(host)?.change.take();
