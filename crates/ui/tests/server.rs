@@ -243,16 +243,18 @@ async fn a_wait_for_a_system_change_has_its_command() {
 
 #[tokio::test]
 async fn abort_names_all_services_and_is_not_offered_after_an_irreversible_migration() {
-    for irreversible in [false, true] {
+    for (irreversible, floor, is_offered) in [(false, 0, true), (true, 0, false), (false, 1, false)] {
         let active = Some(v1::Rollout {
             joint: vec!["web".into(), "worker".into()],
             downtime: Some(v1::Downtime { stopped: true, irreversible }),
+            before: Some(v1::Release::default()),
             ..Default::default()
         });
-        with_service(v1::ServiceStatus { active, ..Default::default() }, async |site| {
+        let database = Some(v1::Database { floor, ..Default::default() });
+        with_service(v1::ServiceStatus { active, database, ..Default::default() }, async |site| {
             let page = site.get("services/web", &[]).await;
-            assert_eq!(page.contains("roll back web, worker"), !irreversible);
-            assert_eq!(page.contains("deployinator abort"), !irreversible);
+            assert_eq!(page.contains("roll back web, worker"), is_offered);
+            assert_eq!(page.contains("deployinator abort"), is_offered);
         })
         .await;
     }

@@ -121,6 +121,7 @@ impl Browser {
             let media = json!({ "features": [{ "name": "prefers-color-scheme", "value": theme }] });
             self.devtools("Emulation.setEmulatedMedia", media).await?;
             if let Some(folder) = env::var_os("UI_SCREENSHOTS") {
+                fs::create_dir_all(&folder)?;
                 self.save(&Path::new(&folder).join(format!("{name}-{variant}.png")), width).await?;
             }
             let too_wide = self

@@ -42,7 +42,7 @@ pub(super) fn render(page: &Page<'_>, timeline: &Timeline<'_>, is_system: bool) 
             } @else if !timeline.is_complete {
                 p.entry.muted {
                     "The fleet keeps only its latest events. "
-                    @if lanes.is_empty() { "Those of this rollout are gone." }
+                    @if lanes.is_empty() && !has_phases { "Those of this rollout are gone." }
                     @else { "The earlier ones of this rollout are gone, so the timeline starts partway." }
                 }
             }
@@ -55,7 +55,7 @@ pub(super) fn render(page: &Page<'_>, timeline: &Timeline<'_>, is_system: bool) 
             }
             @if !lanes.is_empty() {
                 div.more.inline {
-                    span { "Total:" }
+                    span { "Sum over hosts:" }
                     @for (activity, total_ms) in timeline.totals() { (chart.key(activity, total_ms)) }
                 }
             }

@@ -86,7 +86,8 @@ fn commands(page: &Page<'_>, service: &ServiceStatus) -> Markup {
             if !active.is_rollback() && rollout::state(active).0 == Tone::Busy {
                 advice.push(format!("Pause it `deployinator pause --service {name}`"));
                 advice.extend(
-                    abort_label(active).map(|label| format!("{label} `deployinator abort --service {name}`")),
+                    abort_label(service, active)
+                        .map(|label| format!("{label} `deployinator abort --service {name}`")),
                 );
             }
         }
@@ -107,8 +108,11 @@ fn commands(page: &Page<'_>, service: &ServiceStatus) -> Markup {
 }
 
 /// `None` if the previous release may no longer work with the database.
-fn abort_label(active: &Rollout) -> Option<String> {
-    if active.downtime.as_ref().is_some_and(|it| it.irreversible) {
+fn abort_label(service: &ServiceStatus, active: &Rollout) -> Option<String> {
+    let floor = service.database.as_ref().map_or(0, |it| it.floor);
+    let is_outgrown =
+        active.before.as_ref().is_some_and(|it| it.schema.unwrap_or_default().generation < floor);
+    if is_outgrown || active.downtime.as_ref().is_some_and(|it| it.irreversible) {
         None
     } else if active.reboot.is_some() {
         Some("Abort the remaining reboots".to_owned())

@@ -43,7 +43,13 @@ pub(crate) fn applied(applied: &Applied<'_>) -> Verdict {
         let Some(was) = then.rollouts.get(&now.id) else { continue };
         // A host that the downtime has stopped is no joiner.
         let is_stopped = |host| {
-            was.downtime.stopped && before.declaring(name).any(|(it, here)| it == host && here.counted)
+            was.downtime.stopped
+                && before.declaring(name).any(|(it, here)| {
+                    it == host
+                        && here.counts_toward_capacity()
+                        && here.current.is_none()
+                        && here.parked.is_none()
+                })
         };
         let joiner = now.parts.keys().find(|host| !was.parts.contains_key(*host) && !is_stopped(*host));
         // Whoever is there when it begins to stage takes part; whoever comes later waits. What a roll back leads to has proven itself.
