@@ -62,8 +62,12 @@ async fn a_cluster_forms_once_its_missing_program_is_installed() -> Result<()> {
 
     install(&program(&stage), &all_except(&stage, None)).await?;
     stage.fleet.formed().await?;
-    let shown = done(&stage, &[0], "cluster show --output json").await?;
-    assert!(["zone-h1", "zone-h2", "zone-h3"].iter().all(|zone| shown.contains(zone)), "{shown}");
+    // A host that joins before its own listing works reports its zone later.
+    let has_zones = async || {
+        let shown = done(&stage, &[0], "cluster show --output json").await.ok()?;
+        ["zone-h1", "zone-h2", "zone-h3"].iter().all(|zone| shown.contains(zone)).then_some(())
+    };
+    within("all hosts have their zones", has_zones).await?;
     assert!(!daemon.checks().await?.said.contains("inventory"));
     daemon.replace("bootstrap_expect = 3", "bootstrap_expect = 1")?;
     let checked = daemon.checks().await?;
