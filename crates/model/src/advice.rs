@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use crate::{HostId, ReleaseId, ServiceName, fleet::Verdict};
+use crate::{HostId, ReleaseId, RolloutId, ServiceName, fleet::Verdict};
 
 /// What somebody can do.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,6 +37,12 @@ pub enum Remedy {
     Remove(Option<HostId>),
     /// Form the cluster without a host.
     FormWithout(HostId),
+    /// Approve a rollout.
+    Approve(RolloutId, ServiceName),
+    /// Override the named gate or alarm, or the freeze, for one rollout.
+    OpenGate(String, RolloutId, ServiceName),
+    /// End the freeze.
+    Thaw,
 }
 
 /// Words, or a remedy among them.
@@ -113,6 +119,9 @@ impl fmt::Display for Remedy {
                 write!(f, "release {release} of {service} from quarantine")
             }
             Self::Sign(release, service) => write!(f, "sign {release} of {service}"),
+            Self::Approve(rollout, service) => write!(f, "approve {rollout} of {service}"),
+            Self::OpenGate(gate, rollout, service) => write!(f, "open {gate} for {rollout} of {service}"),
+            Self::Thaw => f.write_str("thaw"),
             Self::Admit(host) => write!(f, "admit {host}"),
             Self::Exclude(host, None) => write!(f, "exclude {}", named(host)),
             Self::Exclude(host, Some(service)) => write!(f, "exclude {} from {service}", named(host)),

@@ -1,9 +1,15 @@
 //! How a service is rolled: a replicated object, one per service. The last commit sticks.
 
+mod gates;
+
 use std::{num::NonZeroU32, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
+pub use self::gates::{
+    APPROVALS_LIMIT, Alarm, AlarmAction, AlarmSource, CHANGED, DEFAULT_LASTING, FREEZE, GATES_LIMIT, Gate,
+    GatePoint, UNCHANGED, Window,
+};
 use crate::ServiceName;
 
 /// How a service is rolled. All durations are measured by whoever waits, on its boot-time clock.
@@ -47,13 +53,71 @@ pub struct Policy {
     /// another service's policy names this one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schema_of: Option<ServiceName>,
+    /// Replaces `max_unavailable` with a share of the hosts that count toward capacity.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_unavailable_percent: Option<u32>,
+    /// Replaces `wave` with a share of the rollout's hosts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wave_percent: Option<u32>,
+    /// The order in which hosts change.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub order: HostOrder,
+    /// Approvals and time windows.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub gates: Vec<Gate>,
+    /// The alarms that must be quiet.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub alarms: Vec<Alarm>,
 }
 
 impl Policy {
+    /// How many of so many hosts may be out. A percentage is rounded down, to at least one host.
+    #[must_use]
+    pub fn unavailable_limit(&self, hosts: usize) -> u32 {
+        self.max_unavailable_percent
+            .map_or(self.max_unavailable.get(), |percent| (hundredths(hosts, percent) / 100).max(1))
+    }
+
+    /// The size of a later wave in a rollout of so many hosts; `None` for all that are left. A percentage is rounded up.
+    #[must_use]
+    pub fn wave_size(&self, hosts: usize) -> Option<u32> {
+        let share = self.wave_percent.map(|percent| hundredths(hosts, percent).div_ceil(100).max(1));
+        share.or(self.wave.map(NonZeroU32::get))
+    }
+
+    /// The policy without gates, alarms, percentages and order, which hosts do not need in assignments and ledgers.
+    pub(crate) fn for_hosts(&self) -> Self {
+        Self {
+            max_unavailable_percent: None,
+            wave_percent: None,
+            order: HostOrder::Name,
+            gates: Vec::new(),
+            alarms: Vec::new(),
+            deadlines: self.deadlines.clone(),
+            schema_of: self.schema_of.clone(),
+            ..*self
+        }
+    }
+
     /// Whether it has keys that agents below fleet level 3 would drop.
     pub(crate) fn has_database_keys(&self) -> bool {
         self.downtime || self.schema_of.is_some() || !crate::is_default(&self.contract_after)
     }
+}
+
+fn hundredths(hosts: usize, percent: u32) -> u32 {
+    u32::try_from(hosts).unwrap_or(u32::MAX).saturating_mul(percent)
+}
+
+/// The order in which a rollout changes the hosts that serve.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum HostOrder {
+    /// By host name.
+    #[default]
+    Name,
+    /// One zone after the other.
+    Zone,
 }
 
 /// When `bin/contract` runs, once no older generation does.
@@ -141,6 +205,11 @@ pub const DEFAULTS: Policy = Policy {
     downtime: false,
     contract_after: ContractAfter::Wait(Duration::from_secs(24 * 3600)),
     schema_of: None,
+    max_unavailable_percent: None,
+    wave_percent: None,
+    order: HostOrder::Name,
+    gates: Vec::new(),
+    alarms: Vec::new(),
 };
 
 impl Default for Policy {
@@ -192,7 +261,7 @@ mod tests {
     #[test]
     fn keys_of_a_later_release_do_no_harm_in_the_log() {
         let mut policy = serde_json::to_value(DEFAULTS).unwrap();
-        policy["gates"] = json!([{ "kind": "window" }]);
+        policy["hooks"] = json!([{ "kind": "window" }]);
         policy["deadlines"]["gate"] = json!(5);
         let entry = json!({ "proposer": "h1", "sequence": 1, "at": 0, "act": { "ask": {
             "service": "web", "by": { "name": "", "reason": "" }, "request": { "set_policy": { "policy": policy } },

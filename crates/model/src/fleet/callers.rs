@@ -3,7 +3,7 @@
 //! The leader checks what other agents propose. Replicas do not: what is in the log was let in.
 
 use super::{
-    Fleet, LEVEL_3,
+    Fleet, LEVEL_3, Rights,
     command::{Act, Caller, Command, Evidence, Operator, Refusal},
     context::ServiceContext,
 };
@@ -16,7 +16,7 @@ impl Fleet {
     pub(super) fn recorded(&self, by: &Operator) -> Operator {
         let caller = by.caller.clone().filter(|_| KNOWS_CALLERS <= self.level);
         let caller = caller.map(|caller| Box::new(Caller { ticket: None, ..*caller }));
-        Operator { caller, ..by.clone() }
+        Operator { caller, rights: Rights::default(), ..by.clone() }
     }
 
     /// Whether an agent that does not lead may propose this.
@@ -48,6 +48,8 @@ impl Fleet {
             | Act::DrainHost { by, .. }
             | Act::GiveWay { by, .. }
             | Act::RequireTls { by, .. }
+            | Act::Freeze { by }
+            | Act::Thaw { by }
             | Act::Ban { by, .. }
             | Act::LiftBan { by, .. } => of_caller(by),
             Act::Depart { evidence: Evidence::Removed(by), .. } => of_caller(by),

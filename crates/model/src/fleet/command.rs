@@ -17,8 +17,8 @@ pub use super::{
     report::{Cause, Failure, MigrationEnd, Report},
 };
 use crate::{
-    ClusterId, Fence, HostId, Policy, Release, ReleaseId, Revision, ServiceName, signature::Signature,
-    time::WallTime,
+    ClusterId, Fence, HostId, Policy, Release, ReleaseId, Revision, RolloutId, ServiceName,
+    signature::Signature, time::WallTime,
 };
 
 /// One entry of the log.
@@ -37,6 +37,10 @@ pub struct Command {
 /// What is asked of the fleet machine.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "few acts are in memory at a time, and a box would prevent nested patterns"
+)]
 pub enum Act {
     /// A host says who it is and which services it declares. Done at each start of its agent.
     Enrol(Enrolment),
@@ -116,6 +120,16 @@ pub enum Act {
         /// Who asks, and why.
         by: Operator,
     },
+    /// An operator holds all rollouts and contracts.
+    Freeze {
+        /// The operator, and the reason.
+        by: Operator,
+    },
+    /// An operator ends the freeze.
+    Thaw {
+        /// The operator.
+        by: Operator,
+    },
     /// An admin bans a person, host or key.
     Ban {
         /// The subject.
@@ -143,6 +157,8 @@ impl Act {
             | Self::RequireTls { by, .. }
             | Self::Ban { by, .. }
             | Self::LiftBan { by, .. }
+            | Self::Freeze { by }
+            | Self::Thaw { by }
             | Self::Depart { evidence: Evidence::Removed(by), .. } => Some(by),
             _ => None,
         }
@@ -157,6 +173,8 @@ impl Act {
         | Self::RequireTls { by, .. }
         | Self::Ban { by, .. }
         | Self::LiftBan { by, .. }
+        | Self::Freeze { by }
+        | Self::Thaw { by }
         | Self::Depart { evidence: Evidence::Removed(by), .. } = &mut self
         {
             by.caller.get_or_insert_with(|| Box::new(caller()));
@@ -279,6 +297,27 @@ pub enum Request {
     Reboot(crate::system::Reboot),
     /// Let the fleet level rise, although hosts can then not go back to systems with older agents.
     AllowLevel,
+    /// Approve a rollout.
+    Approve {
+        /// The rollout.
+        rollout: RolloutId,
+        /// The gate; if absent, those at which the rollout waits, or else the first that need approvals.
+        gate: Option<String>,
+    },
+    /// Override a gate, an alarm or the freeze for one rollout.
+    OpenGate {
+        /// The rollout.
+        rollout: RolloutId,
+        /// The name.
+        gate: String,
+    },
+    /// Quarantine a release that is not the current one.
+    Quarantine {
+        /// The release.
+        release: ReleaseId,
+    },
+    /// Roll back, and quarantine the release that the hosts leave.
+    RollbackAndQuarantine,
     /// Pass a signature on to the hosts.
     Sign {
         /// The release that it is for.
@@ -302,6 +341,8 @@ impl Request {
                 | Self::Exclude { .. }
                 | Self::Stop
                 | Self::AllowLevel
+                | Self::OpenGate { .. }
+                | Self::Quarantine { .. }
                 | Self::SetSchema { .. }
         )
     }

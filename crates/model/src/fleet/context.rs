@@ -8,6 +8,7 @@ use std::{
 use super::{
     command::Refusal,
     event::{Event, EventKind, Settled},
+    gates::Freeze,
     host::{Availability, Host, HostService, PhaseKind, Purpose},
     rollout::{PartState, Rollout},
     service::Service,
@@ -53,6 +54,7 @@ pub(super) struct ServiceContext<'a> {
     pub(super) hosts: &'a mut BTreeMap<HostId, Arc<Host>>,
     /// The fleet level.
     pub(super) level: u32,
+    pub(super) freeze: Option<&'a Freeze>,
     pub(super) writer: &'a mut EventWriter,
 }
 
@@ -135,6 +137,23 @@ impl ServiceContext<'_> {
         found.map(Arc::make_mut).ok_or(Refusal::NoRollout)
     }
 
+    /// P1: how many hosts may be out.
+    pub(super) fn max_unavailable(&self) -> u32 {
+        let policy = &self.service.policy;
+        // Counting is skipped where possible, because this runs for every grant.
+        if policy.max_unavailable_percent.is_none() {
+            return policy.max_unavailable.get();
+        }
+        policy.unavailable_limit(self.members().filter(|(_, here)| here.counts_toward_capacity()).count())
+    }
+
+    /// Called when a host no longer counts, which can lower a percentage's limit.
+    pub(super) fn recall_after_shrinking(&mut self) {
+        if self.service.policy.max_unavailable_percent.is_some() {
+            self.recall_unaffordable();
+        }
+    }
+
     /// P1: the hosts of the sum that are out, granted leave to go, silent or unknown.
     pub(super) fn out(&self) -> u32 {
         count(self.members().filter(|(_, here)| here.counts_toward_capacity() && here.is_out()))
@@ -167,7 +186,7 @@ impl ServiceContext<'_> {
     /// P1 holds at the first effect, not only at the grant: when others fell out meanwhile, grants that nobody has begun are taken
     /// back, the newest first. A host that is known to be out takes nothing from the budget and keeps its own.
     pub(super) fn recall_unaffordable(&mut self) {
-        while self.service.stopped.is_none() && self.service.policy.max_unavailable.get() < self.out() {
+        while self.service.stopped.is_none() && self.max_unavailable() < self.out() {
             let granted = self
                 .members()
                 .filter(|(_, here)| here.counts_toward_capacity() && here.availability != Availability::Out);

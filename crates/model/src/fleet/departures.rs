@@ -108,6 +108,7 @@ impl ServiceContext<'_> {
                 self.note(Some(id), Some(host), EventKind::Dropped { reason: why.to_owned() });
             }
         }
+        self.recall_after_shrinking();
         let holds = self.service.migration_lock.as_ref().is_some_and(|lock| lock.host == *host);
         if let Some(lock) = self.service.migration_lock.take_if(|_| holds) {
             let reason = "its host departed while it had the migration lock".to_owned();

@@ -72,6 +72,11 @@ pub enum EventKind {
         /// Who.
         by: Operator,
     },
+    /// An alarm halts the rollout or rolls it back.
+    AlarmFired {
+        /// Its name.
+        alarm: String,
+    },
     /// A wave began.
     WaveStarted {
         /// Its number, from 0, the canary.
@@ -261,6 +266,7 @@ impl EventKind {
             Self::RolloutEnded { .. } => "rollout_ended",
             Self::Paused { .. } => "paused",
             Self::Resumed { .. } => "resumed",
+            Self::AlarmFired { .. } => "alarm_fired",
             Self::WaveStarted { .. } => "wave_started",
             Self::WaveSoaked { .. } => "wave_soaked",
             Self::Staged { .. } => "staged",

@@ -4,6 +4,7 @@ use super::{
     command::Refusal,
     context::{ServiceContext, count},
     event::EventKind,
+    gates::Advance,
     host::{Availability, Change, PhaseKind, Purpose},
     migration::MigrationState,
     rollout::{PartState, RolloutPhase},
@@ -31,8 +32,9 @@ impl ServiceContext<'_> {
             });
         }
         self.view().check_turn(rollout)?;
+        self.check_gates(id, Advance::Turn)?;
         let to = rollout.target.clone();
-        let slots = rollout.slots(&self.service.policy);
+        let slots = rollout.slots(&self.service.policy, self.max_unavailable());
         self.give_slot(host, Purpose::Rollout(id), to, slots)?;
         self.set_part(id, host, PartState::Changing);
         Ok(())
@@ -40,6 +42,12 @@ impl ServiceContext<'_> {
 
     /// A slot for the first of these hosts that may have one. They were named some entries ago; if none may, the planner looks again.
     pub(super) fn hand_off(&mut self, id: RolloutId, next: &[HostId]) {
+        // Only the planner knows whether the alarms are still quiet.
+        if !self.service.policy.alarms.is_empty()
+            && self.rollout(id).is_ok_and(|it| !self.service.is_exempt(it))
+        {
+            return;
+        }
         for host in next {
             let heard = self.host(host).is_ok_and(|here| here.availability != Availability::Unknown);
             if heard && self.grant(id, host).is_ok() {
@@ -55,14 +63,28 @@ impl ServiceContext<'_> {
             return Err(Refusal::NotNow("the service was stopped for a migration".into()));
         }
         let part = self.service.active.and_then(|active| self.part(active, host));
-        if matches!(part, Some(PartState::Pending | PartState::Changing | PartState::Changed)) {
+        // A gate can hold the rollout for days, and a new host must serve meanwhile.
+        let view = self.view();
+        let is_new_at_gate = part == Some(PartState::Pending)
+            && self.host(host).is_ok_and(|here| here.current.is_none())
+            && self.service.active().is_some_and(|it| {
+                it.gating.fired.is_some() || view.companions(it).iter().any(|it| view.is_gated(it))
+            });
+        if matches!(part, Some(PartState::Pending | PartState::Changing | PartState::Changed))
+            && !is_new_at_gate
+        {
             return Err(Refusal::HostNotFree {
                 host: host.clone(),
                 state: "part of the rollout under way".into(),
             });
         }
         self.check_not_stopped()?;
-        self.give_slot(host, Purpose::Converge, Some(to), self.service.converge_slots(self.host(host)?))
+        self.give_slot(
+            host,
+            Purpose::Converge,
+            Some(to),
+            self.service.converge_slots(self.host(host)?, self.max_unavailable()),
+        )
     }
 
     /// A slot to leave service for a drain or a stop.
@@ -81,7 +103,7 @@ impl ServiceContext<'_> {
             return Err(Refusal::NotNow(format!("nobody asked to drain {host}")));
         }
         self.check_free(host, Purpose::Park)?;
-        self.check_budget(host, self.service.policy.max_unavailable.get())
+        self.check_budget(host, self.max_unavailable())
     }
 
     fn give_slot(
@@ -151,7 +173,7 @@ impl ServiceContext<'_> {
         if slots <= self.slots_taken() {
             return Err(Refusal::NoFreeSlot { limit: slots });
         }
-        let limit = self.service.policy.max_unavailable.get();
+        let limit = self.max_unavailable();
         let others = self
             .members()
             .filter(|(other, here)| *other != host && here.counts_toward_capacity() && here.is_out());

@@ -18,7 +18,7 @@ use crate::HostId;
 /// The `fleet_level` that this release supports. Raised by one with every release that brings new behaviour of `apply`.
 pub const SUPPORTED_LEVEL: u32 = 3;
 /// The level of release 0.3.0. Its rules: requests with a [basis](super::Basis), `stop` and `start`, drains of several services at once,
-/// first overlaps, bans, and the changes that name this constant.
+/// first overlaps, bans, gates, and the changes that name this constant.
 pub const LEVEL_3: u32 = 3;
 
 /// The fleet has moved on to rules that this build does not know.
@@ -35,7 +35,7 @@ pub struct Outgrown {
 }
 
 impl Request {
-    fn database_feature(&self) -> Option<&'static str> {
+    fn level_3_feature(&self) -> Option<&'static str> {
         Some(match self {
             Self::Push { release, .. }
             | Self::Follow(ChannelWord { found: Found::Release { release, .. }, .. })
@@ -51,6 +51,13 @@ impl Request {
             {
                 "the policy keys downtime, contract_after and schema_of"
             }
+            Self::SetPolicy { policy } | Self::Push { policy: Some(policy), .. }
+                if *policy != policy.for_hosts() =>
+            {
+                "gates, alarms, percentages and the order by zone"
+            }
+            Self::Approve { .. } | Self::OpenGate { .. } => "gates",
+            Self::Quarantine { .. } | Self::RollbackAndQuarantine => "manual quarantines",
             Self::Contract | Self::SetSchema { .. } => "contract and schema set",
             _ => return None,
         })
@@ -70,13 +77,14 @@ impl Act {
             Self::Enrol(enrolment) if enrolment.declares.keys().any(crate::ServiceName::is_system) => {
                 Some(("system releases", LEVEL_3))
             }
-            Self::Ask { request, .. } if let Some(what) = request.database_feature() => Some((what, LEVEL_3)),
+            Self::Ask { request, .. } if let Some(what) = request.level_3_feature() => Some((what, LEVEL_3)),
             Self::Ask { request: Request::Sign { .. }, .. } => Some(("signatures", CARRIES_SIGNATURES)),
             Self::Ask {
                 request: Request::SetPolicy { policy } | Request::Push { policy: Some(policy), .. },
                 ..
             } => (!policy.beside).then_some(("policies with beside = false", OVERLAPS)),
             Self::Ask { request: Request::Stop | Request::Start, .. } => Some(("stop and start", LEVEL_3)),
+            Self::Freeze { .. } | Self::Thaw { .. } => Some(("freeze and thaw", LEVEL_3)),
             Self::Outbox(_) => Some(("notifications", LEVEL_3)),
             Self::Ban { .. } | Self::LiftBan { .. } => Some(("bans", LEVEL_3)),
             Self::DrainHost { .. } | Self::ParkHost { .. } => {

@@ -7,6 +7,7 @@ use super::{
     context::ServiceContext,
     database::Task,
     event::EventKind,
+    gates::Advance,
     migration::{MigrationLock, MigrationState, Migrations},
     rollout::{Halt, Halting, Outcome, PartState, Rollout, RolloutPhase},
     service::Service,
@@ -53,7 +54,12 @@ impl ServiceContext<'_> {
             MigrationState::Never => (),
             known => return Err(refuse(format!("it is {known}"))),
         }
-        if !self.lock_for(Task::Migrate, host, &release, backed_up)? {
+        rollout.map_or(Ok(()), |id| self.check_gates(id, Advance::Start))?;
+        let is_granted = self.lock_for(Task::Migrate, host, &release, backed_up)?;
+        if let Some(id) = rollout {
+            self.mark_started(id);
+        }
+        if !is_granted {
             return Ok(());
         }
         self.commit_downtime(&release);

@@ -1,6 +1,6 @@
 //! The replicated machine: what every voter knows of the fleet, changed only by [`Fleet::apply`].
 //!
-//! Promise: the same log gives the same state on every replica, and whatever would break P1 (capacity), P2 (migrate once), P3 (gate),
+//! Promise: the same log gives the same state on every replica, and whatever would break P1 (capacity), P2 (migrate once), P3 (migrated first),
 //! P5 (evidence frees a lock) or P6 (a failed release stays failed) is refused here, whoever asks.
 //! Absent on purpose: clocks (durations come in commands, wall time is only carried along), randomness, hash maps, and errors: "no" is a reply.
 
@@ -27,6 +27,7 @@ mod database;
 mod departures;
 mod enrolment;
 mod flaps;
+mod gates;
 mod giving_way;
 mod grants;
 mod joint;
@@ -40,6 +41,7 @@ mod operators;
 mod overlap;
 mod proposals;
 mod pushes;
+mod quarantines;
 mod rebuild;
 mod reports;
 mod rollouts;
@@ -70,6 +72,7 @@ pub use self::{
     database::{Contract, Database, Downtime, Floor, Obstacle, Task},
     event::{EVENTS_KEPT, Event, EventKind, Settled},
     flaps::FLAPS_KEPT,
+    gates::{Approval, Freeze, Gating, Rights},
     host::{Availability, Change, Declaration, Host, HostService, PhaseKind, Purpose},
     keyring::{KeyChange, Keyring},
     levels::{LEVEL_3, Outgrown, SUPPORTED_LEVEL},
@@ -89,7 +92,7 @@ use self::{
     context::{EventWriter, ServiceContext},
     proposals::Proposals,
 };
-pub(crate) use self::{database::View, grants::HANDS_OFF};
+pub(crate) use self::{database::View, gates::Advance, grants::HANDS_OFF};
 use crate::{ClusterId, HostId, Incarnation, Revision, ServiceName};
 
 /// What every voter knows of the fleet.
@@ -121,6 +124,9 @@ pub struct Fleet {
     /// Whom it trusts.
     #[serde(default, skip_serializing_if = "Keyring::is_empty")]
     pub keyring: Arc<Keyring>,
+    /// Set while the fleet is frozen.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub freeze: Option<Freeze>,
     /// Undelivered notifications.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub outbox: Arc<outbox::Outbox>,
@@ -175,9 +181,11 @@ impl Fleet {
             Act::Ask { service, by, request } => {
                 self.check_goes_on()?;
                 self.check_readable(act)?;
-                let (basis, by) = (by.basis, Operator { basis: None, ..self.recorded(by) });
+                let (basis, rights, by) =
+                    (by.basis, by.rights, Operator { basis: None, ..self.recorded(by) });
                 let mut context = self.context(service, writer)?;
                 basis.map_or(Ok(()), |basis| context.check_basis(basis))?;
+                context.check_rights(request, rights)?;
                 context.ask(&by, request, proposer)
             }
             Act::DrainHost { host, services, by } => {
@@ -194,6 +202,8 @@ impl Fleet {
             Act::RequireTls { required, by } => self.require_tls(*required, by, writer),
             Act::Ban { ban, by } => self.check_readable(act).and_then(|()| self.ban(ban, by, writer)),
             Act::LiftBan { ban, by } => self.check_readable(act).map(|()| self.lift_ban(ban, by, writer)),
+            Act::Freeze { by } => self.check_readable(act).and_then(|()| self.begin_freeze(by, writer)),
+            Act::Thaw { by } => self.check_readable(act).map(|()| self.thaw(by, writer)),
             Act::Outbox(change) => self.check_readable(act).map(|()| self.change_outbox(change, writer)),
             Act::RaiseLevel { level } => self.raise_level(*level, writer),
         }
@@ -211,7 +221,15 @@ impl Fleet {
         let mut others: Vec<_> = self.services.iter_mut().collect();
         let (name, service) =
             others.remove(others.iter().position(|(it, _)| *it == name).expect("looked up above"));
-        Ok(ServiceContext { name, service, others, hosts: &mut self.hosts, level: self.level, writer })
+        Ok(ServiceContext {
+            name,
+            service,
+            others,
+            hosts: &mut self.hosts,
+            level: self.level,
+            freeze: self.freeze.as_ref(),
+            writer,
+        })
     }
 
     fn keep(&mut self, writer: EventWriter) {
@@ -232,6 +250,13 @@ impl Fleet {
     pub fn present(&self) -> impl Iterator<Item = (&HostId, &Host)> {
         let hosts = self.hosts.iter().map(|(id, host)| (id, &**host));
         hosts.filter(|(_, host)| host.departed.is_none())
+    }
+
+    /// How many hosts of `service` may be out now, with a percentage resolved.
+    #[must_use]
+    pub fn max_unavailable(&self, service: &ServiceName) -> u32 {
+        let counted = self.declaring(service).filter(|(_, here)| here.counts_toward_capacity()).count();
+        self.services.get(service).map_or(1, |it| it.policy.unavailable_limit(counted))
     }
 
     /// The hosts that declare `service`, with what they have of it.

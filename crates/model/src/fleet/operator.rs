@@ -4,7 +4,7 @@ use std::{fmt, net::IpAddr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Basis, Ticket};
+use super::{Basis, Rights, Ticket};
 use crate::{HostId, notice::Taker};
 
 /// Who asked for something, and why.
@@ -20,13 +20,22 @@ pub struct Operator {
     /// The state from which they decided, if the request is valid only in it. Only in the log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub basis: Option<Basis>,
+    /// The caller's rights over gates. Only in the log.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub rights: Rights,
 }
 
 impl Operator {
     /// Whoever calls itself so.
     #[must_use]
     pub fn new(name: impl Into<String>, reason: impl Into<String>) -> Self {
-        Self { name: name.into(), reason: reason.into(), caller: None, basis: None }
+        Self {
+            name: name.into(),
+            reason: reason.into(),
+            caller: None,
+            basis: None,
+            rights: Rights::default(),
+        }
     }
 
     /// The verified caller, followed by the typed name if that differs.

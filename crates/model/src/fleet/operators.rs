@@ -29,6 +29,13 @@ impl ServiceContext<'_> {
                 context.start_if_restored(None, by)?;
                 context.go_back(by)
             }),
+            Request::RollbackAndQuarantine => self.atomically(|context| {
+                context.start_if_restored(None, by)?;
+                context.go_back_and_quarantine(by)
+            }),
+            Request::Quarantine { release } => self.add_quarantine(release, by),
+            Request::Approve { rollout, gate } => self.approve(*rollout, gate.as_deref(), by),
+            Request::OpenGate { rollout, gate } => self.open_gate(*rollout, gate, by),
             Request::Restart => self.restart(by),
             Request::Reboot(reboot) => self.reboot(*reboot, by),
             Request::AllowLevel => self.allow_level(by),
@@ -88,7 +95,7 @@ impl ServiceContext<'_> {
         id
     }
 
-    fn go_back(&mut self, by: &Operator) -> Result<Reply, Refusal> {
+    pub(super) fn go_back(&mut self, by: &Operator) -> Result<Reply, Refusal> {
         if let Some(active) = self.service.active() {
             let id = active.id;
             // To abort an operator's roll back would go forward again.
@@ -217,11 +224,7 @@ impl ServiceContext<'_> {
         let rollout = self.rollout_mut(id)?;
         rollout.paused = None;
         if goes_on.is_some() {
-            rollout.elapsed.clear();
-            rollout.failures.clear();
-        }
-        if let Some(parts) = anew {
-            (rollout.parts, rollout.waves, rollout.wave_soaked) = (parts, 0, true);
+            rollout.reset_after_halt(anew);
         }
         let failed = rollout.parts.iter().filter(|(_, part)| part.state == PartState::Failed);
         let failed: Vec<HostId> = failed.map(|(host, _)| host.clone()).collect();
@@ -269,6 +272,7 @@ impl ServiceContext<'_> {
     pub(super) fn set_policy(&mut self, policy: &Policy, by: &Operator) -> Result<Reply, Refusal> {
         if self.service.policy != *policy {
             self.adopt_policy(policy)?;
+            self.disarm_changed(policy);
             self.service.policy = policy.clone();
             self.note(None, None, EventKind::Asked { what: "new policy".into(), by: by.clone() });
             self.recall_unaffordable();
@@ -284,6 +288,7 @@ impl ServiceContext<'_> {
                 self.set_part(id, host, PartState::Dropped);
             }
         }
+        self.recall_after_shrinking();
         self.note(None, Some(host), EventKind::Asked { what: "exclude".into(), by: by.clone() });
         Ok(Reply::Done)
     }

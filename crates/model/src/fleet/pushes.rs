@@ -130,9 +130,9 @@ impl ServiceContext<'_> {
             let rollout = context.rollout_mut(id)?;
             (rollout.provenance, rollout.downtime, rollout.joint) =
                 (push.provenance.clone(), downtime, joint.to_vec());
-            if let Some(halted) = context.service.active.filter(|active| *active != id && !joint.is_empty()) {
-                context.inherit_downtime(halted, id);
-                context.finish(halted, &Outcome::Superseded { by: id });
+            if let Some(older) = context.replaced_at_once(id) {
+                context.inherit_downtime(older, id);
+                context.finish(older, &Outcome::Superseded { by: id });
             }
             Ok::<_, Refusal>(id)
         };
@@ -141,7 +141,15 @@ impl ServiceContext<'_> {
         Ok(id)
     }
 
-    /// A joint push does not queue, because its rollouts would get their turns at different times. It replaces a halted push at once.
+    /// The active rollout, if the push `id` takes its place without staging first.
+    fn replaced_at_once(&self, id: RolloutId) -> Option<RolloutId> {
+        let (active, new) = (self.service.active().filter(|active| active.id != id)?, self.rollout(id).ok()?);
+        let may_replace = active.joint.is_empty() || self.service.is_exempt(new);
+        (!new.joint.is_empty() || may_replace && self.is_before_gates(active)).then_some(active.id)
+    }
+
+    /// A joint push does not queue, because its rollouts would get their turns at different times. It replaces a push that is
+    /// halted, or that has not passed its start gates.
     fn check_free_for_joint(&self) -> Result<(), Refusal> {
         let Some(active) = self.service.active() else { return Ok(()) };
         let view = self.view();
@@ -149,7 +157,9 @@ impl ServiceContext<'_> {
             .joint_members(active)
             .chain([active])
             .any(|it| matches!(it.phase, RolloutPhase::Halted { .. }));
-        if is_halted && active.paused.is_none() && self.service.is_replaceable(active) {
+        if is_halted && active.paused.is_none() && self.service.is_replaceable(active)
+            || self.is_before_gates(active)
+        {
             return Ok(());
         }
         Err(Refusal::Busy { rollout: active.id, phase: format!("{} in {}", active.phase, self.name) })

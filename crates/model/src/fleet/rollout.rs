@@ -10,6 +10,7 @@ pub use self::halt::{Halt, Halting};
 use super::{
     command::{Failure, Operator},
     database::Downtime,
+    gates::Gating,
     provenance::Provenance,
 };
 use crate::{HostId, Policy, Release, RolloutId, ServiceName, system::Reboot, time::WallTime};
@@ -59,6 +60,12 @@ pub struct Rollout {
     /// Set for a rolling reboot, which is a restart of `@system` without a target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reboot: Option<Reboot>,
+    /// Its approvals, overrides and alarms.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub gating: Gating,
+    /// For a rollback: the reason with which it quarantines `before` when it completes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quarantines: Option<String>,
 }
 
 impl Rollout {
@@ -90,15 +97,20 @@ impl Rollout {
 
     /// How many of its hosts may have a slot at once. A roll back has its own number; P1's sum is the same for all.
     #[must_use]
-    pub fn slots(&self, policy: &Policy) -> u32 {
+    pub fn slots(&self, policy: &Policy, max_unavailable: u32) -> u32 {
         match self.kind {
             // Stopped hosts start together. The budget still protects those that serve.
             _ if self.downtime.stopped => u32::MAX,
             RolloutKind::RollbackOf { .. } | RolloutKind::Rollback => {
-                policy.rollback_parallel.max(policy.max_unavailable).get()
+                policy.rollback_parallel.get().max(max_unavailable)
             }
-            RolloutKind::Push | RolloutKind::Restart => policy.max_unavailable.get(),
+            RolloutKind::Push | RolloutKind::Restart => max_unavailable,
         }
+    }
+
+    /// The size of its later waves; `None` for all hosts that are left.
+    pub(crate) fn wave_size(&self, policy: &Policy) -> Option<u32> {
+        policy.wave_size(self.parts.values().filter(|part| part.state != PartState::Dropped).count())
     }
 
     /// Whether a host has the target in soaked service: until then nobody knows that it works.
@@ -122,6 +134,18 @@ impl Rollout {
             RolloutPhase::Rolling if self.kind == RolloutKind::Push => soaked || self.is_deserted(),
             RolloutPhase::Rolling | RolloutPhase::Staging => !self.is_rollback() && self.is_deserted(),
             _ => false,
+        }
+    }
+
+    /// Forgets the cause of a halt. With `parts` it starts over, and meets its start gates again.
+    pub(super) fn reset_after_halt(&mut self, parts: Option<BTreeMap<HostId, Part>>) {
+        self.elapsed.clear();
+        self.failures.clear();
+        self.gating.fired = None;
+        if let Some(parts) = parts {
+            (self.parts, self.waves, self.wave_soaked) = (parts, 0, true);
+            self.gating.started = false;
+            self.gating.armed.clear();
         }
     }
 

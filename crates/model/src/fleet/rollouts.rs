@@ -7,6 +7,7 @@ use super::{
     context::ServiceContext,
     database::Downtime,
     event::EventKind,
+    gates::Gating,
     host::{Availability, Host, HostService, PhaseKind},
     provenance::Provenance,
     rollout::{Halt, Halting, Outcome, Part, PartState, Rollout, RolloutKind, RolloutPhase},
@@ -43,6 +44,8 @@ impl ServiceContext<'_> {
             joint: Vec::new(),
             downtime: Downtime::default(),
             reboot: None,
+            gating: Gating::default(),
+            quarantines: None,
             target,
         };
         let release = rollout.target.as_ref().map(|release| release.id.clone());
@@ -168,6 +171,7 @@ impl ServiceContext<'_> {
             self.service.completed.push(target);
             let surplus = self.service.completed.len().saturating_sub(COMPLETED_KEPT);
             self.service.completed.drain(..surplus);
+            self.quarantine_predecessor(id);
         }
     }
 

@@ -6,6 +6,7 @@ use super::{
     command::{Refusal, Reply, Step},
     context::ServiceContext,
     event::EventKind,
+    gates::Advance,
     host::Availability,
     levels::LEVEL_3,
     rollout::{Halt, Halting, Outcome, Part, PartState, RolloutPhase, Timer},
@@ -26,6 +27,7 @@ impl ServiceContext<'_> {
     fn step(&mut self, step: &Step) -> Result<(), Refusal> {
         match step {
             Step::EndStaging { rollout, dropped } => self.end_staging(*rollout, dropped),
+            Step::AlarmFired { rollout, alarm } => self.alarm_fired(*rollout, alarm),
             Step::Halt { rollout, why } => self.halt_step(*rollout, why),
             Step::GrantMigration { host, release } => self.grant_migration(host, release, false),
             Step::GrantContract { host } => self.grant_contract(host, false),
@@ -58,6 +60,7 @@ impl ServiceContext<'_> {
     /// P9: every host that takes part has the release; only hosts whose silence is a fact may be left behind.
     fn end_staging(&mut self, id: RolloutId, dropped: &[HostId]) -> Result<(), Refusal> {
         self.in_phase(id, &RolloutPhase::Staging)?;
+        self.check_gates(id, Advance::Start)?;
         let rollout = self.rollout(id)?;
         let target = rollout.target.clone();
         let mut left = false;
@@ -188,6 +191,7 @@ impl ServiceContext<'_> {
 
     fn start_wave(&mut self, id: RolloutId, hosts: &[HostId]) -> Result<(), Refusal> {
         self.in_phase(id, &RolloutPhase::Rolling)?;
+        self.check_wave_gates(id, hosts)?;
         let rollout = self.rollout_mut(id)?;
         let free = |part: Option<&Part>| part == Some(&Part { wave: None, state: PartState::Pending });
         if !rollout.wave_soaked || hosts.is_empty() || !hosts.iter().all(|host| free(rollout.parts.get(host)))
@@ -205,7 +209,8 @@ impl ServiceContext<'_> {
             }
         }
         self.note(Some(id), None, EventKind::WaveStarted { wave, hosts: hosts.to_vec() });
-        Ok(())
+        self.mark_started(id);
+        self.arm_alarms(id)
     }
 
     fn end_wave(&mut self, id: RolloutId) -> Result<(), Refusal> {
@@ -233,8 +238,12 @@ impl ServiceContext<'_> {
                 .iter()
                 .all(|host| self.host(host).is_ok_and(|here| here.availability != Availability::Unknown))
             && policy.wave_soak.is_zero()
-            && policy.wave.is_none_or(|size| wave.len() <= size.get() as usize)
-            && self.rollout(id).is_ok_and(|rollout| rollout.paused.is_none() && rollout.is_proven());
+            && self.rollout(id).is_ok_and(|rollout| {
+                rollout.paused.is_none()
+                    && rollout.is_proven()
+                    && rollout.wave_size(policy).is_none_or(|size| wave.len() <= size as usize)
+                    && !self.view().is_gated(rollout)
+            });
         if may {
             let _ = self.end_wave(id).and_then(|()| self.start_wave(id, wave));
         }
@@ -281,6 +290,7 @@ impl ServiceContext<'_> {
             return Err(Refusal::NotNow("no host has changed".into()));
         }
         self.view().check_completes(rollout)?;
+        self.check_gates(id, Advance::Done)?;
         self.for_joint(id, |context| {
             context.finish(id, &Outcome::Completed);
             Ok(())

@@ -9,7 +9,8 @@ use crate::{
 pub(super) struct CapacityBudget {
     pub(super) out: Vec<(HostId, String)>,
     pub(super) holders: Vec<(HostId, PhaseKind)>,
-    limit: usize,
+    /// `max_unavailable`, with a percentage resolved.
+    pub(super) limit: u32,
     /// Whom it was refused, and why: once is enough for each rollout.
     refused: Vec<(Option<RolloutId>, Full)>,
 }
@@ -33,7 +34,7 @@ impl CapacityBudget {
             .map(|(host, here)| ((*host).clone(), why_out(here)));
         let holders =
             summed.iter().filter_map(|(host, here)| Some(((*host).clone(), here.change.as_ref()?.phase)));
-        let limit = usize::try_from(service.policy.max_unavailable.get()).unwrap_or(usize::MAX);
+        let limit = service.policy.unavailable_limit(summed.len());
         Self { out: out.collect(), holders: holders.collect(), limit, refused: Vec::new() }
     }
 
@@ -57,7 +58,7 @@ impl CapacityBudget {
         // One that nobody has heard from counts as out already, but may well be in service.
         let may_serve = here.availability != Availability::Out;
         let others = self.out.len() - usize::from(here.is_out());
-        if may_serve && self.limit <= others {
+        if may_serve && self.limit as usize <= others {
             return Err(Full::Budget);
         }
         Ok(())

@@ -160,7 +160,10 @@ impl ServicePlanner<'_> {
 
     fn grant_contract(&mut self, release: &Release) {
         let is_taken = self.steps.iter().any(|step| matches!(step, Step::GrantMigration { .. }));
-        if is_taken || !self.is_clear(None, self.view.check_task(Task::Contract, release)) {
+        if is_taken
+            || self.is_contract_frozen()
+            || !self.is_clear(None, self.view.check_task(Task::Contract, release))
+        {
             return;
         }
         let included = self.fleet.declaring(self.name).filter(|(_, here)| here.excluded.is_none());

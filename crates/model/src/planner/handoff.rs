@@ -41,7 +41,11 @@ impl ServicePlanner<'_> {
     /// While the last host of a wave changes, plans the next wave as if that host had succeeded.
     pub(super) fn name_next_wave(&mut self, rollout: &Rollout, later: Vec<&HostId>) {
         let changing = rollout.parts.values().filter(|part| part.state == PartState::Changing).count();
-        if changing != 1 || later.is_empty() || !self.service.policy.wave_soak.is_zero() {
+        if changing != 1
+            || later.is_empty()
+            || !self.service.policy.wave_soak.is_zero()
+            || self.view.is_gated(rollout)
+        {
             return;
         }
         let mut hoped = rollout.clone();

@@ -1,13 +1,14 @@
 //! Why the planner waits. `status` prints these word for word.
 
 mod ends;
+mod gates;
 mod system;
 
 use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-pub use self::system::SystemWait;
+pub use self::{gates::GateWait, system::SystemWait};
 use crate::{
     HostId, ReleaseId, RolloutId, ServiceName,
     fleet::{Halt, Obstacle, PhaseKind, Rollout, Service, Task},
@@ -82,6 +83,11 @@ impl Hold {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "why")]
 pub enum Why {
+    /// A gate, an alarm or a freeze.
+    Gate {
+        /// The cause.
+        wait: GateWait,
+    },
     /// A system change waits, or is waited for.
     System {
         /// The cause.
@@ -276,6 +282,7 @@ impl Why {
             Self::ConfigurationDiffers { .. } => "configuration_differs",
             Self::NoHosts => "no_hosts",
             Self::System { wait } => wait.name(),
+            Self::Gate { wait } => wait.name(),
         }
     }
 
@@ -351,6 +358,7 @@ impl fmt::Display for Why {
             Self::Paused { by } => write!(f, "paused by {by}"),
             Self::Blocked { obstacle } => obstacle.fmt(f),
             Self::System { wait } => wait.fmt(f),
+            Self::Gate { wait } => wait.fmt(f),
             Self::RunningTask { host, task } => write!(f, "{host} is running {task}"),
             Self::ContractFailed { release, reason } => {
                 write!(f, "bin/contract of {release} is recorded as {reason}")

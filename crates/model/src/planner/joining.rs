@@ -8,7 +8,7 @@ use crate::{
 
 impl ServicePlanner<'_> {
     /// Moves hosts that no rollout cares for to the last completed release, or lets them take part in the new one once its canary wave
-    /// has soaked.
+    /// has soaked and no gate holds it.
     pub(super) fn join(&mut self) {
         if self.service.stopped.is_some() {
             return;
@@ -25,10 +25,13 @@ impl ServicePlanner<'_> {
         // A joiner would migrate the restored database again while the other hosts roll back.
         let is_restored = self.service.active.is_some()
             && self.service.last_completed().is_some_and(|it| self.service.is_forgotten(it));
-        let adopts = active.filter(|_| !stalled || is_down || self.service.last_completed().is_none());
+        let is_held = self.service.active().is_some_and(|active| self.is_held(active));
+        let adopts =
+            active.filter(|_| !(stalled || is_held) || is_down || self.service.last_completed().is_none());
         for (host, here) in self.fleet.declaring(self.name) {
             let free = here.change.is_none() && here.excluded.is_none() && here.parked.is_none();
-            if !free || self.is_silent(host) || self.takes_part(host) {
+            let cannot_wait = is_held && !is_down && self.waits_without_release(host, here);
+            if !free || self.is_silent(host) || self.takes_part(host) && !cannot_wait {
                 continue;
             }
             if let Some(active) = adopts.filter(|_| self.sightings.heard(host)) {
@@ -66,7 +69,7 @@ impl ServicePlanner<'_> {
                 self.hold(None, self.why_not_staged(host, wanted));
             } else if self.has_drained(None, host, Some(wanted))
                 && self.migrate_on(None, host, wanted)
-                && self.take_room(None, host, self.service.converge_slots(here))
+                && self.take_room(None, host, self.service.converge_slots(here, self.budget.limit))
             {
                 self.steps.push(Step::Converge { host: host.clone() });
             }
@@ -96,6 +99,18 @@ impl ServicePlanner<'_> {
         ahead
             .filter(move |(_, part)| wave.is_some() && part.wave == wave && open(part.state))
             .map(|(host, _)| host)
+    }
+
+    /// Whether the host runs nothing until its turn, although a release has completed.
+    fn waits_without_release(&self, host: &HostId, here: &HostService) -> bool {
+        let part = self.service.active().and_then(|active| active.parts.get(host));
+        here.current.is_none()
+            && self.service.last_completed().is_some()
+            && part.is_some_and(|part| part.state == PartState::Pending)
+            && !self
+                .steps
+                .iter()
+                .any(|step| matches!(step, Step::Grant { host: granted, .. } if granted == host))
     }
 
     fn takes_part(&self, host: &HostId) -> bool {

@@ -21,7 +21,7 @@ pub(super) fn drain_hosts(fleet: &Fleet, planners: &mut [ServicePlanner]) -> Vec
             concerned.iter_mut().map(|planner| planner.could_drain(&host)).filter(|could| *could).count();
         if ready == concerned.len() {
             for planner in concerned {
-                planner.take_room(None, &host, planner.service.policy.max_unavailable.get());
+                planner.take_room(None, &host, planner.budget.limit);
             }
             acts.push(Act::ParkHost { host });
         }
@@ -32,7 +32,7 @@ pub(super) fn drain_hosts(fleet: &Fleet, planners: &mut [ServicePlanner]) -> Vec
 impl ServicePlanner<'_> {
     /// Takes hosts out of service that an operator asked to drain, or all of them if the service is stopped.
     pub(super) fn maintain(&mut self) {
-        let slots = self.service.policy.max_unavailable.get();
+        let slots = self.budget.limit;
         for (host, here) in self.fleet.declaring(self.name) {
             if self.service.stopped.is_some() {
                 if here.awaits_stop() && self.may_leave(host, here) {
@@ -51,7 +51,7 @@ impl ServicePlanner<'_> {
     /// Whether the host could have a slot now; takes none.
     fn could_drain(&mut self, host: &HostId) -> bool {
         let Some(here) = self.here(host).filter(|here| here.change.is_none()) else { return false };
-        let slots = self.service.policy.max_unavailable.get();
+        let slots = self.budget.limit;
         self.may_leave(host, here)
             && (self.budget.check(here, slots).is_ok() || self.take_room(None, host, slots))
     }

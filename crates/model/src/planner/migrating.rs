@@ -10,7 +10,8 @@ use crate::{
 impl ServicePlanner<'_> {
     pub(super) fn migrate(&mut self, rollout: &Rollout) {
         let Some(target) = &rollout.target else { return };
-        let is_ready = self.is_clear(Some(rollout), self.view.check_contracted(target))
+        let is_ready = self.may_start(rollout)
+            && self.is_clear(Some(rollout), self.view.check_contracted(target))
             && (!rollout.downtime.requested || self.stop_all(rollout, target));
         if !is_ready {
             return;

@@ -5,6 +5,7 @@
 
 mod budget;
 mod database;
+mod gates;
 mod handoff;
 pub mod hold;
 mod joining;
@@ -23,8 +24,12 @@ use std::{collections::BTreeSet, time::Duration};
 
 use self::budget::CapacityBudget;
 pub use self::{
+    gates::{
+        AlarmQuery, AlarmReading, GateState, GateStatus, WINDOW_FRESH, WindowReading, gate_statuses,
+        wanted_alarms, wanted_windows,
+    },
     handoff::Successors,
-    hold::{Hold, SystemWait, TimedHold, Why},
+    hold::{GateWait, Hold, SystemWait, TimedHold, Why},
     preview::{Forecast, Preview, preview},
     sightings::Sightings,
 };

@@ -72,6 +72,7 @@ impl ServicePlanner<'_> {
                 self.stays_full(self.name, out.iter().map(|(host, _)| host), *limit)
             }
             Why::Blocked { obstacle } => self.obstacle_needs_person(obstacle),
+            Why::Gate { wait } => wait.needs_person(),
             Why::System { wait } => self.system_needs_person(wait),
         }
     }
@@ -98,8 +99,7 @@ impl ServicePlanner<'_> {
             | SystemWait::ServicesFirst(_)
             | SystemWait::SystemFirst(_) => false,
             SystemWait::ServiceCapacity { service, out } => {
-                let limit = self.fleet.services.get(service).map(|it| it.policy.max_unavailable.get());
-                limit.is_some_and(|limit| self.stays_full(service, out.iter(), limit))
+                self.stays_full(service, out.iter(), self.fleet.max_unavailable(service))
             }
             SystemWait::VoterNeeded(_) => self
                 .sightings

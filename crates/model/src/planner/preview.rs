@@ -1,7 +1,7 @@
 //! What a push would do, played ahead and changed nowhere.
 //!
 //! Promise: what is shown comes from the shipped [`Fleet::apply`] and the shipped [`super::plan`], on a copy of the fleet, so it cannot drift
-//! from what is done. Only the hosts are imagined: whoever is heard fetches, migrates and changes at once, and nothing fails.
+//! from what is done. Only the hosts are imagined: whoever is heard fetches, migrates and changes at once, nothing fails, and alarms are quiet.
 //! Absent on purpose: guesses of how long things take, and of what will go wrong.
 
 mod ahead;
@@ -13,12 +13,12 @@ use std::{collections::BTreeSet, time::Duration};
 
 pub use self::ahead::{End, Forecast, Going, MigrationAhead, Start, Turn, Wave};
 use self::play::Played;
-use super::{Hold, Sightings};
+use super::{GateStatus, Hold, Sightings, gate_statuses};
 use crate::{
     HostId, Policy, Release, Revision, RolloutId, ServiceName, Timestamp,
     fleet::{
         Act, Command, Fleet, MigrationState, Operator, PartState, PushOptions, Refusal, Reply, Request,
-        Rollout, Service,
+        Rights, Rollout, Service,
     },
     time::WallTime,
 };
@@ -31,6 +31,8 @@ const LOOKS_LIMIT: usize = 6_000_000;
 pub struct Preview {
     /// How it would go.
     pub ahead: Forecast,
+    /// The gates and alarms that it would meet, in their present state.
+    pub gates: Vec<GateStatus>,
     /// What stands against it, in the order it is met, with the time until it ends by itself, if it does.
     pub holds: Vec<(Hold, Option<Duration>)>,
 }
@@ -97,13 +99,18 @@ pub(super) fn within(
         silent: sightings.silent(fleet, now),
         sequence: 0,
     };
+    stage.sightings.readings.is_preview = true;
     let request = Request::Push {
         release: release.clone(),
         policy: policy.cloned(),
         provenance: Default::default(),
         options: options.clone(),
     };
-    let ask = Act::Ask { service: first.clone(), by: Operator::default(), request };
+    let ask = Act::Ask {
+        service: first.clone(),
+        by: Operator { rights: Rights::ALL, ..Operator::default() },
+        request,
+    };
     let (rollout, accepted) = match stage.apply(ask) {
         Reply::Accepted(rollout) => (rollout, true),
         Reply::Joined(rollout) => (rollout, false),
@@ -113,7 +120,11 @@ pub(super) fn within(
     let start = start(&fleet.services[service], &stage.fleet.services[service], rollout, accepted);
     let replaces = fleet.services[service].next.filter(|next| accepted && *next != rollout);
     let ahead = stage.before(release, rollout, start, replaces);
-    let mut played = Played { stage, rollout, looks, preview: Preview { ahead, holds: Vec::new() } };
+    let gates = stage
+        .rollout(rollout)
+        .map(|it| gate_statuses(&stage.fleet, &stage.sightings, now, it))
+        .unwrap_or_default();
+    let mut played = Played { stage, rollout, looks, preview: Preview { ahead, gates, holds: Vec::new() } };
     played.learning(sightings);
     played.preview.ahead.end = played.run();
     Ok(played.done(accepted))
@@ -188,7 +199,7 @@ impl Stage<'_> {
             start,
             replaces,
             downtime: self.rollout(rollout).is_some_and(|it| it.downtime.requested && !over),
-            max_unavailable: service.policy.max_unavailable.get(),
+            max_unavailable: self.fleet.max_unavailable(self.service),
             out: out.map(|(host, here)| (host.clone(), super::budget::why_out(here))).collect(),
             busy: busy.collect(),
             there: there.map(|(host, _)| host.clone()).collect(),

@@ -3,7 +3,8 @@
 use super::{ServicePlanner, Why, budget::Full, handoff::NAMED};
 use crate::{
     HostId,
-    fleet::{Availability, HostService, PartState, PhaseKind, Rollout, RolloutKind, Step, Timer},
+    fleet::{Advance, Availability, HostService, PartState, PhaseKind, Rollout, RolloutKind, Step, Timer},
+    policy::HostOrder,
 };
 
 /// Whether every host of the present wave is through, one way or the other.
@@ -16,7 +17,11 @@ pub(super) fn wave_is_done(rollout: &Rollout) -> bool {
 impl ServicePlanner<'_> {
     pub(super) fn roll(&mut self, rollout: &Rollout) {
         self.changing(Some(rollout));
-        if self.halt_if_lost(rollout) || self.halt_if_refused(rollout) {
+        if self.halt_if_lost(rollout)
+            || self.halt_if_refused(rollout)
+            || self.stop_for_alarm(rollout)
+            || !self.may_start(rollout)
+        {
             return;
         }
         let above_floor = rollout.target.as_ref().map_or(Ok(()), |target| self.view.check_floor(target));
@@ -34,6 +39,9 @@ impl ServicePlanner<'_> {
             self.next_wave(rollout, later);
         } else if !wave_is_done(rollout) {
             let turn = self.in_order(rollout, pending(true).collect());
+            if !turn.is_empty() && !self.may_advance(rollout, Advance::Turn) {
+                return;
+            }
             let blocked = self.grant_each(rollout, &turn);
             self.give_up_if_spent(rollout, blocked);
             if self.steps.is_empty() {
@@ -42,26 +50,43 @@ impl ServicePlanner<'_> {
             if turn.is_empty() {
                 self.name_next_wave(rollout, later);
             }
-        } else if later.is_empty() {
-            // Nothing comes after the last wave, so it need not soak as a wave: each of its hosts has.
-            self.finish(rollout);
         } else {
-            let elapsed = self.sightings.elapsed(
-                self.name,
-                rollout.id,
-                Timer::WaveSoak(wave.unwrap_or_default()),
-                self.now,
-            );
-            let soak =
-                if rollout.has_canary() { self.service.policy.wave_soak } else { std::time::Duration::ZERO };
-            let left = soak.saturating_sub(elapsed);
-            if left.is_zero() {
-                self.steps.push(Step::EndWave { rollout: rollout.id });
-                self.next_wave(rollout, later);
-            } else {
-                self.hold_until(Some(rollout), Why::WaveSoak { wave: wave.unwrap_or_default() }, Some(left));
-            }
+            self.soak_wave(rollout, later);
         }
+    }
+
+    fn soak_wave(&mut self, rollout: &Rollout, later: Vec<&HostId>) {
+        let (policy, is_gated) = (&self.service.policy, self.view.is_gated(rollout));
+        if later.is_empty() && !(is_gated && rollout.is_proven()) {
+            return self.finish(rollout);
+        }
+        // Each host has soaked by itself, so the last wave soaks only to give alarms time.
+        let soaks = rollout.has_canary() && !(later.is_empty() && policy.alarms.is_empty());
+        let wave = rollout.waves.saturating_sub(1);
+        let elapsed = self.sightings.elapsed(self.name, rollout.id, Timer::WaveSoak(wave), self.now);
+        let left = policy.wave_soak.saturating_sub(elapsed);
+        if soaks && !left.is_zero() {
+            return self.hold_until(Some(rollout), Why::WaveSoak { wave }, Some(left));
+        }
+        self.steps.push(Step::EndWave { rollout: rollout.id });
+        // Gates are checked in the next plan, when the end of the soak is a fact.
+        if !is_gated {
+            self.next_wave(rollout, later);
+        }
+    }
+
+    /// Under `order = "zone"`, keeps only the first zone's hosts. Those that are out stay too, as they spend the budget.
+    fn keep_first_zone(&self, hosts: &mut Vec<&HostId>) {
+        let zone = |host: &HostId| self.fleet.hosts.get(host).and_then(|record| record.zone.as_ref());
+        let is_out = |host: &HostId| {
+            self.has_sick_service(host)
+                || self
+                    .here(host)
+                    .is_some_and(|here| here.availability == Availability::Out && here.change.is_none())
+        };
+        let zones = hosts.iter().filter(|host| !is_out(host)).map(|host| zone(host));
+        let first = zones.min_by_key(|zone| (zone.is_none(), *zone));
+        hosts.retain(|host| is_out(host) || Some(zone(host)) == first);
     }
 
     /// Sick hosts first: they have nothing to lose, and a release that heals them shows it before the others are touched. In a roll
@@ -72,6 +97,9 @@ impl ServicePlanner<'_> {
             _ => None,
         };
         let failed = failed.and_then(|failed| failed.target.as_ref());
+        // The canary of an earlier push is used again, because a further one would meet the wave gates.
+        let reuses_canary =
+            rollout.waves == 0 && self.service.policy.is_gated() && !self.service.is_exempt(rollout);
         hosts.sort_by_cached_key(|host| {
             let here = self.here(host);
             let serves = here.is_some_and(|here| here.availability == Availability::In)
@@ -81,7 +109,12 @@ impl ServicePlanner<'_> {
                 here.change.is_some() || here.drains_before(self.service, rollout.target.as_ref()).is_some()
             });
             let leads = self.name.is_system() && self.sightings.is_leader(host);
-            (self.is_silent(host), !self.sightings.heard(host), busy, good, serves, leads, *host)
+            let is_reusable = |here: &HostService| {
+                self.service.is_exposed(here)
+                    && here.change.as_ref().is_none_or(|change| change.phase != PhaseKind::Stuck)
+            };
+            let spreads = reuses_canary && (serves || busy) && !here.is_some_and(is_reusable);
+            (self.is_silent(host), !self.sightings.heard(host), spreads, busy, good, serves, leads, *host)
         });
         hosts
     }
@@ -91,7 +124,7 @@ impl ServicePlanner<'_> {
             self.finish(rollout);
             return;
         }
-        let there: Vec<&HostId> =
+        let mut there: Vec<&HostId> =
             self.in_order(rollout, later.clone()).into_iter().filter(|host| !self.is_silent(host)).collect();
         if there.is_empty() {
             for host in later {
@@ -99,18 +132,21 @@ impl ServicePlanner<'_> {
             }
             return;
         }
+        if self.service.policy.order == HostOrder::Zone && rollout.has_canary() {
+            self.keep_first_zone(&mut there);
+        }
         let canaries = self.system_canaries(rollout, &there);
         let size = match rollout.waves {
-            _ if canaries.is_some() => Some(self.service.policy.canary),
+            _ if canaries.is_some() => Some(self.service.policy.canary.get()),
             // A canary wave that no host came through has shown nothing: the next one is a canary again.
             waves if rollout.has_canary() && (waves == 0 || !rollout.is_proven()) => {
-                Some(self.service.policy.canary)
+                Some(self.service.policy.canary.get())
             }
-            _ if rollout.has_canary() => self.service.policy.wave,
+            _ if rollout.has_canary() => rollout.wave_size(&self.service.policy),
             _ => None,
         };
         let there = canaries.unwrap_or(there);
-        let size = size.map_or(usize::MAX, |size| size.get() as usize);
+        let size = size.map_or(usize::MAX, |size| size as usize);
         // The next waves wait for each host of this one: where it cannot take all of them, it takes none that may be dead.
         let unheard = there.iter().find(|host| !self.sightings.heard(host)).copied();
         let heard = there.iter().filter(|host| self.sightings.heard(host)).count();
@@ -119,16 +155,16 @@ impl ServicePlanner<'_> {
             return;
         }
         let hosts: Vec<&HostId> = there.into_iter().take(size).collect();
-        self.steps.push(Step::StartWave {
-            rollout: rollout.id,
-            hosts: hosts.iter().map(|host| (*host).clone()).collect(),
-        });
-        self.grant_each(rollout, &hosts);
+        let wave: Vec<HostId> = hosts.iter().copied().cloned().collect();
+        if self.may_advance(rollout, self.view.wave_advance(rollout, &wave)) {
+            self.steps.push(Step::StartWave { rollout: rollout.id, hosts: wave });
+            self.grant_each(rollout, &hosts);
+        }
     }
 
     /// Grants as many slots as there is room for. Returns whether room is all that the others wait for.
     fn grant_each(&mut self, rollout: &Rollout, hosts: &[&HostId]) -> bool {
-        let slots = rollout.slots(&self.service.policy);
+        let slots = rollout.slots(&self.service.policy, self.budget.limit);
         let mut blocked = true;
         for host in hosts {
             if !self.is_ready(rollout, host) {
@@ -185,7 +221,7 @@ impl ServicePlanner<'_> {
                 Why::NoFreeSlot { limit: slots, holders, drained }
             }
             Full::Budget => {
-                let limit = self.service.policy.max_unavailable.get();
+                let limit = self.budget.limit;
                 Why::BudgetSpent { out: self.budget.out.clone(), limit }
             }
         };
@@ -205,8 +241,12 @@ impl ServicePlanner<'_> {
                 if rollout.is_proven()
                     && let Err(obstacle) = self.view.check_completes(rollout) =>
             {
-                return self.hold(Some(rollout), Why::Blocked { obstacle });
+                if self.own_gates_are_open(rollout, Advance::Done) {
+                    self.hold(Some(rollout), Why::Blocked { obstacle });
+                }
+                return;
             }
+            (false, _) if rollout.is_proven() && !self.may_advance(rollout, Advance::Done) => return,
             (false, _) if rollout.is_proven() => Step::Complete { rollout: rollout.id },
             (false, true) => Step::GiveUp { rollout: rollout.id },
             (false, false) => return self.hold(Some(rollout), Why::NoHosts),

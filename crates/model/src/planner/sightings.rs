@@ -7,6 +7,7 @@ use std::{
 };
 
 use super::{
+    gates::{GateCheck, Readings},
     hold::{Hold, TimedHold},
     timers,
 };
@@ -30,6 +31,7 @@ pub struct Sightings {
     holds: BTreeMap<HoldKey, Timestamp>,
     voters: BTreeSet<HostId>,
     leader: Option<HostId>,
+    pub(super) readings: Readings,
 }
 
 /// What makes a hold the same one as before: service, rollout, name and host, not its changing words.
@@ -63,6 +65,7 @@ impl Sightings {
             holds: BTreeMap::new(),
             voters: BTreeSet::new(),
             leader: None,
+            readings: Readings::default(),
         }
     }
 
@@ -107,6 +110,16 @@ impl Sightings {
         })
     }
 
+    /// Whether a start gate is closed, and every host that answers has the release.
+    fn awaits_gates(&self, fleet: &Fleet, rollout: &Rollout, now: Timestamp) -> bool {
+        !GateCheck::new(fleet, self, now, rollout).current_waits().is_empty()
+            && fleet.declaring(&rollout.service).all(|(host, here)| {
+                let is_staged =
+                    rollout.target.as_ref().is_some_and(|target| here.staged.contains(&target.id));
+                is_staged || !rollout.has_host(host) || self.is_silent(host, now)
+            })
+    }
+
     /// Whether a wait does not count time now.
     pub(super) fn is_stopped(&self, service: &ServiceName, rollout: RolloutId, timer: Timer) -> bool {
         self.watches
@@ -116,6 +129,7 @@ impl Sightings {
 
     /// Starts, stops and forgets stopwatches as the fleet asks for. Called before each plan.
     pub fn observe(&mut self, fleet: &Fleet, now: Timestamp) {
+        self.readings.observe(fleet, now);
         let mut wanted = BTreeSet::new();
         for (name, service) in &fleet.services {
             if let Some(contract) = &service.contract {
@@ -127,7 +141,9 @@ impl Sightings {
                 for timer in timers(rollout) {
                     wanted.insert((name.clone(), rollout.id, timer));
                     let stops = rollout.paused.is_some()
-                        || (timer == Timer::Staging && self.awaits_signatures(fleet, name, rollout, now));
+                        || (timer == Timer::Staging
+                            && (self.awaits_signatures(fleet, name, rollout, now)
+                                || self.awaits_gates(fleet, rollout, now)));
                     let fresh = Stopwatch::new(rollout.elapsed(timer), None);
                     let watch = self.watches.entry((name.clone(), rollout.id, timer)).or_insert(fresh);
                     // The rollout was halted and resumed between two plans.

@@ -29,6 +29,9 @@ impl ServicePlanner<'_> {
             self.hold(Some(rollout), self.why_not_staged(host, target));
         }
         let may_end = may_end && unsigned.is_empty();
+        if may_end && fetching.is_empty() && !self.may_start(rollout) {
+            return;
+        }
         // Who is silent at the deadline is dropped, also if it has the release: nobody knows when it is back.
         let all_silent: Vec<&HostId> = hosts.iter().copied().filter(|host| self.is_silent(host)).collect();
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use super::{ServicePlanner, Why, budget::CapacityBudget, hold::SystemWait};
+use super::{GateWait, ServicePlanner, Why, budget::CapacityBudget, hold::SystemWait};
 use crate::{
     HostId, Release, ServiceName,
     fleet::{Availability, Halt, HostService, PartState, PhaseKind, Rollout, RolloutPhase, Step},
@@ -77,13 +77,15 @@ impl ServicePlanner<'_> {
                 it.has_host(host)
                     && it.paused.is_none()
                     && matches!(it.phase, RolloutPhase::Migrating | RolloutPhase::Rolling)
+                    // A gate can hold it for days, which must not hold a rollback of the system.
+                    && self.gates(it).current_waits().iter().all(|wait| matches!(wait, GateWait::Watching { .. }))
             });
             let stops = service.stopped.is_some() && here.awaits_stop();
             if rolls || stops || here.is_busy(host, service) || here.awaits_drain(service) {
                 return Err(SystemWait::ServicesFirst(name.clone()));
             }
             let budget = CapacityBudget::new(self.fleet, name, service);
-            if here.change.is_none() && budget.check(here, service.policy.max_unavailable.get()).is_err() {
+            if here.change.is_none() && budget.check(here, budget.limit).is_err() {
                 let out: Vec<HostId> = budget.out.into_iter().map(|(host, _)| host).collect();
                 return Err(match out.iter().find(|other| self.changes_system(other)) {
                     Some(other) => SystemWait::Changing(other.clone()),

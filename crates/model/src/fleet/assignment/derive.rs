@@ -176,7 +176,7 @@ impl Fleet {
             excluded_by: here.excluded.clone(),
             availability: here.availability,
             staged: here.staged.clone(),
-            policy: service.policy.clone(),
+            policy: service.policy.for_hosts(),
         })
     }
 }

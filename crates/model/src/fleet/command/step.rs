@@ -39,6 +39,13 @@ pub enum Step {
         /// Those that are dropped.
         dropped: Vec<HostId>,
     },
+    /// An alarm has fired for as long as its policy requires.
+    AlarmFired {
+        /// The rollout.
+        rollout: RolloutId,
+        /// The alarm's name.
+        alarm: String,
+    },
     /// Stop, and let an operator decide.
     Halt {
         /// The rollout.

@@ -101,6 +101,7 @@ impl ServiceContext<'_> {
 
     pub(in crate::fleet) fn grant_contract(&mut self, host: &HostId, backed_up: bool) -> Result<(), Refusal> {
         self.check_not_stopped()?;
+        self.freeze.map_or(Ok(()), |freeze| Err(freeze.refusal()))?;
         let contract =
             self.service.contract.as_ref().filter(|contract| contract.state == MigrationState::Never);
         let release = contract.ok_or_else(nothing_to_contract)?.release.clone();

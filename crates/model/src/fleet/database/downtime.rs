@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     HostId, Release, RolloutId,
     fleet::{
-        Availability, Change, HostService, LEVEL_3, MigrationState, Part, PartState, Purpose, Refusal,
-        Rollout, RolloutPhase, Service, Task, context::ServiceContext,
+        Advance, Availability, Change, HostService, LEVEL_3, MigrationState, Part, PartState, Purpose,
+        Refusal, Rollout, RolloutPhase, Service, Task, context::ServiceContext,
     },
 };
 
@@ -73,10 +73,10 @@ impl Service {
     }
 
     /// The slot limit for a host that converges. Hosts that a downtime has stopped return together, even if a drained host has the only slot.
-    pub(crate) fn converge_slots(&self, here: &HostService) -> u32 {
+    pub(crate) fn converge_slots(&self, here: &HostService, max_unavailable: u32) -> u32 {
         let newest = self.rollouts.values().next_back().map(AsRef::as_ref);
         let had_downtime = self.active().into_iter().chain(newest).any(|it| it.downtime.requested);
-        if had_downtime && here.current.is_none() { u32::MAX } else { self.policy.max_unavailable.get() }
+        if had_downtime && here.current.is_none() { u32::MAX } else { max_unavailable }
     }
 
     /// Whether an earlier run of the migration needs an operator's verdict. No host stops meanwhile.
@@ -88,7 +88,11 @@ impl Service {
 }
 
 impl ServiceContext<'_> {
-    pub(super) fn for_companions(&mut self, id: RolloutId, mut work: impl FnMut(&mut Self, RolloutId)) {
+    pub(in crate::fleet) fn for_companions(
+        &mut self,
+        id: RolloutId,
+        mut work: impl FnMut(&mut Self, RolloutId),
+    ) {
         let Ok(rollout) = self.rollout(id) else { return };
         let companions: Vec<_> =
             self.view().companions(rollout).iter().map(|it| (it.service.clone(), it.id)).collect();
@@ -105,6 +109,8 @@ impl ServiceContext<'_> {
             return Err(Refusal::NotNow("the migration must be resolved first".into()));
         }
         self.view().check_stop(self.rollout(id)?)?;
+        self.check_gates(id, Advance::Start)?;
+        self.mark_started(id);
         self.rollout_mut(id)?.downtime.stopped = true;
         // No mix is left to keep.
         self.service.mixed = false;

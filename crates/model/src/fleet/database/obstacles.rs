@@ -8,8 +8,8 @@ use super::Task;
 use crate::{
     HostId, Release, ReleaseId, ServiceName,
     fleet::{
-        Availability, Fleet, Host, HostService, MigrationState, Migrations, PhaseKind, Purpose, Refusal,
-        Rollout, RolloutPhase, Service, context::ServiceContext,
+        Availability, Fleet, Freeze, Host, HostService, MigrationState, Migrations, PhaseKind, Purpose,
+        Refusal, Rollout, RolloutPhase, Service, context::ServiceContext,
     },
 };
 
@@ -89,11 +89,18 @@ pub(crate) struct View<'a> {
     service: &'a Service,
     all: Vec<Named<'a>>,
     hosts: &'a BTreeMap<HostId, Arc<Host>>,
+    pub(in crate::fleet) freeze: Option<&'a Freeze>,
 }
 
 impl Fleet {
     pub(crate) fn view<'a>(&'a self, name: &'a ServiceName, service: &'a Service) -> View<'a> {
-        View { name, service, all: self.services.iter().collect(), hosts: &self.hosts }
+        View {
+            name,
+            service,
+            all: self.services.iter().collect(),
+            hosts: &self.hosts,
+            freeze: self.freeze.as_ref(),
+        }
     }
 }
 
@@ -102,7 +109,7 @@ impl ServiceContext<'_> {
         let others = self.others.iter().map(|(name, service)| (*name, &**service));
         let mut all: Vec<Named<'_>> = others.chain([(self.name, &*self.service)]).collect();
         all.sort_by_key(|(name, _)| *name);
-        View { name: self.name, service: self.service, all, hosts: self.hosts }
+        View { name: self.name, service: self.service, all, hosts: self.hosts, freeze: self.freeze }
     }
 }
 
@@ -137,7 +144,10 @@ impl<'a> View<'a> {
             .filter(|(name, _)| *name == self.name || self.service.database.partners.contains(name))
     }
 
-    fn members(&self, name: &ServiceName) -> impl Iterator<Item = (&'a HostId, &'a HostService)> {
+    pub(in crate::fleet) fn members(
+        &self,
+        name: &ServiceName,
+    ) -> impl Iterator<Item = (&'a HostId, &'a HostService)> {
         let present = self.hosts.iter().filter(|(_, host)| host.departed.is_none());
         present.filter_map(move |(id, host)| Some((id, &**host.services.get(name)?)))
     }

@@ -96,6 +96,7 @@ impl fmt::Display for EventKind {
             Self::Availability { availability, reason, .. } => {
                 write!(f, "availability {availability}: {reason}")
             }
+            Self::AlarmFired { alarm } => write!(f, "alarm {alarm} fired"),
             Self::Quarantined { release, reason } => write!(f, "{release} quarantined: {reason}"),
             Self::QuarantineReleased { release, by } => {
                 write!(f, "quarantine of {release} lifted").and_then(|()| write_by(f, by))

@@ -36,6 +36,12 @@ pub enum Halt {
         /// The failure.
         reason: String,
     },
+    /// An alarm has fired during the rollout.
+    #[error("alarm {alarm} fired")]
+    Alarm {
+        /// Its name.
+        alarm: String,
+    },
     /// The backup has vetoed the migration.
     #[error("before_migrate failed on {host}: {reason}")]
     BackupFailed {

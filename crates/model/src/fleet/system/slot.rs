@@ -65,11 +65,7 @@ impl ServiceContext<'_> {
             });
         }
         // A drained service has its slot already.
-        if here.change.is_some() {
-            Ok(())
-        } else {
-            self.check_budget(host, self.service.policy.max_unavailable.get())
-        }
+        if here.change.is_some() { Ok(()) } else { self.check_budget(host, self.max_unavailable()) }
     }
 
     fn join_host_slot(&mut self, host: &HostId) -> Result<(), Refusal> {

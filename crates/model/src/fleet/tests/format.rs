@@ -3,7 +3,12 @@
 use std::time::Duration;
 
 use super::*;
-use crate::{Schema, policy::ContractAfter};
+use crate::{
+    Schema,
+    policy::{
+        Alarm, AlarmAction, AlarmSource, ContractAfter, DEFAULT_LASTING, Gate, GatePoint, HostOrder, Window,
+    },
+};
 
 /// A fleet with something of everything in it.
 pub(super) fn rich() -> Lab {
@@ -98,7 +103,60 @@ pub(super) fn every_act() -> Vec<Act> {
     acts.extend(database_acts());
     acts.extend(super::system::every_act(fence));
     acts.extend(super::outbox::every_act());
+    acts.extend(gate_acts());
     acts
+}
+
+fn gate_acts() -> Vec<Act> {
+    let window = Some(Window {
+        open: vec!["Mon".into()],
+        every_weeks: Some(2),
+        starting: Some("2027-01-04".into()),
+        ..Window::default()
+    });
+    let sources = [
+        AlarmSource::Prometheus { url: "http://localhost".into(), query: "up".into() },
+        AlarmSource::CloudWatch { arn: "arn".into() },
+        AlarmSource::Url { url: "http://localhost".into() },
+        AlarmSource::Program { name: "check".into() },
+    ];
+    let alarm = |(at, source)| Alarm {
+        name: format!("a{at}"),
+        source,
+        lasting: DEFAULT_LASTING,
+        then: AlarmAction::Rollback,
+    };
+    let policy = Policy {
+        max_unavailable_percent: Some(25),
+        wave_percent: Some(50),
+        order: HostOrder::Zone,
+        gates: vec![Gate {
+            name: "review".into(),
+            at: GatePoint::Wave,
+            approvals: 1,
+            self_approval: true,
+            window,
+        }],
+        alarms: sources.into_iter().enumerate().map(alarm).collect(),
+        ..Policy::default()
+    };
+    let rollout = RolloutId(30);
+    let requests = [
+        Request::SetPolicy { policy },
+        Request::Approve { rollout, gate: None },
+        Request::OpenGate { rollout, gate: "review".into() },
+        Request::Quarantine { release: id("x") },
+        Request::RollbackAndQuarantine,
+    ];
+    let ask =
+        |request| Act::Ask { service: web(), by: Operator { rights: Rights::ALL, ..by("because") }, request };
+    let steps = vec![Step::AlarmFired { rollout, alarm: "a0".into() }];
+    let others = [
+        Act::Plan { service: web(), planned_at: Revision(39), steps },
+        Act::Thaw { by: by("over") },
+        Act::Freeze { by: by("incident") },
+    ];
+    requests.map(ask).into_iter().chain(others).collect()
 }
 
 fn database_acts() -> Vec<Act> {

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use super::*;
-use crate::{Timestamp, planner};
+use crate::{
+    Timestamp, planner,
+    policy::{Gate, GatePoint},
+};
 
 /// h1 changes and three wait. Returns its last report, as a leader would write it now.
 fn changing(level: u32, wave: &[u32]) -> (Lab, Act) {
@@ -73,5 +76,23 @@ fn the_canary_begins_the_next_wave_unless_the_plan_is_outdated() {
         assert_eq!(lab.apply(act), Reply::Done);
         assert_eq!(lab.service().active().unwrap().waves, waves, "{meanwhile:?}");
         assert_eq!(lab.here(2).change.is_some(), waves == 2, "{meanwhile:?}");
+    }
+}
+
+#[test]
+fn a_gate_or_freeze_that_is_newer_than_the_plan_stops_a_handoff() {
+    let gate = Gate {
+        name: "hours".into(),
+        at: GatePoint::Wave,
+        window: Some(Default::default()),
+        ..Gate::default()
+    };
+    let request = Request::SetPolicy { policy: Policy { gates: vec![gate], ..Policy::default() } };
+    let gates = Act::Ask { service: web(), by: by("because"), request };
+    for (wave, meanwhile) in [(&[1][..], gates), (&[1, 2], Act::Freeze { by: by("because") })] {
+        let (mut lab, act) = changing(3, wave);
+        assert!(matches!(act, Act::Report { report: Report::HandedOff { .. }, .. }));
+        assert_eq!(lab.apply(meanwhile), Reply::Done);
+        assert!(holders_after(lab, act).is_empty());
     }
 }

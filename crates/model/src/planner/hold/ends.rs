@@ -74,6 +74,7 @@ impl Hold {
             }
             Why::Migrating { .. } => advice!["bin/migrate exits or times out"],
             Why::RunningTask { task, .. } => advice![format!("{task} exits or times out")],
+            Why::Gate { wait } => self.gate_ends(wait),
             Why::System { wait } => wait.ends_when(),
             Why::Blocked { obstacle } => self.obstacle_ends(obstacle),
             Why::NoWayBack { generation, backup, .. } => self.way_out(*generation, backup.as_deref()),

@@ -5,6 +5,7 @@
 
 mod actor;
 mod database;
+mod gates;
 mod laws;
 mod mischief;
 mod needs_person;

@@ -4,6 +4,7 @@ mod backup;
 mod contract;
 mod downtime;
 mod floor;
+mod gates;
 mod joint;
 mod needs_person;
 mod partners;

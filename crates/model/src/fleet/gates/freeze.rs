@@ -1,0 +1,64 @@
+//! The freeze of the whole fleet.
+
+use serde::{Deserialize, Serialize};
+
+use super::Advance;
+use crate::{
+    ServiceName,
+    fleet::{EventKind, Fleet, Operator, Refusal, Reply, context::EventWriter},
+    time::WallTime,
+};
+
+/// Holds rollouts and contracts until an operator thaws the fleet.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Freeze {
+    /// The operator, and the reason.
+    pub by: Operator,
+    /// When the fleet was frozen, for display.
+    pub at: WallTime,
+}
+
+impl Freeze {
+    pub(in crate::fleet) fn refusal(&self) -> Refusal {
+        Refusal::NotNow(format!("{} has frozen the fleet: {}", self.by.attribution(), self.by.reason))
+    }
+}
+
+impl Fleet {
+    /// A second freeze replaces the reason, and keeps the time.
+    pub(in crate::fleet) fn begin_freeze(
+        &mut self,
+        by: &Operator,
+        writer: &mut EventWriter,
+    ) -> Result<Reply, Refusal> {
+        self.check_goes_on()?;
+        let by = self.recorded(by);
+        if by.reason.trim().is_empty() {
+            return Err(Refusal::ReasonMissing);
+        }
+        if self.freeze.as_ref().is_some_and(|freeze| freeze.by == by) {
+            return Ok(Reply::Done);
+        }
+        let at = self.freeze.as_ref().map_or(writer.at, |freeze| freeze.at);
+        self.freeze = Some(Freeze { by: by.clone(), at });
+        writer.note(None, None, None, EventKind::Asked { what: "freeze".into(), by });
+        for name in self.services.keys().cloned().collect::<Vec<ServiceName>>() {
+            let mut context = self.context(&name, writer)?;
+            context.touch();
+            if let Some(id) =
+                context.service.active.filter(|id| context.check_gates(*id, Advance::Turn).is_err())
+            {
+                context.revoke_unbegun(id);
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    pub(in crate::fleet) fn thaw(&mut self, by: &Operator, writer: &mut EventWriter) -> Reply {
+        if self.freeze.take().is_some() {
+            writer.note(None, None, None, EventKind::Asked { what: "thaw".into(), by: self.recorded(by) });
+            self.services.values_mut().for_each(|service| service.changed = writer.revision);
+        }
+        Reply::Done
+    }
+}

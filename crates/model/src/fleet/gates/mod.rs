@@ -1,0 +1,194 @@
+//! P19: which gates apply to a rollout's next step, and the facts of the log that open them.
+//!
+//! Absent on purpose: the state of windows and alarms. Only the leader knows it, so the planner checks those.
+
+mod approvals;
+mod freeze;
+mod rights;
+mod steps;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+pub use self::{approvals::Approval, freeze::Freeze, rights::Rights};
+use super::{
+    Availability, Change, HostService, Operator, PartState, Rollout, RolloutKind, RolloutPhase, Service, View,
+};
+use crate::{
+    HostId, Release,
+    policy::{FREEZE, Gate, GatePoint},
+};
+
+/// A rollout's record of its gates and alarms.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Gating {
+    /// It has passed its start without a wave of its own: by a migration, a stop, or a step of a companion.
+    pub started: bool,
+    /// The approvals, oldest first.
+    pub approvals: Vec<Approval>,
+    /// The gates and alarms that an operator has opened for it.
+    pub opened: BTreeMap<String, Operator>,
+    /// The alarms that were not firing when one of its waves began. Only these can halt it or roll it back.
+    pub armed: BTreeSet<String>,
+    /// The alarm that has halted it or rolled it back.
+    pub fired: Option<String>,
+}
+
+/// The kinds of step that a gate, an alarm or a freeze can hold.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Advance {
+    /// The end of staging, and the first migration, stop or wave.
+    Start,
+    /// The canary wave, or a grant within any wave.
+    Turn,
+    /// A later wave.
+    Wave,
+    /// Completion.
+    Done,
+}
+
+/// The conditions for one step, without those that an operator has opened.
+#[derive(Default)]
+pub(crate) struct Conditions<'a> {
+    /// The freeze that holds it.
+    pub(crate) freeze: Option<&'a Freeze>,
+    /// The gates that lack approvals.
+    pub(crate) unapproved: Vec<&'a Gate>,
+    /// The gates whose windows must be open.
+    pub(crate) windows: Vec<&'a Gate>,
+    /// Whether the alarms must be quiet.
+    pub(crate) needs_quiet: bool,
+}
+
+impl Rollout {
+    pub(crate) fn next_advance(&self) -> Advance {
+        let is_through = self.phase == RolloutPhase::Rolling
+            && self.is_proven()
+            && self.parts.values().all(|part| part.state != PartState::Pending);
+        match self.waves {
+            _ if !self.wave_soaked => Advance::Turn,
+            _ if is_through => Advance::Done,
+            0 if !self.gating.started => Advance::Start,
+            0 if !self.is_proven() => Advance::Turn,
+            _ => Advance::Wave,
+        }
+    }
+
+    pub(crate) fn has_opened(&self, name: &str) -> bool {
+        self.gating.opened.contains_key(name)
+    }
+}
+
+impl Service {
+    /// Whether the rollout goes back to a release that has completed before, so that no gate, alarm or freeze holds it.
+    #[must_use]
+    pub fn is_exempt(&self, rollout: &Rollout) -> bool {
+        match rollout.kind {
+            RolloutKind::Rollback | RolloutKind::RollbackOf { .. } => true,
+            RolloutKind::Restart => false,
+            RolloutKind::Push => rollout.target.as_ref().is_some_and(|target| {
+                self.has_completed(target) && !self.is_forgotten(target) && !rollout.downtime.requested
+            }),
+        }
+    }
+
+    fn has_completed(&self, release: &Release) -> bool {
+        self.completed.iter().any(|it| it.id == release.id)
+    }
+
+    /// Whether the host runs, or is changing to, a release that has never completed.
+    pub(crate) fn is_exposed(&self, here: &HostService) -> bool {
+        let next = here.change.as_ref().and_then(|change| change.to.as_ref());
+        here.current.iter().chain(next).any(|release| !self.has_completed(release))
+    }
+}
+
+impl<'a> View<'a> {
+    /// Whether a gate, an alarm or a freeze applies to the rollout at any point.
+    pub(crate) fn is_gated(&self, rollout: &Rollout) -> bool {
+        self.named(&rollout.service).is_some_and(|(_, service)| {
+            (service.policy.is_gated() || self.freeze.is_some()) && !service.is_exempt(rollout)
+        })
+    }
+
+    /// The conditions for a step of a rollout of any service.
+    pub(crate) fn conditions(&self, rollout: &Rollout, advance: Advance) -> Conditions<'a> {
+        let Some((_, service)) = self.named(&rollout.service).filter(|_| self.is_gated(rollout)) else {
+            return Conditions::default();
+        };
+        // Stopped hosts cannot wait between waves, so those gates move to the start.
+        let has_downtime = rollout.downtime.requested || service.is_down();
+        let is_due = |gate: &&Gate| match advance {
+            Advance::Start => gate.at == GatePoint::Start || gate.at == GatePoint::Wave && has_downtime,
+            Advance::Turn => false,
+            Advance::Wave => gate.at == GatePoint::Wave,
+            Advance::Done => gate.at == GatePoint::Done,
+        };
+        // A rollout with a single wave would otherwise never be approved.
+        let is_overdue = |gate: &Gate| advance == Advance::Done && gate.at == GatePoint::Wave;
+        let gates = service.policy.gates.iter().filter(|gate| !rollout.has_opened(&gate.name));
+        let unapproved = gates
+            .clone()
+            .filter(|gate| (is_due(gate) || is_overdue(gate)) && rollout.lacks_approvals(gate))
+            .collect();
+        match advance {
+            Advance::Start if self.has_outage(rollout) => Conditions { unapproved, ..Conditions::default() },
+            Advance::Turn | Advance::Wave if self.has_outage(rollout) => Conditions::default(),
+            _ => Conditions {
+                freeze: self.freeze.filter(|_| !rollout.has_opened(FREEZE)),
+                unapproved,
+                windows: gates.filter(is_due).collect(),
+                needs_quiet: true,
+            },
+        }
+    }
+
+    /// Whether a downtime keeps hosts stopped until this rollout goes on.
+    fn has_outage(&self, rollout: &Rollout) -> bool {
+        self.companions(rollout).into_iter().chain([rollout]).any(|it| {
+            let is_stopped = |(host, here): (&HostId, &HostService)| {
+                (here.current.is_none() || here.change.as_ref().is_some_and(Change::is_stop))
+                    && (here.counts_toward_capacity() || it.has_host(host))
+                    && here.parked.is_none()
+                    && here.availability != Availability::Unknown
+            };
+            self.named(&it.service)
+                .is_some_and(|(name, service)| service.is_down() && self.members(name).any(is_stopped))
+        })
+    }
+
+    /// The rollouts of other services that take this step together with `rollout`, so that their gates hold it too.
+    pub(crate) fn advancing_with(&self, rollout: &Rollout, advance: Advance) -> Vec<&'a Rollout> {
+        let mut others = match advance {
+            Advance::Start => self.companions(rollout),
+            Advance::Done => self.joint_members(rollout).collect(),
+            Advance::Turn | Advance::Wave => Vec::new(),
+        };
+        others.retain(|it| {
+            it.service != rollout.service && (advance == Advance::Done || it.next_advance() == advance)
+        });
+        others
+    }
+
+    /// Classifies a wave of `hosts`. A first wave counts as a later one if it adds hosts to the canary of an earlier push, or
+    /// repeated pushes could cover the fleet with canaries.
+    pub(crate) fn wave_advance(&self, rollout: &Rollout, hosts: &[HostId]) -> Advance {
+        let spreads = |(name, service): (_, &Service)| {
+            let included =
+                self.members(name).filter(|(_, here)| here.excluded.is_none() && here.parked.is_none());
+            let exposed: BTreeSet<&HostId> =
+                included.filter(|(_, here)| service.is_exposed(here)).map(|(host, _)| host).collect();
+            let added = hosts.iter().filter(|host| !exposed.contains(host)).count();
+            0 < added && (service.policy.canary.get() as usize) < exposed.len() + added
+        };
+        if 0 < rollout.waves
+            || rollout.is_proven()
+            || rollout.kind == RolloutKind::Push && self.named(&rollout.service).is_some_and(spreads)
+        {
+            Advance::Wave
+        } else {
+            Advance::Turn
+        }
+    }
+}

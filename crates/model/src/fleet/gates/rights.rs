@@ -1,0 +1,114 @@
+//! Refuses the requests with which a deployer could get round a gate.
+//!
+//! Whether a request does so depends on the state in which it is applied, so the caller's rights travel with it.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Policy, ServiceName,
+    fleet::{Act, Refusal, Request, Service, context::ServiceContext},
+};
+
+/// The rights of a caller over gates.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Rights {
+    /// The caller has the role `operator` for all services of the request.
+    pub is_operator: bool,
+    /// The client knows gates, so a policy without them is meant that way.
+    pub knows_gates: bool,
+}
+
+impl Rights {
+    /// An operator with a current client.
+    pub const ALL: Self = Self { is_operator: true, knows_gates: true };
+
+    fn check_operator(self, action: &str) -> Result<(), Refusal> {
+        if self.is_operator {
+            return Ok(());
+        }
+        Err(Refusal::NotAllowed(format!("the role operator is required to {action}")))
+    }
+}
+
+impl Act {
+    /// Sets [`Rights::is_operator`], after the caller's role has been checked.
+    #[must_use]
+    pub fn with_operator_role(mut self, is_operator: bool) -> Self {
+        if let Self::Ask { by, .. } = &mut self {
+            by.rights.is_operator = is_operator;
+        }
+        self
+    }
+}
+
+impl Service {
+    /// Whether a caller with these rights may replace the policy.
+    ///
+    /// # Errors
+    /// The new policy is invalid, or the change concerns a policy with gates and the caller lacks the right to it.
+    pub fn check_policy_change(&self, new: &Policy, rights: Rights) -> Result<(), Refusal> {
+        if let Some((key, text)) = new.problems().first() {
+            return Err(Refusal::NotNow(format!("invalid policy: {key}: {text}")));
+        }
+        if self.policy == *new || !self.policy.is_gated() && !new.is_gated() {
+            return Ok(());
+        }
+        if !new.is_gated() && !rights.knows_gates {
+            return Err(Refusal::NotNow(
+                "the stored policy has gates or alarms, which this client would drop; upgrade it, or push without a policy".into(),
+            ));
+        }
+        rights.check_operator(
+            "change a policy that has gates or alarms; push without a policy, or with the stored one",
+        )
+    }
+}
+
+impl ServiceContext<'_> {
+    pub(in crate::fleet) fn check_rights(&self, request: &Request, rights: Rights) -> Result<(), Refusal> {
+        let view = self.view();
+        let is_gated = |name: &ServiceName| view.named(name).is_some_and(|(_, it)| it.policy.is_gated());
+        match request {
+            // The call itself needs the role.
+            Request::SetPolicy { policy } => {
+                self.service.check_policy_change(policy, Rights { is_operator: true, ..rights })
+            }
+            Request::Push { policy, options, .. } => {
+                for (_, service) in options.also.iter().chain([self.name]).filter_map(|name| view.named(name))
+                {
+                    let policy = policy.as_ref().unwrap_or(&service.policy);
+                    service.check_policy_change(policy, rights)?;
+                    if options.downtime && !policy.alarms.is_empty() {
+                        rights.check_operator(
+                            "push with --downtime, because alarms cannot stop such a rollout",
+                        )?;
+                    }
+                    let joined =
+                        policy.schema_of.as_ref().filter(|_| policy.schema_of != service.policy.schema_of);
+                    if let Some((name, owner)) = joined.and_then(|name| view.named(name))
+                        && let Some(gated) =
+                            owner.database.partners.iter().chain([name]).find(|it| is_gated(it))
+                    {
+                        rights.check_operator(&format!(
+                            "share the database of {gated}, which has gates or alarms"
+                        ))?;
+                    }
+                }
+                Ok(())
+            }
+            Request::Abort { leave: true } if let Some(active) = self.service.active() => {
+                if view
+                    .joint_members(active)
+                    .chain([active])
+                    .any(|it| 0 < it.waves && is_gated(&it.service) && view.is_gated(it))
+                {
+                    rights.check_operator(
+                        "leave hosts on a release that has not passed its gates; abort without --leave",
+                    )?;
+                }
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Checks the planner's steps against the freeze and the approvals, and reacts to alarms.
+
+use super::Advance;
+use crate::{
+    HostId, Policy, RolloutId,
+    fleet::{
+        EventKind, Halt, Halting, LEVEL_3, Operator, Outcome, Refusal, Rollout, RolloutKind, RolloutPhase,
+        context::ServiceContext,
+    },
+    policy::AlarmAction,
+};
+
+impl ServiceContext<'_> {
+    /// Refuses a step that a freeze or a missing approval holds.
+    pub(in crate::fleet) fn check_gates(&self, id: RolloutId, advance: Advance) -> Result<(), Refusal> {
+        let (view, rollout) = (self.view(), self.rollout(id)?);
+        if advance == Advance::Start && rollout.next_advance() != Advance::Start {
+            return Ok(());
+        }
+        for rollout in view.advancing_with(rollout, advance).into_iter().chain([rollout]) {
+            let conditions = view.conditions(rollout, advance);
+            if let Some(freeze) = conditions.freeze {
+                return Err(freeze.refusal());
+            }
+            if let Some(gate) = conditions.unapproved.first() {
+                return Err(Refusal::NotNow(format!(
+                    "gate {} of {} lacks approvals",
+                    gate.name, rollout.service
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    pub(in crate::fleet) fn check_wave_gates(&self, id: RolloutId, hosts: &[HostId]) -> Result<(), Refusal> {
+        self.check_gates(id, Advance::Start)?;
+        self.check_gates(id, self.view().wave_advance(self.rollout(id)?, hosts))
+    }
+
+    /// Records that the rollout and its companions are past their start gates, which may close behind them.
+    pub(in crate::fleet) fn mark_started(&mut self, id: RolloutId) {
+        if self.level < LEVEL_3 || self.rollout(id).is_ok_and(|it| it.gating.started || 1 < it.waves) {
+            return;
+        }
+        self.for_companions(id, |context, id| {
+            let is_starting = |it: &&mut Rollout| it.waves == 0 && it.phase != RolloutPhase::Staging;
+            if let Some(rollout) = context.rollout_mut(id).ok().filter(is_starting) {
+                rollout.gating.started = true;
+            }
+        });
+    }
+
+    /// Called when a wave begins. The planner has then seen no alarm firing, unless it did not need to look.
+    pub(in crate::fleet) fn arm_alarms(&mut self, id: RolloutId) -> Result<(), Refusal> {
+        if self.view().conditions(self.rollout(id)?, Advance::Turn).needs_quiet {
+            let names = self.service.policy.alarms.iter().map(|alarm| alarm.name.clone()).collect();
+            self.rollout_mut(id)?.gating.armed = names;
+        }
+        Ok(())
+    }
+
+    /// Called before `new` replaces the policy. An alarm with another source may have been firing all along.
+    pub(in crate::fleet) fn disarm_changed(&mut self, new: &Policy) {
+        let source = |policy: &Policy, name: &str| {
+            policy.alarms.iter().find(|it| it.name == name).map(|it| it.source.clone())
+        };
+        let old = self.service.policy.clone();
+        if let Some(rollout) = self.service.active.and_then(|id| self.rollout_mut(id).ok()) {
+            rollout.gating.armed.retain(|name| source(&old, name) == source(new, name));
+        }
+    }
+
+    /// P20: halts or rolls back for an armed alarm. An alarm is no proof against the release, so nothing is quarantined.
+    pub(in crate::fleet) fn alarm_fired(&mut self, id: RolloutId, name: &str) -> Result<(), Refusal> {
+        let rollout = self.rollout(id)?;
+        let applies = rollout.phase == RolloutPhase::Rolling
+            && rollout.paused.is_none()
+            && rollout.gating.armed.contains(name)
+            && !rollout.has_opened(name);
+        let Some(alarm) = self.service.policy.alarms.iter().find(|alarm| applies && alarm.name == name)
+        else {
+            return Err(Refusal::NotNow(format!("alarm {name} is not armed for {id}")));
+        };
+        let (then, kind, may_undo) = (alarm.then, rollout.kind, self.service.may_undo(rollout));
+        self.rollout_mut(id)?.gating.fired = Some(name.to_owned());
+        self.note(Some(id), None, EventKind::AlarmFired { alarm: name.to_owned() });
+        match then {
+            AlarmAction::Rollback if kind == RolloutKind::Restart => self.finish(id, &Outcome::Failed),
+            AlarmAction::Rollback if !may_undo => {
+                self.halt(id, Halting::Rolling, Halt::NoWayBack { cause: format!("alarm {name} fired") });
+            }
+            AlarmAction::Rollback if !self.lacks_previous_apply(id) => {
+                self.roll_back(id, false, &Operator::default());
+            }
+            _ => self.halt(id, Halting::Rolling, Halt::Alarm { alarm: name.to_owned() }),
+        }
+        Ok(())
+    }
+
+    /// Whether the rollout has yet to pass start gates. A newer push replaces it at once, or both would run when they open.
+    pub(in crate::fleet) fn is_before_gates(&self, rollout: &Rollout) -> bool {
+        let view = self.view();
+        let members = || view.joint_members(rollout).chain([rollout]);
+        members().any(|it| view.is_gated(it))
+            && members().all(|it| {
+                matches!(it.phase, RolloutPhase::Staging | RolloutPhase::Migrating)
+                    && !it.gating.started
+                    && it.paused.is_none()
+            })
+            && self.service.migration_lock.is_none()
+    }
+}

@@ -1,0 +1,155 @@
+//! Evaluates the conditions of a step against the leader's readings. A missing or stale reading holds.
+
+use std::time::Duration;
+
+use super::readings::{AlarmQuery, AlarmReading, Readings, Streak, WINDOW_FRESH, WindowReading};
+use crate::{
+    Timestamp,
+    fleet::{Advance, Fleet, Freeze, Rollout, Service, View},
+    planner::{GateWait, Sightings},
+    policy::{Alarm, Gate},
+};
+
+/// A reason to wait, with the time until it ends by itself, if that is known.
+pub(super) type Wait = (GateWait, Option<Duration>);
+
+/// The gates of one rollout at one moment.
+pub(in crate::planner) struct GateCheck<'a> {
+    pub(super) fleet: &'a Fleet,
+    pub(super) service: &'a Service,
+    pub(super) rollout: &'a Rollout,
+    pub(super) readings: &'a Readings,
+    now: Timestamp,
+}
+
+pub(super) fn frozen(freeze: &Freeze) -> GateWait {
+    GateWait::Frozen { by: freeze.by.attribution(), reason: freeze.by.reason.clone() }
+}
+
+impl<'a> GateCheck<'a> {
+    pub(in crate::planner) fn new(
+        fleet: &'a Fleet,
+        sightings: &'a Sightings,
+        now: Timestamp,
+        rollout: &'a Rollout,
+    ) -> Self {
+        Self {
+            fleet,
+            service: &fleet.services[&rollout.service],
+            rollout,
+            readings: &sightings.readings,
+            now,
+        }
+    }
+
+    fn view(&self) -> View<'a> {
+        self.fleet.view(&self.rollout.service, self.service)
+    }
+
+    /// The rollout's own reasons not to take this step.
+    pub(super) fn waits(&self, advance: Advance) -> Vec<Wait> {
+        let conditions = self.view().conditions(self.rollout, advance);
+        let approvals = conditions.unapproved.iter().map(|gate| self.approval_wait(gate));
+        let mut waits: Vec<Wait> =
+            conditions.freeze.map(frozen).into_iter().chain(approvals).map(|wait| (wait, None)).collect();
+        waits.extend(conditions.windows.iter().filter_map(|gate| self.window_wait(gate)));
+        if conditions.needs_quiet {
+            waits.extend(
+                self.service.policy.alarms.iter().filter_map(|alarm| self.alarm_wait(alarm, advance)),
+            );
+        }
+        waits
+    }
+
+    /// The reasons for which the rollout or one of its companions cannot take its next step.
+    pub(in crate::planner) fn current_waits(&self) -> Vec<GateWait> {
+        if self.fleet.freeze.is_none() && !self.fleet.services.values().any(|it| it.policy.is_gated()) {
+            return Vec::new();
+        }
+        let others =
+            self.view().companions(self.rollout).into_iter().filter(|it| it.service != self.rollout.service);
+        let waits = others.chain([self.rollout]).flat_map(|rollout| {
+            Self { service: &self.fleet.services[&rollout.service], rollout, ..*self }
+                .waits(rollout.next_advance())
+        });
+        waits.map(|(wait, _)| wait).collect()
+    }
+
+    pub(super) fn approval_wait(&self, gate: &Gate) -> GateWait {
+        GateWait::Approval {
+            gate: gate.name.clone(),
+            has: u32::try_from(self.rollout.approvals(gate).count()).unwrap_or(u32::MAX),
+            needs: gate.approvals,
+            other_than: self.rollout.by.person().filter(|_| !gate.self_approval).map(str::to_owned),
+        }
+    }
+
+    pub(super) fn window_wait(&self, gate: &Gate) -> Option<Wait> {
+        let seen = self
+            .readings
+            .windows
+            .get(gate.window.as_ref()?)
+            .map(|(reading, at)| (reading, self.now.since(*at)));
+        let (gate, is_preview) = (gate.name.clone(), self.readings.is_preview);
+        match seen.filter(|(_, age)| is_preview || *age < WINDOW_FRESH) {
+            Some((WindowReading::Open { closes_in }, age)) if closes_in.is_none_or(|it| age < it) => None,
+            // Timestamps have no fractions of a millisecond.
+            Some((WindowReading::Closed { opens_in, opens_at }, age))
+                if age.as_millis() < opens_in.as_millis() =>
+            {
+                Some((
+                    GateWait::Closed { gate, opens_at: opens_at.clone() },
+                    Some(opens_in.saturating_sub(age)),
+                ))
+            }
+            Some((WindowReading::Unreadable { reason }, _)) => {
+                Some((GateWait::Unreadable { gate, reason: Some(reason.clone()) }, None))
+            }
+            Some(_) if is_preview => None,
+            _ => Some((GateWait::Unreadable { gate, reason: None }, None)),
+        }
+    }
+
+    pub(super) fn alarm_wait(&self, definition: &Alarm, advance: Advance) -> Option<Wait> {
+        if self.readings.is_preview || self.rollout.has_opened(&definition.name) {
+            return None;
+        }
+        let (query, alarm) = (AlarmQuery::of(self.fleet, self.rollout, definition)?, definition.name.clone());
+        let Some(streak) = self.readings.streak(&query) else {
+            return Some((GateWait::Watching { alarm }, None));
+        };
+        let is_lasting = definition.lasting <= streak.last.since(streak.first);
+        let wait = match &streak.reading {
+            _ if streak.expires <= self.now => {
+                GateWait::Unknown { alarm, reason: "its last reading is too old".into(), is_lasting: true }
+            }
+            AlarmReading::Unknown { reason } => {
+                GateWait::Unknown { alarm, reason: reason.clone(), is_lasting }
+            }
+            AlarmReading::Firing => {
+                let then = self.rollout.gating.armed.contains(&alarm).then_some(definition.then);
+                GateWait::Firing { alarm, then, is_lasting }
+            }
+            AlarmReading::Quiet => {
+                let left = self.watch_left(&query, streak, advance)?;
+                return Some((GateWait::Watching { alarm }, (!left.is_zero()).then_some(left)));
+            }
+        };
+        Some((wait, None))
+    }
+
+    /// The time for which a quiet alarm must still be watched; zero if only the next reading is missing. Metrics lag
+    /// behind a bad release, so after a wave one quiet reading is not enough.
+    fn watch_left(&self, query: &AlarmQuery, streak: &Streak, advance: Advance) -> Option<Duration> {
+        let (from, is_current) = match advance {
+            Advance::Start | Advance::Turn if !streak.has_fired => return None,
+            Advance::Start | Advance::Turn => (streak.first, true),
+            Advance::Wave | Advance::Done => match self.readings.soaked_at(self.rollout) {
+                Some(soaked) => (streak.first.max(soaked), streak.query.changed == query.changed),
+                None => (self.now, false),
+            },
+        };
+        let until = from + query.alarm.lasting;
+        (streak.last < until || !is_current).then(|| until.since(self.now))
+    }
+}

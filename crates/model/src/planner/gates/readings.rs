@@ -1,0 +1,203 @@
+//! The leader's readings of windows and alarms. They are not replicated, so a new leader watches each alarm anew.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use crate::{
+    HostId, RolloutId, ServiceName, Timestamp,
+    fleet::{Fleet, PartState, Rollout, RolloutPhase},
+    planner::Sightings,
+    policy::{Alarm, CHANGED, UNCHANGED, Window},
+};
+
+/// How long the reading of a window counts. The wall clock may be set meanwhile.
+pub const WINDOW_FRESH: Duration = Duration::from_secs(120);
+
+/// The state of a time window by the leader's clock.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum WindowReading {
+    /// It is open.
+    Open {
+        /// The time until it closes, if it does.
+        closes_in: Option<Duration>,
+    },
+    /// It is closed.
+    Closed {
+        /// The time until it opens.
+        opens_in: Duration,
+        /// That moment in the window's zone, for display.
+        opens_at: String,
+    },
+    /// It cannot be evaluated, or never opens again.
+    Unreadable {
+        /// The cause.
+        reason: String,
+    },
+}
+
+/// The answer of an alarm's source.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AlarmReading {
+    /// All is well.
+    Quiet,
+    /// The alarm's condition is met.
+    Firing,
+    /// The source gave no usable answer.
+    Unknown {
+        /// The cause.
+        reason: String,
+    },
+}
+
+/// An alarm that the leader has to read for a rollout.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AlarmQuery {
+    /// The service.
+    pub service: ServiceName,
+    /// The rollout.
+    pub rollout: RolloutId,
+    /// The alarm.
+    pub alarm: Alarm,
+    /// The hosts that have soaked on the release.
+    pub changed: Vec<HostId>,
+    /// The hosts that serve and wait for their turn.
+    pub unchanged: Vec<HostId>,
+}
+
+impl AlarmQuery {
+    /// `None` if the query needs a group of hosts that is empty.
+    pub(super) fn of(fleet: &Fleet, rollout: &Rollout, alarm: &Alarm) -> Option<Self> {
+        let (mut changed, mut unchanged) = (Vec::new(), Vec::new());
+        for (host, here) in fleet.declaring(&rollout.service) {
+            match rollout.parts.get(host).map(|part| part.state) {
+                Some(PartState::Changed) => changed.push(host.clone()),
+                Some(PartState::Pending) if !here.is_out() => unchanged.push(host.clone()),
+                _ => (),
+            }
+        }
+        let lacks_hosts = changed.is_empty() && alarm.source.mentions(CHANGED)
+            || unchanged.is_empty() && alarm.source.mentions(UNCHANGED);
+        (!lacks_hosts).then(|| Self {
+            service: rollout.service.clone(),
+            rollout: rollout.id,
+            alarm: alarm.clone(),
+            changed,
+            unchanged,
+        })
+    }
+
+    fn is_same_alarm(&self, other: &Self) -> bool {
+        (&self.service, self.rollout, &self.alarm) == (&other.service, other.rollout, &other.alarm)
+    }
+}
+
+/// The windows to evaluate before each plan.
+#[must_use]
+pub fn wanted_windows(fleet: &Fleet) -> BTreeSet<&Window> {
+    fleet
+        .services
+        .values()
+        .flat_map(|service| &service.policy.gates)
+        .filter_map(|gate| gate.window.as_ref())
+        .collect()
+}
+
+/// The alarms to poll. There are none outside rollouts.
+#[must_use]
+pub fn wanted_alarms(fleet: &Fleet) -> Vec<AlarmQuery> {
+    let mut queries = Vec::new();
+    for service in fleet.services.values().filter(|service| !service.policy.alarms.is_empty()) {
+        for rollout in
+            [service.active(), service.next()].into_iter().flatten().filter(|it| !service.is_exempt(it))
+        {
+            let alarms = service.policy.alarms.iter().filter(|alarm| !rollout.has_opened(&alarm.name));
+            queries.extend(alarms.filter_map(|alarm| AlarmQuery::of(fleet, rollout, alarm)));
+        }
+    }
+    queries
+}
+
+/// The latest readings of one alarm that all had the same state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Streak {
+    pub(super) query: AlarmQuery,
+    pub(super) reading: AlarmReading,
+    pub(super) first: Timestamp,
+    pub(super) last: Timestamp,
+    pub(super) expires: Timestamp,
+    /// Whether any reading for this rollout was firing.
+    pub(super) has_fired: bool,
+}
+
+/// The part of [`Sightings`] that gates depend on.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(in crate::planner) struct Readings {
+    pub(super) windows: BTreeMap<Window, (WindowReading, Timestamp)>,
+    alarms: Vec<Streak>,
+    /// When this leader first saw that so many waves of a rollout had soaked.
+    soaked: BTreeMap<(ServiceName, RolloutId, u32), Timestamp>,
+    /// In a preview, alarms are quiet, and a window stays open once it has opened.
+    pub(in crate::planner) is_preview: bool,
+}
+
+impl Readings {
+    pub(super) fn streak(&self, query: &AlarmQuery) -> Option<&Streak> {
+        self.alarms.iter().find(|streak| streak.query.is_same_alarm(query))
+    }
+
+    pub(super) fn soaked_at(&self, rollout: &Rollout) -> Option<Timestamp> {
+        self.soaked.get(&(rollout.service.clone(), rollout.id, rollout.waves)).copied()
+    }
+
+    /// Notes the waves that have soaked, and forgets readings that are no longer needed.
+    pub(in crate::planner) fn observe(&mut self, fleet: &Fleet, now: Timestamp) {
+        let (windows, alarms) = (wanted_windows(fleet), wanted_alarms(fleet));
+        self.windows.retain(|window, _| windows.contains(window));
+        self.alarms.retain(|streak| alarms.iter().any(|query| query.is_same_alarm(&streak.query)));
+        let watched =
+            fleet.services.values().filter(|it| !it.policy.alarms.is_empty()).filter_map(|it| it.active());
+        let soaked = watched.filter(|it| it.wave_soaked && it.phase == RolloutPhase::Rolling);
+        self.soaked = soaked
+            .map(|it| ((it.service.clone(), it.id, it.waves), self.soaked_at(it).unwrap_or(now)))
+            .collect();
+    }
+}
+
+impl Sightings {
+    /// Records the state of a window.
+    pub fn see_window(&mut self, window: &Window, reading: WindowReading, now: Timestamp) {
+        self.readings.windows.insert(window.clone(), (reading, now));
+    }
+
+    /// Records the answer to a query that was sent at `asked_at`. It counts for `valid_for` from then.
+    pub fn see_alarm(
+        &mut self,
+        query: &AlarmQuery,
+        reading: AlarmReading,
+        asked_at: Timestamp,
+        valid_for: Duration,
+    ) {
+        let before = self.readings.streak(query);
+        if before.is_some_and(|before| asked_at < before.last) {
+            return;
+        }
+        let continues = |before: &&Streak| {
+            asked_at <= before.expires
+                && std::mem::discriminant(&before.reading) == std::mem::discriminant(&reading)
+        };
+        let first = before.filter(continues).map_or(asked_at, |before| before.first);
+        let has_fired = reading == AlarmReading::Firing || before.is_some_and(|before| before.has_fired);
+        let alarms = &mut self.readings.alarms;
+        alarms.retain(|streak| !streak.query.is_same_alarm(query));
+        alarms.push(Streak {
+            query: query.clone(),
+            reading,
+            first,
+            last: asked_at,
+            expires: asked_at + valid_for,
+            has_fired,
+        });
+    }
+}

@@ -1,0 +1,123 @@
+//! Describes all gates of a rollout, including those that do not hold it now.
+
+use super::{
+    check::{GateCheck, frozen},
+    readings::AlarmQuery,
+};
+use crate::{
+    Timestamp,
+    fleet::{Advance, Fleet, Rollout},
+    planner::{GateWait, Sightings},
+    policy::{Alarm, FREEZE, Gate, GatePoint},
+};
+
+/// A gate, an alarm or the freeze, as it applies to one rollout.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GateStatus {
+    /// Its name.
+    pub name: String,
+    /// The point of a gate; `None` for an alarm and the freeze.
+    pub at: Option<GatePoint>,
+    /// Its state.
+    pub state: GateState,
+    /// The state in a sentence.
+    pub text: String,
+}
+
+/// The state of a gate or an alarm.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum GateState {
+    /// The gate's conditions are met.
+    Open,
+    /// The gate holds the rollout, or would at its point.
+    Closed,
+    /// The rollout is past the gate.
+    Passed,
+    /// An operator has opened it for this rollout.
+    Overridden,
+    /// The alarm is quiet.
+    Quiet,
+    /// The alarm is firing.
+    Firing,
+    /// The alarm cannot be read.
+    Unknown,
+    /// The alarm has not been read, or its query lacks changed or unchanged hosts.
+    NotAsked,
+}
+
+impl GateState {
+    /// A short, stable name.
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Open => "open",
+            Self::Closed => "closed",
+            Self::Passed => "passed",
+            Self::Overridden => "overridden",
+            Self::Quiet => "quiet",
+            Self::Firing => "firing",
+            Self::Unknown => "unknown",
+            Self::NotAsked => "not_asked",
+        }
+    }
+}
+
+/// The freeze, gates and alarms of a rollout of `fleet`; none if it has ended or is exempt.
+#[must_use]
+pub fn gate_statuses(
+    fleet: &Fleet,
+    sightings: &Sightings,
+    now: Timestamp,
+    rollout: &Rollout,
+) -> Vec<GateStatus> {
+    let check = GateCheck::new(fleet, sightings, now, rollout);
+    if rollout.outcome().is_some() || check.service.is_exempt(rollout) {
+        return Vec::new();
+    }
+    let policy = &check.service.policy;
+    let freeze =
+        fleet.freeze.iter().map(|freeze| (FREEZE, None, (GateState::Closed, frozen(freeze).to_string())));
+    let gates = policy.gates.iter().map(|gate| (gate.name.as_str(), Some(gate.at), check.gate_state(gate)));
+    let alarms = policy.alarms.iter().map(|alarm| (alarm.name.as_str(), None, check.alarm_state(alarm)));
+    let statuses = freeze.chain(gates).chain(alarms).map(|(name, at, found)| {
+        let (state, text) = rollout.gating.opened.get(name).map_or(found, |by| {
+            (GateState::Overridden, format!("{name} was overridden by {}: {}", by.attribution(), by.reason))
+        });
+        GateStatus { name: name.to_owned(), at, state, text }
+    });
+    statuses.collect()
+}
+
+impl GateCheck<'_> {
+    fn gate_state(&self, gate: &Gate) -> (GateState, String) {
+        let (advance, lacks_approvals) = (self.rollout.next_advance(), self.rollout.lacks_approvals(gate));
+        let approval = lacks_approvals.then(|| self.approval_wait(gate));
+        let waits = approval.into_iter().chain(self.window_wait(gate).map(|(wait, _)| wait));
+        let waits: Vec<String> = waits.map(|wait| wait.to_string()).collect();
+        let state = match gate.at {
+            GatePoint::Start if advance != Advance::Start => GateState::Passed,
+            GatePoint::Wave if advance == Advance::Done && !lacks_approvals => GateState::Passed,
+            _ if waits.is_empty() => GateState::Open,
+            _ => return (GateState::Closed, waits.join("; ")),
+        };
+        let approvers: Vec<String> = self.rollout.approvals(gate).map(|it| it.by.attribution()).collect();
+        let approved = if approvers.is_empty() { "" } else { ", approved by " };
+        (state, format!("gate {} is {}{approved}{}", gate.name, state.word(), approvers.join(", ")))
+    }
+
+    fn alarm_state(&self, alarm: &Alarm) -> (GateState, String) {
+        let (state, text) = match AlarmQuery::of(self.fleet, self.rollout, alarm) {
+            _ if self.readings.is_preview => (GateState::NotAsked, "is read only during a rollout"),
+            None => (GateState::NotAsked, "is not read while its query lacks changed or unchanged hosts"),
+            Some(query) if self.readings.streak(&query).is_none() => {
+                (GateState::NotAsked, "has not been read yet")
+            }
+            Some(_) => match self.alarm_wait(alarm, Advance::Turn) {
+                Some((wait @ GateWait::Firing { .. }, _)) => return (GateState::Firing, wait.to_string()),
+                Some((wait @ GateWait::Unknown { .. }, _)) => return (GateState::Unknown, wait.to_string()),
+                _ => (GateState::Quiet, "is quiet"),
+            },
+        };
+        (state, format!("alarm {} {text}", alarm.name))
+    }
+}

@@ -1,0 +1,158 @@
+//! The holds of gates, alarms and freezes, and what ends each.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::Hold;
+use crate::{
+    advice::{Advice, Remedy, advice},
+    policy::{AlarmAction, FREEZE},
+};
+
+/// Why a gate, an alarm or a freeze holds a rollout.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum GateWait {
+    /// The fleet is frozen.
+    Frozen {
+        /// The operator.
+        by: String,
+        /// The operator's reason.
+        reason: String,
+    },
+    /// A gate lacks approvals.
+    Approval {
+        /// Its name.
+        gate: String,
+        /// The approvals so far.
+        has: u32,
+        /// The approvals required.
+        needs: u32,
+        /// The pusher, unless the gate allows self-approval.
+        other_than: Option<String>,
+    },
+    /// A gate's window is closed.
+    Closed {
+        /// Its name.
+        gate: String,
+        /// The next opening, in the window's zone.
+        opens_at: String,
+    },
+    /// The leader does not know when a gate's window is open.
+    Unreadable {
+        /// Its name.
+        gate: String,
+        /// The cause; `None` if the leader has yet to evaluate it.
+        reason: Option<String>,
+    },
+    /// An alarm is firing.
+    Firing {
+        /// Its name.
+        alarm: String,
+        /// The reaction if it lasts; `None` if it is not armed, and only holds.
+        then: Option<AlarmAction>,
+        /// Whether it has fired for `lasting`.
+        is_lasting: bool,
+    },
+    /// An alarm cannot be read.
+    Unknown {
+        /// Its name.
+        alarm: String,
+        /// The cause.
+        reason: String,
+        /// Whether it has been unknown for `lasting`.
+        is_lasting: bool,
+    },
+    /// An alarm has not been seen quiet for long enough.
+    Watching {
+        /// Its name.
+        alarm: String,
+    },
+}
+
+impl GateWait {
+    /// The name that `gate open` takes.
+    #[must_use]
+    pub fn gate(&self) -> &str {
+        match self {
+            Self::Frozen { .. } => FREEZE,
+            Self::Approval { gate, .. } | Self::Closed { gate, .. } | Self::Unreadable { gate, .. } => gate,
+            Self::Firing { alarm, .. } | Self::Unknown { alarm, .. } | Self::Watching { alarm } => alarm,
+        }
+    }
+
+    pub(super) fn name(&self) -> &'static str {
+        match self {
+            Self::Frozen { .. } => "frozen",
+            Self::Approval { .. } => "gate_approval",
+            Self::Closed { .. } | Self::Unreadable { .. } => "gate_closed",
+            Self::Firing { .. } => "alarm_firing",
+            Self::Unknown { .. } => "alarm_unknown",
+            Self::Watching { .. } => "alarm_watch",
+        }
+    }
+
+    pub(in crate::planner) fn needs_person(&self) -> bool {
+        match self {
+            Self::Frozen { .. } | Self::Approval { .. } => true,
+            Self::Closed { .. } | Self::Watching { .. } => false,
+            Self::Unreadable { reason, .. } => reason.is_some(),
+            Self::Firing { then, is_lasting, .. } => then.is_none() && *is_lasting,
+            Self::Unknown { is_lasting, .. } => *is_lasting,
+        }
+    }
+}
+
+impl fmt::Display for GateWait {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Frozen { by, reason } => write!(f, "frozen by {by}: {reason}"),
+            Self::Approval { gate, has, needs, .. } => {
+                write!(f, "gate {gate} has {has} of {needs} approvals")
+            }
+            Self::Closed { gate, opens_at } => write!(f, "gate {gate} is closed until {opens_at}"),
+            Self::Unreadable { gate, reason: Some(reason) } => write!(f, "gate {gate} is closed: {reason}"),
+            Self::Unreadable { gate, reason: None } => {
+                write!(f, "the window of gate {gate} has not been checked yet")
+            }
+            Self::Firing { alarm, then: Some(_), .. } => write!(f, "alarm {alarm} is firing"),
+            Self::Firing { alarm, then: None, .. } => write!(f, "alarm {alarm} was already firing"),
+            Self::Unknown { alarm, reason, .. } => write!(f, "alarm {alarm} is unknown: {reason}"),
+            Self::Watching { alarm } => write!(f, "watching alarm {alarm}"),
+        }
+    }
+}
+
+impl Hold {
+    pub(super) fn gate_ends(&self, wait: &GateWait) -> Advice {
+        let mut advice = match wait {
+            GateWait::Frozen { .. } => advice!["an operator ends the freeze: ", Remedy::Thaw],
+            GateWait::Approval { other_than, .. } => {
+                let other =
+                    other_than.as_ref().map(|pusher| format!(" other than {pusher}")).unwrap_or_default();
+                let words = format!("a deployer{other} approves it");
+                match self.rollout {
+                    Some(id) => advice![words + ": ", Remedy::Approve(id, self.service.clone())],
+                    None => advice![words],
+                }
+            }
+            GateWait::Closed { .. } | GateWait::Unreadable { reason: None, .. } => {
+                advice!["the window is open"]
+            }
+            GateWait::Unreadable { .. } => advice!["an operator corrects the window in the policy"],
+            GateWait::Firing { then: None, .. } => advice!["it is quiet again"],
+            GateWait::Firing { then: Some(AlarmAction::Halt), .. } => {
+                advice!["it is quiet again, or lasts and halts the rollout"]
+            }
+            GateWait::Firing { .. } => advice!["it is quiet again, or lasts and causes a rollback"],
+            GateWait::Unknown { .. } => advice!["it can be read, and is quiet"],
+            GateWait::Watching { .. } => advice!["it has been quiet for long enough"],
+        };
+        if let Some(id) = self.rollout {
+            let open = Remedy::OpenGate(wait.gate().to_owned(), id, self.service.clone());
+            advice.0.extend(["; or an operator overrides it for this rollout: ".into(), open.into()]);
+        }
+        advice
+    }
+}

@@ -1,0 +1,75 @@
+//! Gates with joint pushes, downtime and contracts.
+
+use super::*;
+use crate::{
+    planner::tests::gates::{alarm, approval, person},
+    policy::{AlarmAction, GatePoint},
+};
+
+fn gated(service: &str, at: GatePoint) -> Rig {
+    let mut rig = Rig::new();
+    rig.ask(service, set_policy(|it| it.gates = vec![approval(at)]));
+    rig
+}
+
+fn approve(rig: &mut Rig, service: &str) -> String {
+    let request = Request::Approve { rollout: rig.service(service).active.unwrap(), gate: None };
+    assert_eq!(rig.play.apply(Act::Ask { service: name(service), by: person("bob"), request }), Reply::Done);
+    rig.run()
+}
+
+#[test]
+fn a_joint_push_starts_when_the_gates_of_all_services_are_open() {
+    let mut rig = gated(WORKER, GatePoint::Start);
+    for release in ["m1", "m2"] {
+        assert_eq!(rig.ask(WEB, push_with(plain(release), &[WORKER], false)), "");
+    }
+    assert_eq!(approve(&mut rig, WORKER), "h1 bin/migrate, h1 m2, h2 m2, h3 m2");
+}
+
+#[test]
+fn the_last_service_does_not_complete_the_first_past_its_gate() {
+    let mut rig = gated(WEB, GatePoint::Done);
+    rig.ask(WEB, push_with(plain("b"), &[WORKER], false));
+    rig.assert_held("gate_approval");
+    approve(&mut rig, WEB);
+    assert_eq!(rig.phase(WORKER), "completed");
+}
+
+#[test]
+fn a_downtime_meets_its_wave_gates_first_and_ends_despite_a_freeze() {
+    let mut rig = gated(WEB, GatePoint::Wave);
+    assert_eq!(rig.ask(WEB, push_with(plain("m1"), &[WORKER], true)), "");
+    rig.hangs = "h1 bin/migrate";
+    approve(&mut rig, WEB);
+    rig.play.apply(Act::Freeze { by: person("olga") });
+    rig.end_task(MigrationEnd::Succeeded);
+    assert_eq!(rig.run(), "h1 m1, h2 m1, h3 m1");
+    rig.assert_held("frozen");
+}
+
+#[test]
+fn a_deployer_avoids_no_alarm_by_a_downtime_or_a_shared_database() {
+    let mut rig = Rig::new();
+    rig.ask(WEB, set_policy(|it| it.alarms = vec![alarm("up", AlarmAction::Halt)]));
+    assert_eq!(rig.refusal(WEB, push_with(plain("b"), &[], true)).word(), "not allowed");
+    let policy = Some(Policy { schema_of: Some(name(WEB)), ..Policy::default() });
+    let request = Request::Push {
+        release: plain("m1"),
+        policy,
+        provenance: Default::default(),
+        options: Default::default(),
+    };
+    assert_eq!(rig.refusal(WORKER, request).word(), "not allowed");
+}
+
+#[test]
+fn a_freeze_holds_the_contract() {
+    let mut rig = Rig::new();
+    rig.ask(WEB, push(contracting("m1")));
+    rig.play.apply(Act::Freeze { by: person("olga") });
+    assert_eq!(rig.ask(WEB, Request::Contract), "");
+    rig.assert_held("frozen");
+    rig.play.apply(Act::Thaw { by: person("olga") });
+    assert_eq!(rig.run(), "h1 bin/contract");
+}

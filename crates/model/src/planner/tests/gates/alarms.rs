@@ -1,0 +1,91 @@
+//! When an alarm holds, halts and rolls back.
+
+use super::*;
+
+/// The canary has been quiet for half a minute.
+fn after_canary(query: &str, then: AlarmAction) -> (Rig, RolloutId) {
+    let mut rig = Rig::new(3, |it| it.alarms = vec![alarm(query, then)]);
+    let rollout = rig.push("b");
+    assert_eq!(rig.wait(50), "baa");
+    assert_eq!(rig.holds(), [("alarm_watch", false)]);
+    (rig, rollout)
+}
+
+#[test]
+fn a_late_alarm_rolls_the_canary_back_without_a_quarantine() {
+    for query in ["up", "$changed > $unchanged"] {
+        let (mut rig, rollout) = after_canary(query, AlarmAction::Rollback);
+        rig.alarm = Some(AlarmReading::Firing);
+        rig.wait(59);
+        assert_eq!(rig.holds(), [("alarm_firing", false)]);
+        assert_eq!(rig.wait(30), "aaa");
+        assert_eq!((rig.phase(rollout), rig.service().quarantine.len()), ("rolled back", 0));
+    }
+}
+
+#[test]
+fn the_last_wave_is_watched_unless_there_is_nothing_to_compare() {
+    for (query, phase) in [("up", "rolling"), ("$changed > $unchanged", "completed")] {
+        let (mut rig, rollout) = after_canary(query, AlarmAction::Halt);
+        assert_eq!(rig.wait(80), "bbb");
+        assert_eq!(rig.phase(rollout), phase);
+        rig.wait(60);
+        assert_eq!(rig.phase(rollout), "completed");
+    }
+}
+
+#[test]
+fn resume_does_not_pass_a_firing_alarm() {
+    let (mut rig, rollout) = after_canary("up", AlarmAction::Halt);
+    rig.alarm = Some(AlarmReading::Firing);
+    rig.wait(70);
+    assert_eq!(rig.ask(person("ann"), Request::Resume), Reply::Done);
+    assert_eq!(rig.wait(30), "baa");
+    assert_eq!(rig.phase(rollout), "halted");
+    rig.operate(Request::OpenGate { rollout, gate: "errors".into() });
+    rig.operate(Request::Resume);
+    assert_eq!(rig.wait(60), "bbb");
+}
+
+#[test]
+fn an_unknown_or_silent_alarm_only_holds() {
+    for reading in [None, Some(AlarmReading::Unknown { reason: "no data".into() })] {
+        let (mut rig, _) = after_canary("up", AlarmAction::Rollback);
+        rig.alarm = reading;
+        assert_eq!(rig.wait(120), "baa");
+        assert_eq!(rig.holds(), [("alarm_unknown", true)]);
+        rig.alarm = Some(AlarmReading::Quiet);
+        assert_eq!(rig.wait(55), "baa");
+        assert_eq!(rig.wait(60), "bbb");
+    }
+}
+
+#[test]
+fn a_flapping_alarm_only_holds() {
+    let (mut rig, _) = after_canary("up", AlarmAction::Rollback);
+    for reading in [AlarmReading::Firing, AlarmReading::Quiet].into_iter().cycle().take(6) {
+        rig.alarm = Some(reading);
+        assert_eq!(rig.wait(50), "baa");
+    }
+}
+
+#[test]
+fn an_alarm_from_before_the_rollout_holds_its_start() {
+    let mut rig = Rig::new(1, |it| it.alarms = vec![alarm("up", AlarmAction::Rollback)]);
+    rig.alarm = Some(AlarmReading::Firing);
+    rig.push("b");
+    rig.wait(120);
+    assert_eq!(rig.holds(), [("alarm_firing", true)]);
+    rig.alarm = Some(AlarmReading::Quiet);
+    assert_eq!(rig.wait(55), "a");
+    assert_eq!(rig.wait(30), "b");
+}
+
+#[test]
+fn an_alarm_with_a_new_source_is_not_armed() {
+    let (mut rig, rollout) = after_canary("up", AlarmAction::Rollback);
+    rig.set_policy(|it| it.alarms = vec![alarm("down", AlarmAction::Rollback)]);
+    rig.alarm = Some(AlarmReading::Firing);
+    assert_eq!(rig.wait(120), "baa");
+    rig.assert_step_refused(Step::AlarmFired { rollout, alarm: "errors".into() });
+}

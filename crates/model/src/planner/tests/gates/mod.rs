@@ -1,0 +1,144 @@
+//! Gates, alarms and freezes, with the real planner and hosts in virtual time.
+
+mod alarms;
+mod approvals;
+mod closures;
+mod policies;
+
+use std::time::Duration;
+
+use super::{
+    play::Play,
+    script::{played, release},
+};
+use crate::{
+    RolloutId, ServiceName,
+    fleet::*,
+    planner::{AlarmReading, GateState, WindowReading, preview, wanted_alarms},
+    policy::*,
+};
+
+const SECOND: Duration = Duration::from_secs(1);
+const OPEN: WindowReading = WindowReading::Open { closes_in: None };
+
+fn web() -> ServiceName {
+    "web".parse().unwrap()
+}
+
+/// An authenticated deployer.
+pub(super) fn person(name: &str) -> Operator {
+    Operator { caller: Some(Box::new(Caller::new("certificate", name))), ..Operator::new("", "because") }
+}
+
+pub(super) fn approval(at: GatePoint) -> Gate {
+    Gate { name: at.word().into(), at, approvals: 1, ..Gate::default() }
+}
+
+pub(super) fn alarm(query: &str, then: AlarmAction) -> Alarm {
+    let source = AlarmSource::Prometheus { url: "http://localhost".into(), query: query.into() };
+    Alarm { name: "errors".into(), source, lasting: DEFAULT_LASTING, then }
+}
+
+fn push(name: &str, policy: Option<Policy>) -> Request {
+    Request::Push {
+        release: release(name),
+        policy,
+        provenance: Default::default(),
+        options: Default::default(),
+    }
+}
+
+#[track_caller]
+fn assert_refused(reply: &Reply, words: &str) {
+    assert!(matches!(reply, Reply::Refused(refusal) if refusal.to_string().contains(words)), "{reply:?}");
+}
+
+struct Rig {
+    play: Play,
+    /// The readings that the leader takes every second, if any.
+    window: Option<WindowReading>,
+    alarm: Option<AlarmReading>,
+}
+
+impl Rig {
+    /// So many hosts that run the release `a`. A change takes 17 s.
+    fn new(hosts: u32, edit: impl FnOnce(&mut Policy)) -> Self {
+        let play = played(&format!("fleet hosts={hosts} running=a"));
+        let mut rig = Self { play, window: Some(OPEN), alarm: Some(AlarmReading::Quiet) };
+        rig.set_policy(edit);
+        rig
+    }
+
+    fn service(&self) -> &Service {
+        &self.play.fleet.services[&web()]
+    }
+
+    fn set_policy(&mut self, edit: impl FnOnce(&mut Policy)) {
+        let mut policy = self.service().policy.clone();
+        edit(&mut policy);
+        assert_eq!(self.operate(Request::SetPolicy { policy }), Reply::Done);
+    }
+
+    fn ask(&mut self, by: Operator, request: Request) -> Reply {
+        self.play.apply(Act::Ask { service: web(), by, request })
+    }
+
+    fn operate(&mut self, request: Request) -> Reply {
+        self.ask(Operator { rights: Rights::ALL, ..person("olga") }, request)
+    }
+
+    fn push(&mut self, name: &str) -> RolloutId {
+        let Reply::Accepted(id) = self.ask(person("ann"), push(name, None)) else { panic!("not accepted") };
+        id
+    }
+
+    fn approve(&mut self, name: &str, rollout: RolloutId) -> Reply {
+        self.ask(person(name), Request::Approve { rollout, gate: None })
+    }
+
+    fn assert_step_refused(&mut self, step: Step) {
+        let reply = self.play.apply(Act::Plan {
+            service: web(),
+            planned_at: self.service().changed,
+            steps: vec![step],
+        });
+        assert!(
+            matches!(&reply, Reply::Planned(results) if matches!(results[..], [Err(Refusal::NotNow(_))])),
+            "{reply:?}"
+        );
+    }
+
+    fn join(&mut self, host: &str) {
+        self.play.joins(&host.parse().unwrap(), &[web()], 80);
+    }
+
+    /// Lets time pass, and returns the hosts' releases in the order of their names.
+    fn wait(&mut self, seconds: u32) -> String {
+        let play = &mut self.play;
+        for _ in 0..seconds {
+            if let Some(reading) = &self.window {
+                play.sightings.see_window(&Window::default(), reading.clone(), play.now);
+            }
+            if let Some(reading) = &self.alarm {
+                for query in wanted_alarms(&play.fleet) {
+                    play.sightings.see_alarm(&query, reading.clone(), play.now, 5 * SECOND);
+                }
+            }
+            let until = play.now + SECOND;
+            while play.step(until) {}
+        }
+        play.fleet
+            .declaring(&web())
+            .map(|(_, here)| here.current_id().map_or("-", |id| id.as_str()))
+            .collect()
+    }
+
+    /// The name of each hold, and whether it needs a person.
+    fn holds(&self) -> Vec<(&str, bool)> {
+        self.play.holds.iter().map(|(hold, _)| (hold.why.name(), hold.needs_person)).collect()
+    }
+
+    fn phase(&self, id: RolloutId) -> &str {
+        self.service().rollouts[&id].phase.word()
+    }
+}

@@ -1,0 +1,229 @@
+//! Gates and alarms as a policy states them. Windows, addresses and queries stay text here; the leader evaluates them.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Policy, WAIT_LIMIT};
+
+/// The name by which `gate open` exempts a rollout from a freeze. No gate or alarm may have it.
+pub const FREEZE: &str = "freeze";
+/// In a query: the hosts that the rollout has changed.
+pub const CHANGED: &str = "$changed";
+/// In a query: the hosts that serve and wait for their turn.
+pub const UNCHANGED: &str = "$unchanged";
+/// The default of [`Alarm::lasting`].
+pub const DEFAULT_LASTING: Duration = Duration::from_secs(60);
+/// Most gates in a policy, and most alarms.
+pub const GATES_LIMIT: usize = 16;
+/// Most approvals that a gate may require.
+pub const APPROVALS_LIMIT: u32 = 10;
+const NAME_LIMIT: usize = 64;
+/// Most bytes in one window or alarm source, because the policy is replicated.
+const TEXT_LIMIT: usize = 8192;
+
+/// A condition for a rollout to go on. With both approvals and a window, both must be met.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Gate {
+    /// Unique among the policy's gates and alarms.
+    pub name: String,
+    /// The point at which it applies.
+    pub at: GatePoint,
+    /// The number of people who must approve the rollout.
+    pub approvals: u32,
+    /// Whether the pusher and unauthenticated callers count too.
+    pub self_approval: bool,
+    /// The times at which it is open.
+    pub window: Option<Window>,
+}
+
+/// The point of a rollout at which a gate applies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum GatePoint {
+    /// After staging, before the migration and the first wave.
+    #[default]
+    Start,
+    /// Before each later wave.
+    Wave,
+    /// Before the rollout completes.
+    Done,
+}
+
+impl GatePoint {
+    /// Its value in a policy file.
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Start => "start",
+            Self::Wave => "wave",
+            Self::Done => "done",
+        }
+    }
+}
+
+/// A time window, as written in the policy file.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+pub struct Window {
+    /// Weekdays and hours; always open if empty.
+    pub open: Vec<String>,
+    /// Dates and ranges of dates on which it is closed.
+    pub closed: Vec<String>,
+    /// The time zone; UTC if absent.
+    pub zone: Option<String>,
+    /// It opens only in one week out of this many.
+    pub every_weeks: Option<u32>,
+    /// The first day of the first such week.
+    pub starting: Option<String>,
+}
+
+/// An outside signal that must be quiet throughout a rollout.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Alarm {
+    /// Unique among the policy's gates and alarms.
+    pub name: String,
+    /// The source that the leader reads.
+    pub source: AlarmSource,
+    /// How long it must fire to stop the rollout, and how long it must be quiet after a wave.
+    pub lasting: Duration,
+    /// The reaction when it has fired for that long.
+    pub then: AlarmAction,
+}
+
+/// The source of an alarm.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AlarmSource {
+    /// A query that returns one number.
+    Prometheus {
+        /// The server's base URL.
+        url: String,
+        /// It may contain [`CHANGED`] and [`UNCHANGED`].
+        query: String,
+    },
+    /// An alarm on AWS.
+    CloudWatch {
+        /// Its ARN.
+        arn: String,
+    },
+    /// The status of a GET request.
+    Url {
+        /// The address.
+        url: String,
+    },
+    /// The exit code of a program.
+    Program {
+        /// Its name in the hosts' files.
+        name: String,
+    },
+}
+
+impl AlarmSource {
+    pub(crate) fn mentions(&self, placeholder: &str) -> bool {
+        matches!(self, Self::Prometheus { query, .. } if query.contains(placeholder))
+    }
+}
+
+/// The reaction to an alarm that fires during a rollout.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AlarmAction {
+    /// The rollout halts, and a person decides.
+    #[default]
+    Halt,
+    /// The changed hosts roll back.
+    Rollback,
+}
+
+impl AlarmAction {
+    /// Its value in a policy file.
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Halt => "halt",
+            Self::Rollback => "rollback",
+        }
+    }
+}
+
+impl Policy {
+    /// Whether it has gates or alarms.
+    #[must_use]
+    pub fn is_gated(&self) -> bool {
+        !self.gates.is_empty() || !self.alarms.is_empty()
+    }
+
+    /// The mistakes in its gates, alarms and percentages, each with its key. The syntax of windows and sources is not checked.
+    #[must_use]
+    pub fn problems(&self) -> Vec<(String, String)> {
+        let mut problems = Vec::new();
+        for (key, percent) in [("max_unavailable", self.max_unavailable_percent), ("wave", self.wave_percent)]
+        {
+            if percent.is_some_and(|percent| !(1..=100).contains(&percent)) {
+                problems.push((key.to_owned(), "must be between 1% and 100%".to_owned()));
+            }
+        }
+        for (key, count) in [("gate", self.gates.len()), ("alarm", self.alarms.len())] {
+            if GATES_LIMIT < count {
+                problems.push((key.to_owned(), format!("at most {GATES_LIMIT} are allowed, not {count}")));
+            }
+        }
+        let gates = self.gates.iter().map(|gate| ("gate", &gate.name, gate.problem()));
+        let alarms = self.alarms.iter().map(|alarm| ("alarm", &alarm.name, alarm.problem()));
+        let mut names = BTreeSet::new();
+        for (table, name, problem) in gates.chain(alarms) {
+            let duplicate = (!names.insert(name)).then(|| "another gate or alarm has this name".to_owned());
+            let key = format!("{table}.{}", name.escape_debug());
+            let found = [name_problem(name), duplicate, problem].into_iter().flatten();
+            problems.extend(found.map(|text| (key.clone(), text)));
+        }
+        problems
+    }
+}
+
+/// Names appear in commands that people copy, so they need no quoting and cannot look like a flag.
+fn name_problem(name: &str) -> Option<String> {
+    if name == FREEZE {
+        return Some("this name is reserved; choose another".into());
+    }
+    let is_valid = name.len() <= NAME_LIMIT
+        && name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name.chars().all(|it| it.is_ascii_alphanumeric() || "_.-".contains(it));
+    (!is_valid).then(|| {
+        format!("the name must have 1 to {NAME_LIMIT} letters, digits, '_', '.' or '-', and begin with a letter or digit")
+    })
+}
+
+impl Gate {
+    fn problem(&self) -> Option<String> {
+        let texts = self
+            .window
+            .iter()
+            .flat_map(|it| it.open.iter().chain(&it.closed).chain(&it.zone).chain(&it.starting));
+        if self.approvals == 0 && self.window.is_none() {
+            Some("it has no condition; set approvals, open or closed".into())
+        } else if self.approvals == 0 && self.self_approval {
+            Some("self_approval needs approvals".into())
+        } else if APPROVALS_LIMIT < self.approvals {
+            Some(format!("approvals must be at most {APPROVALS_LIMIT}"))
+        } else {
+            (TEXT_LIMIT < texts.map(String::len).sum())
+                .then(|| format!("its window must be at most {TEXT_LIMIT} bytes long"))
+        }
+    }
+}
+
+impl Alarm {
+    fn problem(&self) -> Option<String> {
+        let texts = match &self.source {
+            AlarmSource::Prometheus { url, query } => vec![("prometheus", url), ("query", query)],
+            AlarmSource::CloudWatch { arn } => vec![("cloudwatch", arn)],
+            AlarmSource::Url { url } => vec![("url", url)],
+            AlarmSource::Program { name } => vec![("program", name)],
+        };
+        match texts.iter().find(|(_, text)| text.trim().is_empty() || TEXT_LIMIT < text.len()) {
+            Some((key, _)) => Some(format!("{key} must not be empty or longer than {TEXT_LIMIT} bytes")),
+            None => (WAIT_LIMIT < self.lasting).then(|| "lasting must be at most 24h".into()),
+        }
+    }
+}
