@@ -73,7 +73,7 @@ fn each_preview_has_its_own_waves_and_the_shared_migration() {
     for downtime in [false, true] {
         let previews = rig.preview(&plain("m"), &[WORKER], downtime).unwrap();
         assert_eq!(previews.iter().map(|it| it.ahead.waves.len()).collect::<Vec<_>>(), [2, 1]);
-        for Preview { ahead, holds } in previews {
+        for Preview { ahead, holds, .. } in previews {
             assert_eq!((ahead.downtime, ahead.end, holds), (downtime, End::Over(Outcome::Completed), vec![]));
             assert!(matches!(ahead.migration, MigrationAhead::Runs { hosts, .. } if hosts == [h(3)]));
         }
