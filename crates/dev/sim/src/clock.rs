@@ -17,7 +17,7 @@ pub(crate) struct Clock {
 impl Clock {
     /// A clock that shows `offset` at `began`, and counts `rate` milliseconds in a thousand.
     #[must_use]
-    pub(crate) fn new(began: At, offset: u64, rate: u64) -> Self {
+    pub(crate) const fn new(began: At, offset: u64, rate: u64) -> Self {
         Self { began, offset, rate }
     }
 

@@ -7,11 +7,13 @@
 //!
 //! `scenario` draws what happens, `world` lets it happen, `shrink` makes the list of faults of a failure small. `forming` draws nothing: it looks
 //! at every order of what can happen to a few hosts that form a cluster. `system` has a world of its own, for system releases.
+//! `gates` adds gates and alarms to either world.
 
 mod chance;
 mod clock;
 mod coverage;
 mod forming;
+mod gates;
 mod invariants;
 mod scenario;
 mod shrink;
@@ -67,10 +69,13 @@ struct Arguments {
     /// Plays fleets that take system releases. Their seeds are unrelated to the others.
     #[arg(long, conflicts_with_all = ["databases", "items", "rate"])]
     systems: bool,
+    /// Adds gates, alarms, freezes, percentages and zones, also with --systems.
+    #[arg(long, conflicts_with = "rate")]
+    gates: bool,
     /// When a promise is broken, says which one and by which seed, and looks no further.
     #[arg(long)]
     brief: bool,
-    /// Says at the end how often everything was met. From 2000 seeds on, what was never met is a failure.
+    /// Says at the end how often everything was met. From 2000 seeds on, or 500 with --gates, what was never met is a failure.
     #[arg(long)]
     coverage: bool,
     /// Measures how many calm rollouts over so many hosts one core plays in a second.
@@ -80,6 +85,13 @@ struct Arguments {
     forming: forming::Options,
 }
 
+impl Arguments {
+    fn scenario(&self, seed: u64) -> Scenario {
+        let scenario = Scenario::draw(seed);
+        if self.gates { scenario.with_gates() } else { scenario }
+    }
+}
+
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     if arguments.forming.is_wanted {
@@ -87,9 +99,9 @@ fn main() -> ExitCode {
     }
     if let Some(seed) = arguments.replay {
         return narrate(if arguments.systems {
-            system::run(seed, true)
+            system::run(seed, arguments.gates, true)
         } else {
-            replay(seed, arguments.items.as_deref())
+            replay(&arguments.scenario(seed), arguments.items.as_deref())
         });
     }
     if let Some(hosts) = arguments.rate {
@@ -98,8 +110,7 @@ fn main() -> ExitCode {
     search(&arguments)
 }
 
-fn replay(seed: u64, items: Option<&[usize]>) -> Ended {
-    let scenario = Scenario::draw(seed);
+fn replay(scenario: &Scenario, items: Option<&[usize]>) -> Ended {
     let scenario = items.map_or_else(|| scenario.clone(), |items| scenario.only(items));
     for service in &scenario.services {
         println!("{service:#?}");
@@ -183,7 +194,13 @@ fn search(arguments: &Arguments) -> ExitCode {
         progress(&next, arguments.from, end, began, &found);
     });
     let found = found.into_inner().unwrap_or_else(PoisonError::into_inner);
-    let names = if arguments.systems { system::NAMES } else { coverage::ALL };
+    let names = if arguments.gates {
+        gates::NAMES
+    } else if arguments.systems {
+        system::NAMES
+    } else {
+        coverage::ALL
+    };
     if arguments.coverage {
         found.coverage.lines(names).iter().for_each(|line| println!("{line}"));
     }
@@ -195,7 +212,12 @@ fn search(arguments: &Arguments) -> ExitCode {
                 found.rollouts,
                 began.elapsed().as_secs()
             );
-            if arguments.coverage { covered(&found.coverage, names, played) } else { ExitCode::SUCCESS }
+            let enough = if arguments.gates { gates::ENOUGH } else { coverage::ENOUGH };
+            if arguments.coverage {
+                covered(&found.coverage, names, enough <= played)
+            } else {
+                ExitCode::SUCCESS
+            }
         }
         Some((seed, broken)) => {
             report(seed, &broken, arguments);
@@ -205,10 +227,10 @@ fn search(arguments: &Arguments) -> ExitCode {
 }
 
 /// With fewer seeds than enough it is only said what was not met.
-fn covered(coverage: &Coverage, names: coverage::Names, seeds: u64) -> ExitCode {
+fn covered(coverage: &Coverage, names: coverage::Names, is_enough: bool) -> ExitCode {
     let gaps = coverage.gaps(names);
     gaps.iter().for_each(|gap| println!("{gap}"));
-    if gaps.is_empty() || seeds < coverage::ENOUGH { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if gaps.is_empty() || !is_enough { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn work(next: &AtomicU64, end: u64, arguments: &Arguments, found: &Mutex<Found>) {
@@ -220,7 +242,7 @@ fn work(next: &AtomicU64, end: u64, arguments: &Arguments, found: &Mutex<Found>)
         if arguments.databases && Scenario::draw(seed).database.is_none() {
             continue;
         }
-        let ended = guarded(seed, arguments.systems);
+        let ended = guarded(seed, arguments);
         let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
         found.coverage.add(&ended.coverage);
         found.rollouts += ended.rollouts;
@@ -235,8 +257,14 @@ fn work(next: &AtomicU64, end: u64, arguments: &Arguments, found: &Mutex<Found>)
 }
 
 /// A machine that panics breaks a promise of its own.
-fn guarded(seed: u64, systems: bool) -> Ended {
-    let play = || if systems { system::run(seed, false) } else { world::run(&Scenario::draw(seed), false) };
+fn guarded(seed: u64, arguments: &Arguments) -> Ended {
+    let play = || {
+        if arguments.systems {
+            system::run(seed, arguments.gates, false)
+        } else {
+            world::run(&arguments.scenario(seed), false)
+        }
+    };
     std::panic::catch_unwind(play).unwrap_or_else(|cause| {
         let text = cause.downcast_ref::<String>().cloned();
         let text = text.or_else(|| cause.downcast_ref::<&str>().map(|text| (*text).to_owned()));
@@ -274,16 +302,17 @@ fn report(seed: u64, broken: &Broken, arguments: &Arguments) {
     if arguments.brief {
         return;
     }
+    let gates = if arguments.gates { " --gates" } else { "" };
     if arguments.systems {
-        println!("again, step by step: cargo xtask sim --systems --replay {seed}");
+        println!("again, step by step: cargo xtask sim --systems{gates} --replay {seed}");
         return;
     }
     if broken.promise == "panic" {
-        println!("again, step by step: cargo xtask sim --replay {seed}");
+        println!("again, step by step: cargo xtask sim{gates} --replay {seed}");
         return;
     }
     eprintln!("sim: looks for the items that it takes");
-    let scenario = Scenario::draw(seed);
+    let scenario = arguments.scenario(seed);
     let (items, _) = shrink::shrink(&scenario, broken.promise);
     for item in &items {
         let (at, what) = &scenario.items[*item];
@@ -291,5 +320,5 @@ fn report(seed: u64, broken: &Broken, arguments: &Arguments) {
     }
     let items: Vec<String> = items.iter().map(ToString::to_string).collect();
     let only = if items.is_empty() { String::new() } else { format!(" --items {}", items.join(",")) };
-    println!("again, step by step: cargo xtask sim --replay {seed}{only}");
+    println!("again, step by step: cargo xtask sim{gates} --replay {seed}{only}");
 }

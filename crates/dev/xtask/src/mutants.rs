@@ -68,6 +68,9 @@ struct Mutant {
     /// It is looked for with `--systems`.
     #[serde(default)]
     systems: bool,
+    /// It is looked for with `--gates`.
+    #[serde(default)]
+    gates: bool,
     edit: Vec<plant::Edit>,
 }
 
@@ -262,10 +265,10 @@ fn search(binary: &Path, wanted: &[&Mutant], seeds: u64) -> Result<BTreeMap<Stri
 
 fn in_seeds(
     binary: &Path,
-    Mutant { name, seed, systems, .. }: &Mutant,
+    Mutant { name, seed, systems, gates, .. }: &Mutant,
     seeds: u64,
 ) -> Result<Option<Caught>> {
-    let world = if *systems { " --systems" } else { "" };
+    let world = &[if *systems { " --systems" } else { "" }, if *gates { " --gates" } else { "" }].concat();
     let known = seed.map(|seed| run(binary, world, name, seed, 1)).transpose()?.flatten();
     let found = known.map_or_else(|| run(binary, world, name, 1, seeds), |broken| Ok(Some(broken)))?;
     let Some(Broken { seed, promise }) = found else { return Ok(None) };

@@ -13,8 +13,9 @@ use crate::{build, shell::Shell, verify::StepResult};
 
 /// The simulator's binary.
 pub(crate) const SIM: &str = "deployinator-sim";
-/// How many seeds `cargo verify` plays, of services and of systems each.
-const SEEDS: &str = "2000";
+/// How many seeds `cargo verify` plays, and with which options. A seed with gates takes longer, and reaches its coverage sooner.
+const RUNS: [(&str, &[&str]); 4] =
+    [("2000", &[]), ("2000", &["--systems"]), ("500", &["--gates"]), ("500", &["--systems", "--gates"])];
 
 /// Builds the simulator and becomes it; returns only when that does not work.
 pub(crate) fn sim(shell: &Shell, args: &[OsString]) -> Result<ExitCode> {
@@ -29,9 +30,9 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
         return Ok(StepResult::Failed { report: "the simulator was not built".to_owned() });
     };
     let mut notes = Vec::new();
-    for world in [None, Some("--systems")] {
+    for (seeds, world) in RUNS {
         let mut command = Command::new(&binary);
-        command.args(world).args(["--seeds", SEEDS, "--coverage"]).current_dir(shell.root());
+        command.args(world).args(["--seeds", seeds, "--coverage"]).current_dir(shell.root());
         let ran = shell.run(command)?;
         if !ran.succeeded {
             return Ok(StepResult::Failed { report: ran.unseen });

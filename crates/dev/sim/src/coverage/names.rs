@@ -44,6 +44,8 @@ pub(crate) enum Group {
     Consensus,
     /// The events of `--systems`.
     System,
+    /// The events of `--gates`.
+    Gate,
 }
 
 impl Group {
@@ -66,6 +68,7 @@ impl Group {
             Self::Blow => "blow",
             Self::Consensus => "consensus",
             Self::System => "system",
+            Self::Gate => "gate",
         }
     }
 }
@@ -88,6 +91,7 @@ words! {
     Act::RequireTls { .. } => "require tls",
     Act::Ban { .. } => "ban",
     Act::LiftBan { .. } => "lift ban",
+    Act::Freeze { .. } | Act::Thaw { .. } => "gates",
 }
 
 words! {
@@ -120,6 +124,8 @@ words! {
     Request::Stop => "stop",
     Request::Start => "start",
     Request::Sign { .. } => "sign",
+    Request::Approve { .. } | Request::OpenGate { .. } => "gates",
+    Request::Quarantine { .. } | Request::RollbackAndQuarantine => "quarantine",
 }
 
 words! {
@@ -162,6 +168,7 @@ words! {
     Step::Complete { .. } => "complete",
     Step::GiveUp { .. } => "give up",
     Step::Elapsed { .. } => "elapsed",
+    Step::AlarmFired { .. } => "alarm fired",
 }
 
 words! {
@@ -230,6 +237,7 @@ words! {
     Halt::WrongSystem { .. } => "wrong system",
     Halt::Trial { .. } => "trial",
     Halt::SetBack { .. } => "set back",
+    Halt::Alarm { .. } => "alarm",
 }
 
 words! {
@@ -280,6 +288,7 @@ words! {
     Why::RunningTask { .. } => "migrating: backup or contract",
     Why::NoWayBack { .. } => "halted: no way back",
     Why::System { .. } => "system",
+    Why::Gate { .. } => "gates",
     Why::NoHosts => "no_hosts",
 }
 
@@ -342,6 +351,13 @@ pub(crate) const UNMET: &[(Group, &str, &str)] = &[
     (Group::Halt, "wrong system", NO_SYSTEMS),
     (Group::Halt, "trial", NO_SYSTEMS),
     (Group::Hold, "system", NO_SYSTEMS),
+    (Group::Command, "gates", NO_GATES),
+    (Group::Request, "gates", NO_GATES),
+    (Group::Request, "quarantine", NO_GATES),
+    (Group::Step, "alarm fired", NO_GATES),
+    (Group::Halt, "alarm", NO_GATES),
+    (Group::Hold, "gates", NO_GATES),
+    (Group::Item, "gates", NO_GATES),
     (Group::Command, "outbox", "no host sends notifications"),
     (Group::Command, "ban", NO_TLS),
     (Group::Command, "lift ban", NO_TLS),
@@ -369,14 +385,11 @@ pub(crate) const UNMET: &[(Group, &str, &str)] = &[
     (Group::Refusal, "unknown service", "people ask before a host has enrolled: four times in 2000 seeds"),
     (Group::Halt, "set back", "twice in 2000 seeds"),
     (Group::Phase, "granted", "a host's own change begins with draining"),
-    (
-        Group::Hold,
-        "migration_failed",
-        "it takes a joiner on which alone the migration fails: not once in 2000 seeds",
-    ),
+    (Group::Hold, "migration_failed", "needs a migration that fails only on a joiner: not in 2000 seeds"),
 ];
 
 const NO_SYSTEMS: &str = "system releases are played with --systems";
+const NO_GATES: &str = "gates are played with --gates";
 const NO_TLS: &str = "connections and their keys are not simulated";
 
 /// Why what the planner chooses is not refused for this.

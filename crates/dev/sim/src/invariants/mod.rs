@@ -25,8 +25,6 @@ mod p14_floor;
 mod recorded;
 mod users;
 
-use std::sync::Arc;
-
 use model::{
     Fence, Release, ReleaseId, ServiceName,
     fleet::{Act, Change, Command, Fleet, HostService, MigrationLock, Reply, Request, Task},
@@ -42,8 +40,8 @@ pub(crate) type Verdict = Result<(), (&'static str, String)>;
 
 /// A log entry that was just applied.
 pub(crate) struct Applied<'a> {
-    pub(crate) before: &'a Arc<Fleet>,
-    pub(crate) after: &'a Arc<Fleet>,
+    pub(crate) before: &'a Fleet,
+    pub(crate) after: &'a Fleet,
     pub(crate) command: &'a Command,
     pub(crate) act: &'a Act,
     pub(crate) reply: &'a Reply,
@@ -57,7 +55,7 @@ impl Applied<'_> {
     }
 
     /// The migration lock that this entry has granted.
-    fn new_lock(&self, service: &ServiceName) -> Option<&MigrationLock> {
+    pub(crate) fn new_lock(&self, service: &ServiceName) -> Option<&MigrationLock> {
         self.after
             .services
             .get(service)?
@@ -67,7 +65,7 @@ impl Applied<'_> {
     }
 
     /// The change that this entry has granted.
-    fn new_change<'a>(&self, here: &'a HostService) -> Option<&'a Change> {
+    pub(crate) fn new_change<'a>(&self, here: &'a HostService) -> Option<&'a Change> {
         here.change.as_ref().filter(|change| change.fence.revision == self.after.revision)
     }
 }

@@ -66,7 +66,7 @@ impl Capacity {
 
     /// A lower limit counts once those that began under the higher one are done. A change may begin long before it disturbs anything.
     fn follow_policy(&mut self, fleet: &Fleet, name: &ServiceName, number: ServiceNo) {
-        let limit = fleet.services[name].policy.max_unavailable.get();
+        let limit = limit(fleet, name);
         let mut changes = fleet.declaring(name).filter_map(|(_, here)| here.change.as_ref());
         let has_begun = changes.any(|change| change.phase != PhaseKind::Granted);
         let is_quiet = self.taken[number].is_empty() && !has_begun;
@@ -150,6 +150,14 @@ fn sums(here: &HostService) -> bool {
     here.counted && here.excluded.is_none()
 }
 
+/// A percentage is rounded down, but allows one host.
+fn limit(fleet: &Fleet, name: &ServiceName) -> u32 {
+    let policy = &fleet.services[name].policy;
+    let Some(percent) = policy.max_unavailable_percent else { return policy.max_unavailable.get() };
+    let hosts: u32 = fleet.declaring(name).map(|(_, here)| u32::from(sums(here))).sum();
+    (hosts * percent / 100).max(1)
+}
+
 fn is_out(here: &HostService) -> bool {
     here.availability != Availability::In || here.change.is_some()
 }
@@ -178,12 +186,12 @@ fn as_counted(before: &Fleet, after: &Fleet, name: &ServiceName, service: &Servi
         if let Some(granted) = &here.change
             && change.map(|change| change.fence) != Some(granted.fence)
         {
-            within(after, name, service, here, availability, host.as_str())?;
+            within(after, name, here, availability, host.as_str())?;
             slots(after, name, service, here, granted.purpose, host.as_str())?;
         }
         let begun = here.change.as_ref().is_some_and(|change| change.phase == change.order.first());
         if begun && change.is_some_and(|change| change.phase == PhaseKind::Granted) {
-            within(after, name, service, here, availability, host.as_str())?;
+            within(after, name, here, availability, host.as_str())?;
         }
         let nothing = here.current.is_none() && service.last_completed().is_none();
         if then.is_some_and(|then| then.counted) && !here.counted && !nothing {
@@ -197,13 +205,12 @@ fn as_counted(before: &Fleet, after: &Fleet, name: &ServiceName, service: &Servi
 fn within(
     fleet: &Fleet,
     name: &ServiceName,
-    service: &Service,
     here: &HostService,
     availability: Availability,
     host: &str,
 ) -> Result<(), String> {
     let out = fleet.declaring(name).filter(|(_, here)| sums(here) && is_out(here)).count();
-    let limit = service.policy.max_unavailable.get() as usize;
+    let limit = limit(fleet, name) as usize;
     if sums(here) && availability != Availability::Out && limit < out {
         return Err(format!("{host} gets leave to go, and {out} are out then, of {limit}"));
     }
@@ -231,10 +238,9 @@ fn slots(
         matches!(active.kind, RolloutKind::RollbackOf { .. } | RolloutKind::Rollback)
             && purpose == Purpose::Rollout(active.id)
     });
-    let limit =
-        if back { policy.rollback_parallel.max(policy.max_unavailable) } else { policy.max_unavailable };
+    let limit = limit(fleet, name).max(if back { policy.rollback_parallel.get() } else { 0 });
     let taken = fleet.declaring(name).filter(|(_, here)| sums(here) && here.change.is_some()).count();
-    if sums(here) && (limit.get() as usize) < taken {
+    if sums(here) && (limit as usize) < taken {
         return Err(format!("{taken} slots are taken of {limit}, the last by {host}"));
     }
     Ok(())

@@ -8,7 +8,7 @@ use model::{
 };
 
 use super::{Applied, Verdict};
-use crate::{At, HostNo, ServiceNo, scenario::Item, world::World};
+use crate::{At, HostNo, ServiceNo, gates::is_manual, scenario::Item, world::World};
 
 /// From when a host was told until it does nothing any more that it had decided before, in milliseconds.
 const TOLD: u64 = 3_000;
@@ -35,7 +35,7 @@ impl FailedStaysFailed {
                 }
                 self.since.insert((number, release.clone()), applied.after.revision);
                 self.at.insert((number, release.clone()), world.at);
-                if !is_excused(world, number, release, applied.act) {
+                if !is_manual(&quarantine.reason) && !is_excused(world, number, release, applied.act) {
                     return Err(("P6", format!("{release} is well, and condemned: {}", quarantine.reason)));
                 }
             }

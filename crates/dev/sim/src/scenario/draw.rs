@@ -32,8 +32,15 @@ impl Scenario {
         let count = if several { chance.between(2, 3) } else { 1 };
         let services = NAMES.iter().take(usize::try_from(count).unwrap_or(1));
         let services: Vec<Service> = services.map(|name| service(&mut chance, name, hosts)).collect();
-        let mut scenario =
-            Self { seed, hosts, services, items: Vec::new(), noise: noise(&mut chance), database: None };
+        let mut scenario = Self {
+            seed,
+            hosts,
+            services,
+            items: Vec::new(),
+            noise: noise(&mut chance),
+            database: None,
+            has_gates: false,
+        };
         scenario.items = items(&mut chance, &scenario);
         scenario.services.iter_mut().for_each(|service| overlap(&mut Chance::new(seed, 6), service));
         scenario.services.iter_mut().for_each(|service| instances(&mut Chance::new(seed, 9), service));
@@ -80,6 +87,7 @@ impl Scenario {
             items: pushes.collect(),
             noise: Noise::CALM,
             database: None,
+            has_gates: false,
         }
     }
 }

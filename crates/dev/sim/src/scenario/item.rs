@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::{HostNo, ServiceNo, coverage::words};
+use crate::{HostNo, ServiceNo, coverage::words, gates::Action};
 
 /// A time that something takes, in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,6 +75,8 @@ pub(crate) enum Item {
     Unquarantine { service: ServiceNo },
     /// An operator removes a host that is off for good.
     Remove { host: HostNo },
+    /// People act on gates. The seed chooses the details.
+    Gates { action: Action, seed: u64 },
     /// A new host comes up.
     Join,
     /// An agent dies, and is started again.
@@ -273,6 +275,7 @@ words! {
     Item::Resolve { .. } => "resolve a migration",
     Item::Unquarantine { .. } => "release from quarantine",
     Item::Remove { .. } => "remove a host",
+    Item::Gates { .. } => "gates",
     Item::Join => "a host joins",
     Item::AgentDies { .. } => "an agent dies",
     Item::AgentDiesAt { .. } => "an agent dies at an effect",

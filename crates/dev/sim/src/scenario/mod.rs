@@ -5,6 +5,7 @@
 
 mod database;
 mod draw;
+mod gates;
 mod item;
 
 use std::{ops::Range, time::Duration};
@@ -30,6 +31,8 @@ pub(crate) struct Scenario {
     pub(crate) noise: Noise,
     /// The database that all services share. Without it, each has its own, and only plain migrations.
     pub(crate) database: Option<Database>,
+    /// Whether it is played with `--gates`.
+    pub(crate) has_gates: bool,
 }
 
 /// A service.

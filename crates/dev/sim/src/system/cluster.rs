@@ -10,7 +10,7 @@ use model::{
 };
 
 use super::World;
-use crate::{At, HostNo};
+use crate::{At, HostNo, gates::Moment};
 
 const SILENT_AFTER: Duration = Duration::from_secs(4);
 /// Between two status reports, and between two looks at deadlines, in milliseconds.
@@ -26,6 +26,8 @@ pub(super) struct Cluster {
     pub(super) holds: Vec<Hold>,
     /// The last plan had nothing to propose.
     pub(super) is_idle: bool,
+    /// With gates: when the leader planned last.
+    pub(super) moment: Moment,
     is_plan_due: bool,
     wake: At,
 }
@@ -60,6 +62,7 @@ impl World {
                 self.cluster.voters.iter().copied().filter(|it| self.can_lead(*it)).collect();
             let elected = (!able.is_empty()).then(|| *self.chance.pick(&able));
             self.cluster.leader = elected.map(|host| (host, Sightings::new(SILENT_AFTER, now)));
+            self.cluster.moment.reign += 1;
             self.cluster.wake = 0;
         }
         for host in 0..self.nodes.len() {
@@ -115,11 +118,13 @@ impl World {
         let revision = Revision(self.fleet.revision.0 + 1);
         self.check_proposal(&act);
         let command = Command { proposer: String::new(), sequence: revision.0, at: WallTime(0), act };
+        let before = self.gates.is_some().then(|| self.fleet.clone());
         let reply = self.fleet.apply(revision, &command);
         self.tell(|| {
             format!("#{revision} {} -> {reply:?}", serde_json::to_string(&command.act).unwrap_or_default())
         });
         self.check_entry();
+        self.check_gated_entry(before, &command, &reply);
         self.plan_soon();
         reply
     }
@@ -137,6 +142,7 @@ impl World {
 
     fn plan(&mut self) {
         let (now, leads) = (Timestamp(self.at), self.leader().is_some());
+        let poll = self.poll_sources().unwrap_or(At::MAX);
         let Cluster { names, voters, leader, wake, .. } = &mut self.cluster;
         *wake = 0;
         let Some((leader, sightings)) = leader.as_mut().filter(|_| leads) else { return };
@@ -144,7 +150,8 @@ impl World {
             .set_voters(names[*leader].clone(), voters.iter().map(|voter| names[*voter].clone()).collect());
         sightings.observe(&self.fleet, now);
         let plan = planner::plan(&self.fleet, sightings, now);
-        *wake = plan.wake.map_or(At::MAX, |wake| wake.0);
+        *wake = plan.wake.map_or(poll, |wake| poll.min(wake.0));
+        self.check_gated_plan(&plan);
         self.cluster.holds = plan.holds.into_iter().map(|(hold, _)| hold).collect();
         self.cluster.is_idle = plan.acts.is_empty();
         self.check_holds();

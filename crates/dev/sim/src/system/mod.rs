@@ -5,6 +5,7 @@
 mod agent;
 mod checks;
 mod cluster;
+mod gates;
 mod guard;
 mod node;
 mod operator;
@@ -25,6 +26,7 @@ use self::{
 use crate::{
     At, Chance, Coverage,
     coverage::Group,
+    gates::Gates,
     world::{Broken, Ended},
 };
 
@@ -49,6 +51,7 @@ struct World {
     /// Whether faults are being injected.
     is_faulty: bool,
     is_done: bool,
+    gates: Option<Gates>,
     history: History,
     coverage: Coverage,
     broken: Option<Broken>,
@@ -56,7 +59,7 @@ struct World {
 }
 
 /// Plays one seed. With `narrates`, the result has a line for each step.
-pub(crate) fn run(seed: u64, narrates: bool) -> Ended {
+pub(crate) fn run(seed: u64, has_gates: bool, narrates: bool) -> Ended {
     // New systems can then bring an agent with a higher level.
     model::fleet::support_next_level();
     let mut chance = Chance::new(seed, 0);
@@ -75,6 +78,7 @@ pub(crate) fn run(seed: u64, narrates: bool) -> Ended {
         crashes: Vec::new(),
         is_faulty: false,
         is_done: false,
+        gates: has_gates.then(Gates::default),
         history: History::default(),
         coverage: Coverage::default(),
         broken: None,
@@ -89,7 +93,7 @@ pub(crate) fn run(seed: u64, narrates: bool) -> Ended {
     }
     Ended {
         broken: world.broken,
-        coverage: world.coverage,
+        coverage: world.gates.map_or(world.coverage, |gates| gates.coverage),
         rollouts: world.fleet.services.values().map(|service| service.rollouts.len() as u64).sum(),
         entries: world.fleet.revision.0,
         events: world.events,

@@ -12,16 +12,19 @@ use super::{
     node::Power,
     scenario::{Crash, NEW_IMAGE, OLD_IMAGE, draw_policy, release},
 };
-use crate::{At, HostNo};
+use crate::{
+    At, HostNo,
+    gates::{self, Action},
+};
 
 /// The time that a fleet without faults gets to settle, in milliseconds.
 const SETTLE_LIMIT: u64 = 600_000;
 
-fn operator() -> Operator {
-    Operator::new("ann", "a test")
-}
-
 impl World {
+    fn operator(&self) -> Operator {
+        if self.gates.is_some() { gates::operator("ann") } else { Operator::new("ann", "a test") }
+    }
+
     pub(super) fn begin(&mut self) {
         for _ in 0..self.scenario.hosts {
             self.add_node(OLD_IMAGE);
@@ -45,6 +48,7 @@ impl World {
     }
 
     fn disturb(&mut self) {
+        self.begin_gates();
         self.is_faulty = self.scenario.has_faults;
         self.later(0, if self.events.is_multiple_of(6) { Self::draw_request } else { Self::push_system });
         let mut end = 0;
@@ -75,7 +79,8 @@ impl World {
     fn finish(&mut self) {
         self.crashes.clear();
         self.check_converged();
-        if !self.chance.one_in(5) {
+        // An alarm or a person may stop even a good release.
+        if self.gates.is_some() || !self.chance.one_in(5) {
             self.is_done = true;
             return;
         }
@@ -91,7 +96,7 @@ impl World {
 
     fn ask(&mut self, service: &ServiceName, request: Request) {
         if self.leader().is_some() {
-            self.commit(Act::Ask { service: service.clone(), by: operator(), request });
+            self.commit(Act::Ask { service: service.clone(), by: self.operator(), request });
         }
     }
 
@@ -145,7 +150,7 @@ impl World {
             }
             _ if self.leader().is_some() => {
                 let services = self.scenario.services.iter().filter(|it| service <= **it).cloned().collect();
-                self.commit(Act::DrainHost { host, services, by: operator() });
+                self.commit(Act::DrainHost { host, services, by: self.operator() });
             }
             _ => (),
         }
@@ -216,7 +221,9 @@ impl World {
         if self.is_at_rest() {
             return next(self);
         }
-        if since + SETTLE_LIMIT < self.at {
+        // Each wave may have to wait for a window.
+        let limit = SETTLE_LIMIT * if self.gates.is_some() { 5 } else { 1 };
+        if since + limit < self.at {
             let holds: Vec<_> =
                 self.cluster.holds.iter().map(|it| format!("{}: {}", it.service, it.why)).collect();
             return self.require(false, "P10", || format!("the fleet does not settle; holds: {holds:?}"));
@@ -231,6 +238,9 @@ impl World {
         }
         for (service, request) in self.remedies() {
             self.ask(&service, request);
+        }
+        if self.gates.is_some() && self.chance.one_in(4) {
+            self.act_on_gates(Action::FollowHolds);
         }
         self.later(900, move |world| world.settle(since, next));
     }

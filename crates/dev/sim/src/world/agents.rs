@@ -221,7 +221,7 @@ impl World {
             host: here.name.clone(),
             state: here.state.clone(),
             address: ([10, 0, 0, u8::try_from(host % 250).unwrap_or(0)], 7100).into(),
-            zone: None,
+            zone: self.zone(host),
             declares: declares.collect(),
             level: SUPPORTED_LEVEL,
             obeyed: None,

@@ -68,6 +68,7 @@ impl World {
             }
             Item::Resolve { service, verdict } => self.resolve(service, verdict),
             Item::Unquarantine { service } => self.unquarantine(service),
+            Item::Gates { action, seed } => self.act_on_gates(action, seed),
             other => self.goes_wrong(&other),
         }
     }

@@ -20,6 +20,7 @@ use super::{
 use crate::{
     At, HostNo,
     coverage::{ELECTED, Group, hold_word},
+    gates::Moment,
     invariants::Applied,
 };
 
@@ -47,6 +48,8 @@ pub(crate) struct Leader {
     is_backing_off: bool,
     wake: Option<At>,
     sequence: u64,
+    /// With gates: when it planned last.
+    pub(super) moment: Moment,
     successors: planner::Successors,
     refused: BTreeMap<ServiceName, (Revision, At)>,
     /// Why what waits does, as planned last.
@@ -89,12 +92,9 @@ impl World {
         self.told(|| format!("#{revision} {} -> {}", in_words(&command.act), reply_in_words(&reply)));
         let after = self.fleet.clone();
         self.coverage.entry(&before, &after, &command.act, &reply);
-        self.watch(|invariants, world| {
-            invariants.applied(
-                world,
-                &Applied { before: &before, after: &after, command, act: &command.act, reply: &reply },
-            )
-        });
+        let applied = Applied { before: &before, after: &after, command, act: &command.act, reply: &reply };
+        self.watch(|invariants, world| invariants.applied(world, &applied));
+        self.check_gated_entry(&applied);
         self.rollouts += after
             .events
             .iter()
@@ -162,6 +162,7 @@ impl World {
             is_backing_off: false,
             wake: None,
             sequence: 0,
+            moment: Moment::default(),
             refused: BTreeMap::new(),
             holds: Vec::new(),
         });
@@ -224,8 +225,11 @@ impl World {
             return;
         }
         leader.planned = false;
-        leader.sightings.observe(&fleet, now);
-        let plan = planner::plan(&fleet, &leader.sightings, now);
+        let poll = self.poll_sources(place, &fleet);
+        self.leaders[place].sightings.observe(&fleet, now);
+        let plan = planner::plan(&fleet, &self.leaders[place].sightings, now);
+        self.check_gated_plan(place, &plan);
+        let leader = &mut self.leaders[place];
         leader.holds = plan.holds.iter().map(|(hold, _)| hold.clone()).collect();
         leader.successors = plan.successors;
         let wake = plan.wake.map(|wake| self.hosts[host].clock.when(wake));
@@ -241,7 +245,7 @@ impl World {
         };
         let pauses: Option<At> = acts.iter().filter_map(too_soon).min();
         leader.todo = acts.into_iter().filter(|act| too_soon(act).is_none()).collect();
-        let wake = wake.into_iter().chain(pauses).min();
+        let wake = wake.into_iter().chain(pauses).chain(poll).min();
         let busy = !leader.todo.is_empty();
         for number in 0..self.leaders[place].holds.len() {
             let name = hold_word(&self.leaders[place].holds[number].why);
@@ -269,6 +273,9 @@ impl World {
         self.leaders[place].sequence += 1;
         let sequence = self.leaders[place].sequence;
         let command = Self::command(format!("{}.leader.{reign}", self.hosts[host].name), sequence, act);
+        if self.gates.is_some() {
+            self.planned.insert((command.proposer.clone(), sequence), self.leaders[place].moment);
+        }
         if leads {
             let reply = self.commit(&command);
             self.note_refusal(place, &command.act, &reply);

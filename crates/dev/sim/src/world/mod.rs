@@ -5,6 +5,7 @@ mod balancer;
 mod database;
 mod effects;
 mod faults;
+mod gates;
 mod happening;
 mod keeper;
 mod leading;
@@ -38,7 +39,12 @@ pub(crate) use self::{
     people::Pushed,
     spot::{SPOTS, Spot},
 };
-use crate::{At, Chance, Coverage, HostNo, Scenario, ServiceNo, invariants::Invariants, scenario::Item};
+use crate::{
+    At, Chance, Coverage, HostNo, Scenario, ServiceNo,
+    gates::{Gates, Moment},
+    invariants::Invariants,
+    scenario::Item,
+};
 
 /// A run that comes here goes in circles.
 const EVENTS_LIMIT: u64 = 3_000_000;
@@ -105,6 +111,9 @@ pub(crate) struct World {
     pub(crate) settling: bool,
     settles_until: At,
     over: bool,
+    gates: Option<Gates>,
+    /// With gates: when the leaders planned their proposals, by proposer and sequence.
+    planned: BTreeMap<(String, u64), Moment>,
     pub(crate) invariants: Option<Box<Invariants>>,
     pub(crate) broken: Option<Broken>,
     pub(crate) coverage: Coverage,
@@ -120,7 +129,7 @@ pub(crate) fn run(scenario: &Scenario, tell: bool) -> Ended {
     let events = world.play();
     Ended {
         broken: world.broken,
-        coverage: world.coverage,
+        coverage: world.gates.map_or(world.coverage, |gates| gates.coverage),
         rollouts: world.rollouts,
         entries: world.fleet.revision.0,
         events,
@@ -160,6 +169,8 @@ impl World {
             settling: false,
             settles_until: 0,
             over: false,
+            gates: scenario.has_gates.then(Gates::default),
+            planned: BTreeMap::new(),
             invariants: Some(Box::new(Invariants::new(&scenario))),
             broken: None,
             coverage: Coverage::default(),

@@ -34,7 +34,7 @@ impl World {
             }
             _ => None,
         };
-        let by = Operator::new("ann", "because");
+        let by = self.caller();
         let act = Act::Ask { service: self.services[service].clone(), by, request };
         self.somebody(act, push);
     }

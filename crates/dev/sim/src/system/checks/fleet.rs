@@ -12,6 +12,7 @@ use model::{
 
 use crate::{
     HostNo,
+    gates::is_manual,
     system::{World, node::host_number},
 };
 
@@ -37,7 +38,7 @@ impl World {
         let spent = record.services.iter().find(|(name, here)| {
             let out =
                 self.fleet.declaring(name).filter(|(other, it)| *other != host && it.counted && it.is_out());
-            let limit = self.fleet.services[*name].policy.max_unavailable.get() as usize;
+            let limit = self.fleet.max_unavailable(name) as usize;
             here.counted && here.availability == Availability::In && limit <= out.count()
         });
         self.forbid(
@@ -52,7 +53,7 @@ impl World {
         for event in events.cloned().collect::<Vec<_>>() {
             let is_system = event.service.as_ref() == Some(&self.system);
             match (&event.kind, event.rollout) {
-                (EventKind::Quarantined { release, .. }, _) if !is_system => {
+                (EventKind::Quarantined { release, reason }, _) if !is_system && !is_manual(reason) => {
                     self.require(self.history.has_flawed_host, "P6", || {
                         format!("the good release {release} is quarantined")
                     });

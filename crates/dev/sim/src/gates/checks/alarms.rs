@@ -1,0 +1,130 @@
+//! P20: an alarm stops a rollout if it began during the rollout and has lasted, and only then.
+
+use model::{
+    fleet::{Fleet, PartState, Rollout, RolloutPhase, Service},
+    planner::AlarmReading,
+    policy::{Alarm, AlarmAction, AlarmSource, CHANGED},
+};
+
+use super::{Applied, Gates, Moment, Verdict, is_down, require};
+use crate::{At, gates::sources::VALID_FOR, scenario::ms};
+
+/// The true time in which the fastest clock counts so many milliseconds.
+fn at_least(ms: u64) -> u64 {
+    ms * 9 / 10
+}
+
+/// The same for the slowest clock.
+fn at_most(ms: u64) -> u64 {
+    ms * 11 / 10
+}
+
+fn compares_hosts(alarm: &Alarm) -> bool {
+    matches!(&alarm.source, AlarmSource::Prometheus { query, .. } if query.contains(CHANGED))
+}
+
+impl Gates {
+    /// The times of the first and last of the leader's latest readings, if they are `wanted` and leave no gap above `max_gap`.
+    fn span(
+        &self,
+        rollout: &Rollout,
+        alarm: &Alarm,
+        wanted: &AlarmReading,
+        max_gap: u64,
+        moment: Moment,
+    ) -> Option<(At, At)> {
+        let (mut span, mut newest) = (None, 0);
+        for call in self
+            .sources
+            .readings(rollout, alarm)
+            .filter(|it| it.reign == moment.reign && it.answered <= moment.at)
+        {
+            // A slow answer can arrive after a newer one.
+            if newest <= call.asked {
+                newest = call.asked;
+                let first =
+                    span.filter(|(_, last)| newest <= last + max_gap).map_or(newest, |(first, _)| first);
+                span = (call.reading == *wanted).then_some((first, newest));
+            }
+        }
+        span.filter(|(_, last)| moment.at <= last + max_gap)
+    }
+
+    /// Whether the alarm is quiet, and has been for `lasting` since the time `after`. A comparison needs both groups of hosts.
+    pub(super) fn lets_pass(
+        &self,
+        fleet: &Fleet,
+        rollout: &Rollout,
+        alarm: &Alarm,
+        after: Option<At>,
+        moment: Moment,
+    ) -> bool {
+        let has = |state| {
+            fleet.declaring(&rollout.service).any(|(host, here)| {
+                rollout.parts.get(host).is_some_and(|it| it.state == state)
+                    && (state == PartState::Changed || !here.is_out())
+            })
+        };
+        if compares_hosts(alarm) && !(has(PartState::Changed) && has(PartState::Pending)) {
+            return true;
+        }
+        self.span(rollout, alarm, &AlarmReading::Quiet, at_most(VALID_FOR), moment).is_some_and(
+            |(first, last)| after.is_none_or(|after| first.max(after) + at_least(ms(alarm.lasting)) <= last),
+        )
+    }
+
+    pub(super) fn check_fired(
+        &mut self,
+        applied: &Applied<'_>,
+        rollout: &Rollout,
+        name: &str,
+        moment: Moment,
+    ) -> Verdict {
+        let (id, service) = (rollout.id, &applied.after.services[&rollout.service]);
+        let alarm = service
+            .policy
+            .alarms
+            .iter()
+            .find(|it| it.name == name && !self.record.of(rollout).overridden.contains(name));
+        let alarm =
+            alarm.ok_or_else(|| ("P20", format!("alarm {name} stops {id}, to which it does not apply")))?;
+        let has_lasted = self
+            .span(rollout, alarm, &AlarmReading::Firing, at_most(VALID_FOR), moment)
+            .is_some_and(|(first, last)| first + at_least(ms(alarm.lasting)) <= last);
+        require(has_lasted, "P20", || {
+            format!("alarm {name} stops {id} without having fired for long enough")
+        })?;
+        let was_quiet = compares_hosts(alarm)
+            || self.sources.readings(rollout, alarm).any(|it| it.reading == AlarmReading::Quiet);
+        require(was_quiet && 0 < rollout.waves, "P20", || format!("the old alarm {name} stops {id}"))?;
+        let is_halted = matches!(service.rollouts[&id].phase, RolloutPhase::Halted { .. });
+        self.met(if is_halted { "alarm halts" } else { "alarm rolls back" });
+        require(is_halted || alarm.then == AlarmAction::Rollback, "P20", || {
+            format!("alarm {name} does not halt {id}")
+        })
+    }
+
+    /// Called when the leader has nothing to propose.
+    pub(super) fn check_no_alarm_is_ignored(&self, fleet: &Fleet, moment: Moment) -> Verdict {
+        for rollout in fleet.services.values().filter_map(Service::active) {
+            let record = self.record.of(rollout);
+            if !record.is_watched
+                || rollout.phase != RolloutPhase::Rolling
+                || rollout.paused.is_some()
+                || is_down(fleet, rollout)
+            {
+                continue;
+            }
+            let alarms = &fleet.services[&rollout.service].policy.alarms;
+            for alarm in
+                alarms.iter().filter(|it| !compares_hosts(it) && !record.overridden.contains(&it.name))
+            {
+                let has_lasted = self
+                    .span(rollout, alarm, &AlarmReading::Firing, at_least(VALID_FOR), moment)
+                    .is_some_and(|(first, last)| first + at_most(ms(alarm.lasting)) <= last);
+                require(!has_lasted, "P20", || format!("alarm {} does not stop {}", alarm.name, rollout.id))?;
+            }
+        }
+        Ok(())
+    }
+}

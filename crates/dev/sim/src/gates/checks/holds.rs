@@ -1,0 +1,195 @@
+//! A gate holds only while it is closed, and its remedies open it. It never holds rollbacks, maintenance, new hosts or stopped hosts.
+//!
+//! Most checks change a copy of the fleet, and plan again.
+
+use std::time::Duration;
+
+use model::{
+    Revision, ServiceName,
+    fleet::{Act, Availability, Command, Fleet, MigrationState, PartState, Rollout, Service, Step},
+    planner::{self, GateWait, Hold, Plan, Why, WindowReading},
+    time::WallTime,
+};
+
+use super::{Gates, Planning, Verdict, goes_back, require, together};
+use crate::gates::{people::carry_out, sources::window_at, wait_word};
+
+impl Planning<'_> {
+    fn plan(&self, fleet: &Fleet) -> Plan {
+        planner::plan(fleet, self.sightings, self.clock.read(self.moment.at))
+    }
+}
+
+impl Gates {
+    pub(super) fn check_holds(&mut self, fleet: &Fleet, planning: &Planning<'_>, plan: &Plan) -> Verdict {
+        for (hold, ends_in) in &plan.holds {
+            let Why::Gate { wait } = &hold.why else { continue };
+            self.met(wait_word(wait));
+            let service = &fleet.services[&hold.service];
+            let rollout = hold.rollout.map(|id| &*service.rollouts[&id]);
+            let is_true = rollout
+                .map_or(self.record.is_frozen, |it| self.is_true(service, it, wait, *ends_in, planning));
+            require(is_true, "P19", || format!("{} has a false hold: {wait}", hold.service))?;
+            if self.record.tried.insert((hold.clone(), rollout.map_or(0, |it| it.waves))) {
+                check_remedies(fleet, planning, hold, wait)?;
+            }
+            if let Some(active) = rollout.filter(|it| service.active == Some(it.id)) {
+                self.check_not_stranded(fleet, active, wait)?;
+                self.check_new_hosts(fleet, planning, plan, &hold.service)?;
+                let is_queued = service.next().is_some_and(|it| is_rollback(service, it))
+                    && !service.may_be_superseded()
+                    && service.migration_lock.is_none()
+                    && plan.acts.is_empty();
+                require(!is_queued, "P19", || format!("a rollback is queued behind {}: {wait}", active.id))?;
+            }
+        }
+        if plan.acts.is_empty() { check_exempt_work(fleet, planning) } else { Ok(()) }
+    }
+
+    fn is_true(
+        &self,
+        service: &Service,
+        rollout: &Rollout,
+        wait: &GateWait,
+        ends_in: Option<Duration>,
+        planning: &Planning<'_>,
+    ) -> bool {
+        let record = self.record.of(rollout);
+        let gate = service.policy.gates.iter().find(|it| it.name == wait.gate());
+        let window = gate.and_then(|it| it.window.as_ref()).map(|it| window_at(it, planning.moment.at));
+        let is_closed = match wait {
+            GateWait::Frozen { .. } => self.record.is_frozen,
+            GateWait::Approval { has, .. } => {
+                gate.is_some_and(|it| record.approvals(it) == *has as usize && *has < it.approvals)
+            }
+            GateWait::Closed { .. } => {
+                matches!(window, Some(WindowReading::Closed { opens_in, .. }) if Some(opens_in) == ends_in)
+            }
+            GateWait::Unreadable { .. } => matches!(window, Some(WindowReading::Unreadable { .. })),
+            GateWait::Firing { .. } | GateWait::Unknown { .. } | GateWait::Watching { .. } => true,
+        };
+        is_closed && !record.overridden.contains(wait.gate()) && !is_rollback(service, rollout)
+    }
+
+    /// Only the approvals of a new push may keep the hosts of a downtime stopped.
+    fn check_not_stranded(&self, fleet: &Fleet, rollout: &Rollout, wait: &GateWait) -> Verdict {
+        let is_new = matches!(wait, GateWait::Approval { .. }) && !self.record.of(rollout).has_started;
+        let has_work = rollout.parts.values().any(|it| it.state == PartState::Pending);
+        let is_stopped = together(fleet, rollout).filter(|it| it.downtime.stopped).any(|it| {
+            fleet.declaring(&it.service).any(|(host, here)| {
+                here.current.is_none()
+                    && here.availability == Availability::Out
+                    && it.parts.get(host).is_some_and(|part| part.state == PartState::Pending)
+            })
+        });
+        require(is_new || !has_work || !is_stopped, "P19", || {
+            format!("the hosts of {} stay stopped: {wait}", rollout.id)
+        })
+    }
+
+    /// At a gate, a host that runs nothing gets the completed release as if there were no rollout.
+    fn check_new_hosts(
+        &mut self,
+        fleet: &Fleet,
+        planning: &Planning<'_>,
+        plan: &Plan,
+        name: &ServiceName,
+    ) -> Verdict {
+        let service = &fleet.services[name];
+        if service.is_down() || service.last_completed().is_none() {
+            return Ok(());
+        }
+        let adopts = steps(plan, name).any(|it| matches!(it, Step::Adopt { .. }));
+        require(!adopts, "P7", || format!("a new host joins the held rollout of {name}"))?;
+        let starts_host = |plan| {
+            steps(plan, name).any(|it| matches!(it, Step::Converge { host } if fleet.hosts[host].services[name].current.is_none()))
+        };
+        if starts_host(plan) {
+            self.met("new host at a gate");
+        }
+        let is_idle = plan.acts.is_empty() && plan.holds.iter().all(|(it, _)| it.why != Why::LeaderLearning);
+        if !is_idle || fleet.declaring(name).all(|(_, here)| here.current.is_some() || here.change.is_some())
+        {
+            return Ok(());
+        }
+        let mut copy = fleet.clone();
+        copy.services.entry(name.clone()).and_modify(|it| (it.active, it.next) = (None, None));
+        let without_rollout = planning.plan(&copy);
+        require(!starts_host(&without_rollout), "P19", || format!("a new host of {name} waits for a gate"))
+    }
+}
+
+/// A push that has to migrate again is more than a rollback.
+fn is_rollback(service: &Service, rollout: &Rollout) -> bool {
+    let migration = rollout.target.as_ref().and_then(|it| service.migrations.get(&it.id));
+    goes_back(service, rollout)
+        && (!rollout.has_canary() || migration.is_none_or(|it| it.fleet == MigrationState::Succeeded))
+}
+
+fn steps<'a>(plan: &'a Plan, name: &'a ServiceName) -> impl Iterator<Item = &'a Step> {
+    plan.acts.iter().flat_map(move |act| match act {
+        Act::Plan { service, steps, .. } if service == name => steps.as_slice(),
+        _ => &[],
+    })
+}
+
+/// P10: the hold names a remedy, and each one ends it.
+fn check_remedies(fleet: &Fleet, planning: &Planning<'_>, hold: &Hold, wait: &GateWait) -> Verdict {
+    let advice = hold.ends_when();
+    require(advice.remedies().next().is_some(), "P10", || format!("no remedy is named for: {wait}"))?;
+    for remedy in advice.remedies() {
+        let mut copy = fleet.clone();
+        for act in carry_out(remedy) {
+            let sequence = copy.revision.0 + 1;
+            let _ = copy.apply(
+                Revision(sequence),
+                &Command { proposer: "remedy".into(), sequence, at: WallTime(0), act },
+            );
+        }
+        let remains = planning.plan(&copy).holds.iter().any(|(it, _)| {
+            (&it.service, it.rollout, it.why.name()) == (&hold.service, hold.rollout, hold.why.name())
+                && matches!(&it.why, Why::Gate { wait: other } if other.gate() == wait.gate())
+        });
+        require(!remains, "P10", || format!("{remedy:?} does not end the hold: {wait}"))?;
+    }
+    Ok(())
+}
+
+/// An idle leader would have no step for a rollback, a drain or a new host without gates and freeze either.
+fn check_exempt_work(fleet: &Fleet, planning: &Planning<'_>) -> Verdict {
+    let rolls_back = |service: &Service| {
+        service.active().is_some_and(|it| it.joint.is_empty() && is_rollback(service, it))
+    };
+    let may_have_work = fleet.services.iter().any(|(name, service)| {
+        rolls_back(service)
+            || fleet.declaring(name).any(|(_, here)| {
+                here.change.is_none()
+                    && (here.parked.is_some()
+                        || service.stopped.is_some()
+                        || here.current.is_none() && service.active.is_none())
+            })
+    });
+    if !may_have_work {
+        return Ok(());
+    }
+    let mut copy = fleet.clone();
+    copy.freeze = None;
+    for service in copy.services.values_mut() {
+        (service.policy.gates, service.policy.alarms) = Default::default();
+    }
+    let plan = planning.plan(&copy);
+    require(!plan.acts.iter().any(|it| matches!(it, Act::ParkHost { .. })), "P19", || {
+        "a gate holds a drain".into()
+    })?;
+    for (name, service) in &fleet.services {
+        for step in steps(&plan, name) {
+            let is_exempt = match step {
+                Step::Park { .. } | Step::Converge { .. } => true,
+                Step::StartWave { .. } | Step::Grant { .. } | Step::Complete { .. } => rolls_back(service),
+                _ => false,
+            };
+            require(!is_exempt, "P19", || format!("a gate holds {step:?} of {name}"))?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,79 @@
+//! The additions of `--gates` to both worlds: gated policies, their windows and alarms, the people who open them, and the checks.
+//!
+//! All of it draws from its own streams, so a seed without `--gates` keeps its scenario.
+
+mod checks;
+mod people;
+mod policies;
+mod sources;
+
+use model::{
+    Revision,
+    planner::{GateWait, Sightings},
+};
+
+use self::checks::Record;
+pub(crate) use self::{
+    people::{Action, is_manual, operator},
+    policies::add_gates,
+    sources::Sources,
+};
+use crate::{
+    At, Coverage,
+    clock::Clock,
+    coverage::{Group, Names, words},
+};
+
+/// The state of gates in one run.
+#[derive(Default)]
+pub(crate) struct Gates {
+    pub(crate) sources: Sources,
+    pub(crate) coverage: Coverage,
+    record: Record,
+}
+
+/// The moment at which a leader plans. Windows and alarms are checked as of then, because a plan may be committed much later.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Moment {
+    pub(crate) reign: u64,
+    pub(crate) at: At,
+    /// The last entry that the leader knew.
+    pub(crate) revision: Revision,
+}
+
+/// A leader that has just planned.
+pub(crate) struct Planning<'a> {
+    pub(crate) moment: Moment,
+    pub(crate) clock: Clock,
+    pub(crate) sightings: &'a Sightings,
+}
+
+impl Gates {
+    fn met(&mut self, name: &'static str) {
+        self.coverage.met(Group::Gate, name);
+    }
+}
+
+words! {
+    fn wait_word(GateWait), WAITS:
+    GateWait::Frozen { .. } => "hold: frozen",
+    GateWait::Approval { has: 0, .. } => "hold: no approval",
+    GateWait::Approval { .. } => "hold: too few approvals",
+    GateWait::Closed { .. } => "hold: closed window",
+    GateWait::Unreadable { .. } => "hold: unreadable window",
+    GateWait::Firing { then: None, .. } => "hold: old alarm",
+    GateWait::Firing { .. } => "hold: new alarm",
+    GateWait::Unknown { .. } => "hold: unknown alarm",
+    GateWait::Watching { .. } => "hold: watching an alarm",
+}
+
+/// From so many seeds on, a name that was never met is a failure.
+pub(crate) const ENOUGH: u64 = 500;
+
+/// The required coverage, in both worlds.
+pub(crate) const NAMES: Names = &[
+    (Group::Gate, WAITS),
+    (Group::Gate, &["passed start", "passed wave", "passed done", "gated downtime", "gated rollback"]),
+    (Group::Gate, &["approved", "overridden", "not allowed", "quarantined by a person"]),
+    (Group::Gate, &["alarm halts", "alarm rolls back", "new host at a gate"]),
+];

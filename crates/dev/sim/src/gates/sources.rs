@@ -1,0 +1,131 @@
+//! The true state of windows and alarms, and the leaders' readings of them.
+
+use std::time::Duration;
+
+use model::{
+    fleet::{Fleet, Rollout},
+    planner::{AlarmQuery, AlarmReading, Sightings, WindowReading, wanted_alarms, wanted_windows},
+    policy::{Alarm, AlarmSource, Window},
+};
+
+use super::Moment;
+use crate::{At, Chance, clock::Clock};
+
+/// The time between two readings of an alarm, in milliseconds.
+const POLL_INTERVAL: u64 = 1500;
+/// How long a reading counts, in milliseconds.
+pub(super) const VALID_FOR: u64 = 3 * POLL_INTERVAL;
+
+/// The sources of all alarms.
+#[derive(Default)]
+pub(crate) struct Sources {
+    /// The faults have ended, so every alarm answers in time and is quiet.
+    pub(crate) is_calm: bool,
+    /// Each leader's latest call for each alarm.
+    calls: Vec<Call>,
+    /// The calls whose answers have reached their leaders, oldest first.
+    answered: Vec<Call>,
+}
+
+/// One reading of an alarm.
+#[derive(Clone)]
+pub(super) struct Call {
+    pub(super) reign: u64,
+    pub(super) asked: At,
+    pub(super) answered: At,
+    pub(super) reading: AlarmReading,
+    query: AlarmQuery,
+    is_delivered: bool,
+}
+
+fn seed_of(text: &str) -> u64 {
+    text.parse().expect("a simulated source is named by its seed")
+}
+
+/// A window opens periodically. Some stay closed for longer than the staging deadline.
+pub(super) fn window_at(window: &Window, at: At) -> WindowReading {
+    let mut chance = Chance::new(seed_of(&window.open[0]), 0);
+    if chance.one_in(15) {
+        return WindowReading::Unreadable { reason: "unknown zone".into() };
+    }
+    // Windows are open at each multiple of this, so that those of one point always overlap.
+    const COMMON_PERIOD: u64 = 120_000;
+    let period = COMMON_PERIOD / chance.pick(&[1, 3, 6, 12]);
+    let open = chance.between(2000, period * 3 / 4);
+    let phase = (at + chance.below(open - 1500)) % period;
+    if phase < open {
+        WindowReading::Open { closes_in: Some(Duration::from_millis(open - phase)) }
+    } else {
+        WindowReading::Closed { opens_in: Duration::from_millis(period - phase), opens_at: "later".into() }
+    }
+}
+
+/// An alarm's answer, and the time that it takes in milliseconds.
+fn alarm_at(query: &AlarmQuery, at: At) -> (AlarmReading, u64) {
+    let AlarmSource::Prometheus { url, .. } = &query.alarm.source else {
+        unreachable!("no other source is drawn")
+    };
+    let seed = seed_of(url);
+    let mut source = Chance::new(seed, 0);
+    let mut spell = Chance::new(seed, 1 + at / source.pick(&[1000, 7000, 30_000]));
+    let [fires, fails, hangs] = [(); 3].map(|()| spell.per_mille(*source.pick(&[0, 0, 150, 400])));
+    let is_bad_release = !query.changed.is_empty() && Chance::new(!seed, query.rollout.0).one_in(6);
+    let reading = match (fails, fires || is_bad_release) {
+        (true, _) => AlarmReading::Unknown { reason: "no data".into() },
+        (false, true) => AlarmReading::Firing,
+        (false, false) => AlarmReading::Quiet,
+    };
+    (reading, spell.below(if hangs { 4 * VALID_FOR } else { *source.pick(&[1, 1000]) }))
+}
+
+impl Sources {
+    /// Reads windows and alarms before a plan, as the leader's agent does. Returns when the next call or answer is due.
+    pub(crate) fn poll(
+        &mut self,
+        fleet: &Fleet,
+        sightings: &mut Sightings,
+        clock: Clock,
+        Moment { reign, at, .. }: Moment,
+    ) -> Option<At> {
+        for window in wanted_windows(fleet) {
+            sightings.see_window(window, window_at(window, at), clock.read(at));
+        }
+        self.calls
+            .retain(|call| call.reign != reign || !call.is_delivered || at < call.asked + POLL_INTERVAL);
+        for query in wanted_alarms(fleet) {
+            if !self.calls.iter().any(|call| call.reign == reign && call.query == query) {
+                let (reading, takes) =
+                    if self.is_calm { (AlarmReading::Quiet, 0) } else { alarm_at(&query, at) };
+                self.calls.push(Call {
+                    reign,
+                    asked: at,
+                    answered: at + takes,
+                    reading,
+                    query,
+                    is_delivered: false,
+                });
+            }
+        }
+        for call in
+            self.calls.iter_mut().filter(|it| it.reign == reign && !it.is_delivered && it.answered <= at)
+        {
+            sightings.see_alarm(
+                &call.query,
+                call.reading.clone(),
+                clock.read(call.asked),
+                Duration::from_millis(VALID_FOR),
+            );
+            (call.is_delivered, call.answered) = (true, at);
+            self.answered.push(call.clone());
+        }
+        let own = self.calls.iter().filter(|call| call.reign == reign);
+        own.map(|call| if call.is_delivered { call.asked + POLL_INTERVAL } else { call.answered }).min()
+    }
+
+    /// All leaders' readings of a rollout's alarm, in the order of their arrival.
+    pub(super) fn readings(&self, rollout: &Rollout, alarm: &Alarm) -> impl Iterator<Item = &Call> {
+        self.answered.iter().filter(|Call { query, .. }| {
+            query.rollout == rollout.id && query.service == rollout.service && query.alarm == *alarm
+        })
+    }
+}

@@ -1,0 +1,57 @@
+//! Adds gates to a scenario, with more of the pushes, joiners and elections that meet them.
+
+use super::{
+    Item, Length, Scenario,
+    draw::{self, FIRST_PUSH},
+};
+use crate::{
+    Chance,
+    gates::{Action, add_gates},
+};
+
+impl Scenario {
+    /// The scenario of `--gates`.
+    #[must_use]
+    pub(crate) fn with_gates(mut self) -> Self {
+        let mut chance = Chance::new(self.seed, 41);
+        self.has_gates = true;
+        for (number, service) in self.services.iter_mut().enumerate() {
+            // Most fleets get their gates later, so that they have a release to go back to.
+            let first_gated = usize::from(!chance.one_in(3));
+            service.policies[first_gated..].iter_mut().for_each(|policy| add_gates(&mut chance, policy));
+            if first_gated == 1 {
+                self.items
+                    .push((chance.between(8000, 25_000), Item::SetPolicy { service: number, policy: 1 }));
+            }
+            for release in &mut service.releases {
+                release.ill.take_if(|_| chance.one_in(2));
+            }
+        }
+        let (end, apart) = (chance.between(60_000, 200_000), *chance.pick(&[6000, 12_000, 30_000]));
+        let mut at = FIRST_PUSH + 2000;
+        while at < end {
+            at += chance.below(apart);
+            self.items
+                .push((at, Item::Gates { action: Action::draw(&mut chance), seed: chance.below(1 << 32) }));
+        }
+        for _ in 0..chance.between(2, 7) {
+            let item = self.draw_extra(&mut chance);
+            self.items.push((chance.between(15_000, end), item));
+        }
+        self.items.sort_by_key(|(at, _)| *at);
+        self
+    }
+
+    fn draw_extra(&self, chance: &mut Chance) -> Item {
+        let service = chance.index(self.services.len());
+        match chance.below(12) {
+            0..=3 => Item::Push { service, release: chance.index(5) },
+            4 | 5 => Item::Join,
+            6 => Item::AnotherLeads { unaware: Length(*chance.pick(&[0, 5000])) },
+            7 => Item::SetPolicy { service, policy: chance.index(3) },
+            8 => Item::Rollback { service },
+            9 => Item::Resume { service },
+            _ => draw::ask(chance, self),
+        }
+    }
+}

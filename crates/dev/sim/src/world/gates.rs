@@ -1,0 +1,68 @@
+//! Connects the leaders and the log to `gates`. Without `--gates`, nothing here has an effect.
+
+use model::{
+    fleet::{Fleet, Operator},
+    planner::Plan,
+};
+
+use super::World;
+use crate::{
+    At, HostNo,
+    gates::{Action, Moment, Planning, operator},
+    invariants::Applied,
+};
+
+impl World {
+    /// The author of the next request.
+    pub(super) fn caller(&self) -> Operator {
+        match self.gates {
+            Some(_) => operator(if self.people.is_multiple_of(2) { "ann" } else { "ci" }),
+            None => Operator::new("ann", "because"),
+        }
+    }
+
+    pub(super) fn zone(&self, host: HostNo) -> Option<String> {
+        self.gates
+            .as_ref()
+            .and([Some("b"), Some("a"), Some("b"), None, Some("a")][host % 5])
+            .map(str::to_owned)
+    }
+
+    pub(super) fn act_on_gates(&mut self, action: Action, seed: u64) {
+        let holds = self.leaders.last().map(|leader| leader.holds.as_slice()).unwrap_or_default();
+        for act in action.acts(seed, &self.fleet, holds) {
+            self.somebody(act, None);
+        }
+    }
+
+    /// Returns when the leader has to poll again.
+    pub(super) fn poll_sources(&mut self, place: usize, fleet: &Fleet) -> Option<At> {
+        let (sources, leader) = (&mut self.gates.as_mut()?.sources, &mut self.leaders[place]);
+        sources.is_calm = self.settling;
+        leader.moment = Moment { reign: leader.reign, at: self.at, revision: fleet.revision };
+        sources.poll(fleet, &mut leader.sightings, self.hosts[leader.host].clock, leader.moment)
+    }
+
+    pub(super) fn check_gated_plan(&mut self, place: usize, plan: &Plan) {
+        let leader = &self.leaders[place];
+        let Some(gates) = self.gates.as_mut().filter(|_| leader.leads()) else { return };
+        let planning = Planning {
+            moment: leader.moment,
+            clock: self.hosts[leader.host].clock,
+            sightings: &leader.sightings,
+        };
+        if let Err((promise, text)) = gates.planned(&self.fleet, &planning, plan) {
+            self.break_promise(promise, text);
+        }
+    }
+
+    pub(super) fn check_gated_entry(&mut self, applied: &Applied<'_>) {
+        let Some(gates) = &mut self.gates else { return };
+        let planned = self.planned.remove(&(applied.command.proposer.clone(), applied.command.sequence));
+        let moment =
+            planned.unwrap_or(Moment { reign: self.reigns, at: self.at, revision: applied.before.revision });
+        if let Err((promise, text)) = gates.applied(applied, moment, self.at) {
+            self.break_promise(promise, text);
+        }
+    }
+}
