@@ -80,6 +80,7 @@ let
   secretFiles = [
     { key = "transport.tls"; files = transport.tls or [ ]; }
     { key = "store.headers[].file"; files = map (header: header.file or null) (lib.toList (settings.store.headers or [ ])); }
+    { key = "alarms.headers[].file"; files = map (header: header.file or null) (lib.toList (settings.alarms.headers or [ ])); }
   ]
   ++ map (name: {
     key = "service.${name}.environment_files";

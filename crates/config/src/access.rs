@@ -40,8 +40,12 @@ pub(crate) fn read(mut section: Section<'_>, is_open_network: bool) -> Option<Ac
     Some(Access { unlisted_may_view: unlisted.optional()?, all_local_accounts: local.optional()? })
 }
 
-/// `refuses_plaintext`: `transport.insecure` is off.
-pub(crate) fn header_file(mut section: Section<'_>, refuses_plaintext: bool) -> Option<HeaderFile> {
+/// Reads the key `headers`. `refuses_plaintext`: `transport.insecure` is off.
+pub(crate) fn header_files(section: &mut Section<'_>, refuses_plaintext: bool) -> Option<Vec<HeaderFile>> {
+    section.tables("headers", |entry| header_file(entry, refuses_plaintext))
+}
+
+fn header_file(mut section: Section<'_>, refuses_plaintext: bool) -> Option<HeaderFile> {
     let url = section.read("url", |value| {
         let url = text(value)?;
         let is_local = |host: &str| host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback());

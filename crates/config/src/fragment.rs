@@ -6,7 +6,7 @@ use model::{ClusterId, HostId, ServiceName};
 use toml::Value;
 
 use crate::{
-    Access, HeaderFile, People, access, logged, monitoring, people,
+    Access, Alarms, HeaderFile, People, access, alarms, logged, monitoring, people,
     policy::POLICY_KEYS,
     problem::Place,
     section::{Field, Section},
@@ -33,6 +33,7 @@ pub(crate) struct Fragment {
     pub(crate) headers: Option<Vec<HeaderFile>>,
     pub(crate) services: Vec<(ServiceName, ServiceFragment)>,
     pub(crate) system: Field<system::SystemFragment>,
+    pub(crate) alarms: Option<Alarms>,
     pub(crate) metrics: Field<SocketAddr>,
     pub(crate) notify: Vec<(String, monitoring::NotifyFragment)>,
 }
@@ -105,15 +106,13 @@ pub(crate) fn read(mut root: Section<'_>) -> Fragment {
     let is_insecure = transport.insecure.given().is_some_and(|(insecure, _)| *insecure);
     let inventory = inventory::read(root.section("inventory"));
     let mut store_section = root.section("store");
-    let headers = store_section.list("headers").or(Vec::new()).map(|sections| {
-        sections.into_iter().map(|section| access::header_file(section, !is_insecure)).collect::<Vec<_>>()
-    });
+    let headers = access::header_files(&mut store_section, !is_insecure);
     let fragment = Fragment {
         agent,
         cluster,
         inventory,
         store: store(store_section),
-        headers: headers.and_then(|headers| headers.into_iter().collect()),
+        headers,
         access: access::read(root.section("access"), is_insecure && transport.tls.given().is_none()),
         transport,
         timers: timers(root.section("timers")),
@@ -122,6 +121,7 @@ pub(crate) fn read(mut root: Section<'_>) -> Fragment {
         services: root.named_sections("service").into_iter().filter_map(service).collect(),
         metrics: monitoring::read_metrics(root.section("metrics")),
         notify: root.named_sections("notify").into_iter().map(monitoring::read_notify).collect(),
+        alarms: alarms::read(root.section("alarms"), !is_insecure),
     };
     root.finish(|key| (key == "policy" || is_policy(key)).then(policy_key_hint));
     fragment

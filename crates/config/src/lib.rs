@@ -4,7 +4,8 @@
 //! key checked by itself; the fragments become [`Settings`], keys checked against each other. The result cannot hold a
 //! wrong value. Otherwise *all* problems are returned, each with its file and key.
 //!
-//! [`parse`] and [`policy`] are pure, except that `~` is the home directory; [`load`] only reads files and calls [`parse`]. There is one [`DEFAULTS`], and
+//! [`parse`] and [`policy`] are pure, except that `~` is the home directory and that time zones are looked up;
+//! [`load`] only reads files and calls [`parse`]. There is one [`DEFAULTS`], and
 //! `docs/configuration.md` is generated from it by [`reference()`].
 //!
 //! A new key has three places: where it is read (`fragment`), [`Settings`], and the reference. The tests name the one
@@ -18,6 +19,7 @@
 //! - the policy of a rollout, which is a replicated [`model::Policy`] and never one host's choice.
 
 mod access;
+mod alarms;
 mod files;
 mod fragment;
 mod instance;
@@ -36,6 +38,7 @@ mod tree;
 mod values;
 
 pub use access::{Access, HeaderFile};
+pub use alarms::{Alarms, AllowedSource};
 pub use files::{Files, load};
 pub use instance::{Instance, Loaded, Partial};
 pub use logged::unknown_levels;

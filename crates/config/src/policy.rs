@@ -1,12 +1,14 @@
 //! Reads a policy file: how a service is rolled.
 
+mod gates;
+
 use std::{num::NonZeroU32, ops::RangeInclusive, time::Duration};
 
 use model::{
     Policy,
     policy::{
-        CONTRACT_LIMIT, ContractAfter, DEFAULTS, Deadlines, GRACE_LIMIT, HOSTS_LIMIT, MigratePer, OnFailure,
-        WAIT_LIMIT,
+        CONTRACT_LIMIT, ContractAfter, DEFAULTS, Deadlines, GRACE_LIMIT, HOSTS_LIMIT, HostOrder, MigratePer,
+        OnFailure, WAIT_LIMIT,
     },
 };
 use toml::Value;
@@ -19,7 +21,7 @@ use crate::{
 };
 
 /// The keys of a policy file, so that one in a host's file gets a better word than "unknown".
-pub(crate) const POLICY_KEYS: [&str; 16] = [
+pub(crate) const POLICY_KEYS: [&str; 19] = [
     "max_unavailable",
     "canary",
     "wave",
@@ -36,6 +38,9 @@ pub(crate) const POLICY_KEYS: [&str; 16] = [
     "schema_of",
     "migrate",
     "deadlines",
+    "order",
+    "gate",
+    "alarm",
 ];
 
 /// Shortest and longest deadline of a step.
@@ -53,14 +58,20 @@ pub fn policy(text: &str, file: &str) -> Result<Policy, Vec<Problem>> {
         return sink.verdict(None);
     }
     let policy = read(Section::root(root, &sink));
+    // A misspelled key would otherwise be reported again, as a gate without a condition.
+    if let Some(policy) = policy.as_ref().filter(|_| sink.is_empty()) {
+        for (key, text) in policy.problems() {
+            sink.add(Problem { file: file.to_owned(), line: None, key, text });
+        }
+    }
     sink.verdict(policy)
 }
 
 fn read(mut root: Section<'_>) -> Option<Policy> {
     let wait = || whole(duration(Duration::ZERO..=WAIT_LIMIT));
-    let max_unavailable = root.read("max_unavailable", hosts).or(DEFAULTS.max_unavailable);
+    let max_unavailable = root.read("max_unavailable", share).or(Share::default());
     let canary = root.read("canary", hosts).or(DEFAULTS.canary);
-    let wave = root.read("wave", hosts).optional();
+    let wave = root.read("wave", share).or(Share::default());
     let soak = root.read("soak", wait()).or(DEFAULTS.soak);
     let wave_soak = root.read("wave_soak", wait()).or(DEFAULTS.wave_soak);
     let failure_tolerance =
@@ -77,11 +88,17 @@ fn read(mut root: Section<'_>) -> Option<Policy> {
     let schema_of = root.read("schema_of", name).optional();
     let migrate = migrate(root.section("migrate"));
     let deadlines = deadlines(root.section("deadlines"));
+    let order =
+        root.read("order", one_of([("name", HostOrder::Name), ("zone", HostOrder::Zone)])).or(DEFAULTS.order);
+    let gates = root.tables("gate", gates::gate);
+    let alarms = root.tables("alarm", gates::alarm);
     root.finish(|_| None);
     Some(Policy {
-        max_unavailable: max_unavailable?,
+        max_unavailable: max_unavailable?.count.unwrap_or(DEFAULTS.max_unavailable),
+        max_unavailable_percent: max_unavailable?.percent,
         canary: canary?,
-        wave: wave?.or(DEFAULTS.wave),
+        wave: wave?.count.or(DEFAULTS.wave),
+        wave_percent: wave?.percent,
         soak: soak?,
         wave_soak: wave_soak?,
         failure_tolerance: failure_tolerance?,
@@ -95,6 +112,9 @@ fn read(mut root: Section<'_>) -> Option<Policy> {
         downtime: downtime?,
         contract_after: contract_after?,
         schema_of: schema_of?,
+        order: order?,
+        gates: gates?,
+        alarms: alarms?,
     })
 }
 
@@ -114,6 +134,21 @@ fn contract_after(value: &Value) -> Result<ContractAfter, String> {
     one_of([("manual", ContractAfter::Manual)])(value)
         .or_else(|_| whole(duration(Duration::ZERO..=CONTRACT_LIMIT))(value).map(ContractAfter::Wait))
         .map_err(|_| "must be \"manual\", or a duration from \"0s\" to \"90days\"".into())
+}
+
+/// A number of hosts or a percentage of them, as the two fields that [`Policy`] has for it.
+#[derive(Clone, Copy, Default)]
+struct Share {
+    count: Option<NonZeroU32>,
+    percent: Option<u32>,
+}
+
+fn share(value: &Value) -> Result<Share, String> {
+    let Value::String(text) = value else { return Ok(Share { count: Some(hosts(value)?), percent: None }) };
+    match text.trim().strip_suffix('%').and_then(|number| number.trim_end().parse().ok()) {
+        percent @ Some(1..=100) => Ok(Share { count: None, percent }),
+        _ => Err("must be a number without quotes, or a whole percentage from \"1%\" to \"100%\"".into()),
+    }
 }
 
 fn hosts(value: &Value) -> Result<NonZeroU32, String> {
@@ -225,6 +260,7 @@ mod tests {
             },
             settle: Duration::from_millis(500),
             stop_grace: Duration::from_secs(20),
+            ..DEFAULTS
         };
         assert_eq!(policy(text, "p.toml"), Ok(expected));
     }
@@ -273,7 +309,7 @@ mod tests {
              p.toml: deadlines.jion: unknown key; did you mean \"join\"?\n\
              p.toml: speed: unknown key; valid keys: max_unavailable, canary, wave, soak, wave_soak, \
              failure_tolerance, on_failure, rollback_parallel, settle, stop_grace, beside, downtime, \
-             contract_after, schema_of, migrate, deadlines"
+             contract_after, schema_of, migrate, deadlines, order, gate, alarm"
         );
     }
 

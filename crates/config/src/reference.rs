@@ -12,6 +12,7 @@ use crate::{
 mod balancer;
 mod channel;
 mod fleet;
+mod gates;
 mod monitoring;
 mod policy;
 mod programs;
@@ -60,6 +61,7 @@ pub fn reference() -> String {
         ("## The services", services()),
         ("## The system", system::keys()),
         ("## Monitoring", monitoring::keys()),
+        ("## Alarms", gates::host()),
     ];
     for (title, keys) in sections {
         add(&mut page, title, &keys);

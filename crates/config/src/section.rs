@@ -240,6 +240,27 @@ impl<'a> Section<'a> {
         Field::Given(sections, place)
     }
 
+    /// Reads each table of an optional list, also after one that is invalid.
+    pub(crate) fn tables<T>(
+        &mut self,
+        key: &'static str,
+        read: impl FnMut(Self) -> Option<T>,
+    ) -> Option<Vec<T>> {
+        if self.entries.get(key).is_some_and(|node| !matches!(node.content, Content::Value(Value::Array(_))))
+        {
+            let (place, _) = self.take(key);
+            self.sink.at(&place, format!("must be a list of tables; begin each with [[{}]]", place.key));
+            return None;
+        }
+        let all: Vec<_> = self.list(key).or(Vec::new())?.into_iter().map(read).collect();
+        all.into_iter().collect()
+    }
+
+    /// Records a problem of a key that has been read.
+    pub(crate) fn refuse(&self, key: &str, text: impl Into<String>) {
+        self.sink.at(&self.place_of(key, None), text);
+    }
+
     /// Records every key that nobody asked for. `hint` may know better words for one.
     pub(crate) fn finish(self, hint: impl Fn(&str) -> Option<String>) {
         for (key, node) in &self.entries {

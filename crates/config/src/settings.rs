@@ -14,7 +14,7 @@ pub use self::{
     balancer::{Balancer, CheckBalancer, TargetGroup},
     defaults::{DEFAULTS, Defaults},
 };
-use crate::{Access, HeaderFile, Metrics, Notify, People, System};
+use crate::{Access, Alarms, HeaderFile, Metrics, Notify, People, System};
 use model::{ClusterId, HostId, ServiceName};
 use ports::{
     Listed, ProbeSpec, Secret,
@@ -51,6 +51,8 @@ pub struct Settings {
     pub metrics: Option<Metrics>,
     /// Receivers of notifications, by name.
     pub notify: BTreeMap<String, Notify>,
+    /// The sources that alarms may use.
+    pub alarms: Alarms,
 }
 
 /// This host's agent.

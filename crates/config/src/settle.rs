@@ -87,6 +87,7 @@ pub(crate) fn settle(fragment: Fragment, instance: Option<&Instance>, sink: &Sin
         system: system?,
         metrics: metrics?,
         notify: notify?,
+        alarms: fragment.alarms?,
     })
 }
 

@@ -74,6 +74,14 @@ fn the_example_means_what_it_says() {
         system: None,
         metrics: None,
         notify: BTreeMap::new(),
+        alarms: Alarms {
+            allow: Vec::new(),
+            cloudwatch: false,
+            programs: BTreeMap::new(),
+            headers: Vec::new(),
+            poll: DEFAULTS.alarm_poll,
+            timeout: DEFAULTS.alarm_timeout,
+        },
         access: crate::Access::default(),
         headers: Vec::new(),
         agent: Agent {
@@ -295,6 +303,7 @@ mod aws;
 mod balancers;
 mod beside;
 mod channel;
+mod gates;
 mod kinds;
 mod monitoring;
 mod relations;

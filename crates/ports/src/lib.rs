@@ -7,6 +7,7 @@
 //!
 //! Adapters make no decisions: an adapter classifies a fault, and `model` decides what follows.
 
+pub mod alarm;
 pub mod balancer;
 pub mod channel;
 pub mod fault;

@@ -2,7 +2,9 @@
 
 use model::policy::{ContractAfter, DEFAULTS as POLICY, MigratePer, OnFailure};
 
-use super::{Key, code, key, quoted, time};
+use super::{Key, code, gates, key, quoted, time};
+
+const SHARE: &str = "1 to 10000, or `\"1%\"` to `\"100%\"`";
 
 pub(super) fn policy() -> Vec<Key> {
     let on_failure = match POLICY.on_failure {
@@ -12,16 +14,23 @@ pub(super) fn policy() -> Vec<Key> {
     let mut keys = vec![
         key(
             "max_unavailable",
-            "1 to 10000",
+            SHARE,
             code(POLICY.max_unavailable),
-            "Maximum number of hosts out of service. No host is taken out if that would exceed it.",
+            "Maximum number of hosts out of service. No host is taken out if that would exceed it. A percentage \
+             rounds down, to at least 1.",
         ),
         key("canary", "1 to 10000", code(POLICY.canary), "Hosts in the first wave."),
         key(
             "wave",
-            "1 to 10000",
+            SHARE,
             POLICY.wave.map_or("all".to_owned(), code),
-            "Hosts in each later wave. By default, all remaining hosts.",
+            "Hosts in each later wave. By default, all remaining hosts. A percentage rounds up.",
+        ),
+        key(
+            "order",
+            "`\"name\"` or `\"zone\"`",
+            quoted("name"),
+            "Order of the hosts. With `\"zone\"`, one zone finishes before the next begins.",
         ),
         key(
             "soak",
@@ -56,6 +65,8 @@ pub(super) fn policy() -> Vec<Key> {
     ];
     keys.extend(policy_waits());
     keys.extend(database());
+    keys.extend(gates::gate());
+    keys.extend(gates::alarm());
     keys
 }
 

@@ -59,6 +59,13 @@ kind = "nix"
     secret_file = "/s"
     events = ["ended"]
     after = "1s"
+    [alarms]
+    allow = ["https://prometheus.example"]
+    cloudwatch = true
+    poll = "1s"
+    timeout = "1s"
+    headers = [{ url = "https://prometheus.example/", file = "/h" }]
+    program.NAME = { command = ["/bin/true"], timeout = "1s" }
     [timers]
     heartbeat = "1s"
     election_min = "2s"
@@ -159,19 +166,29 @@ fn the_reference_names_the_keys_that_are_read_and_no_others() {
     // The program and its arguments are one value.
     read.remove("service.NAME.probe.command[]");
     read.remove("people.NAME.oidc.claims.project_id");
-    let written: BTreeSet<String> =
-        [host(), fleet(), store::keys(), timers(), services(), system::keys(), monitoring::keys()]
-            .into_iter()
-            .flatten()
-            .map(|key| key.name.to_owned())
-            .collect();
+    let written: BTreeSet<String> = [
+        host(),
+        fleet(),
+        store::keys(),
+        timers(),
+        services(),
+        system::keys(),
+        monitoring::keys(),
+        gates::host(),
+    ]
+    .into_iter()
+    .flatten()
+    .map(|key| key.name.to_owned())
+    .collect();
     assert_eq!(read, written);
 }
 
 #[test]
 fn the_reference_names_every_key_of_a_policy() {
-    let named: BTreeSet<&str> =
-        policy().iter().map(|key| key.name.split_once('.').map_or(key.name, |(table, _)| table)).collect();
+    let named: BTreeSet<&str> = policy()
+        .iter()
+        .map(|key| key.name.split_once(['.', '[']).map_or(key.name, |(table, _)| table))
+        .collect();
     assert_eq!(named, crate::policy::POLICY_KEYS.into_iter().collect());
 }
 

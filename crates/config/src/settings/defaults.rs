@@ -60,6 +60,12 @@ pub struct Defaults {
     pub ssh_port: u16,
     /// `notify.NAME.after`.
     pub notify_after: Duration,
+    /// `alarms.cloudwatch`.
+    pub alarm_cloudwatch: bool,
+    /// `alarms.poll`.
+    pub alarm_poll: Duration,
+    /// `alarms.timeout`.
+    pub alarm_timeout: Duration,
 }
 
 /// The only place where a default stands.
@@ -99,4 +105,7 @@ pub const DEFAULTS: Defaults = Defaults {
     },
     ssh_port: 22,
     notify_after: Duration::from_secs(60),
+    alarm_cloudwatch: false,
+    alarm_poll: Duration::from_secs(10),
+    alarm_timeout: Duration::from_secs(10),
 };

@@ -1,0 +1,157 @@
+//! The table `[alarms]`, which limits the sources that a policy's alarms may use.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use model::policy::AlarmSource;
+use ports::{
+    alarm::AlarmArn,
+    channel::{Address, is_below},
+};
+use toml::Value;
+
+use crate::{
+    DEFAULTS, HeaderFile, Program, access,
+    section::Section,
+    values::{duration, host_command, label, program_timeout, switch, texts},
+};
+
+/// How this host reads alarms while it is the leader.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Alarms {
+    /// Prefixes of the URLs that it may request.
+    pub allow: Vec<String>,
+    /// Whether it may call CloudWatch.
+    pub cloudwatch: bool,
+    /// The programs that it may run, by name.
+    pub programs: BTreeMap<String, Program>,
+    /// Credentials for the URLs.
+    pub headers: Vec<HeaderFile>,
+    /// The pause between two readings of an alarm.
+    pub poll: Duration,
+    /// The time limit of a request to a URL.
+    pub timeout: Duration,
+}
+
+/// An alarm's source that is valid, and that the host's files allow.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AllowedSource<'a> {
+    /// A Prometheus query.
+    Prometheus {
+        /// The URL for instant queries.
+        endpoint: String,
+        /// The query, with its placeholders.
+        query: &'a str,
+    },
+    /// An alarm in CloudWatch.
+    CloudWatch(AlarmArn),
+    /// A URL whose status is the reading.
+    Url(&'a str),
+    /// A program, with its name.
+    Program(&'a str, &'a Program),
+}
+
+impl Alarms {
+    /// Checks a policy's source. It checks the syntax too, because a policy from the API was never in a file.
+    ///
+    /// # Errors
+    /// The cause and the fix.
+    pub fn allowed<'a>(&'a self, source: &'a AlarmSource) -> Result<AllowedSource<'a>, String> {
+        let refusal = |cause: &str, fix: &str| {
+            format!("{cause}; {fix} in every host's configuration, and reload the agents")
+        };
+        let listed = |url: &str, shown: &str| {
+            let is_listed = self.allow.iter().any(|prefix| is_below(url, prefix));
+            is_listed
+                .then_some(())
+                .ok_or_else(|| refusal(&format!("{shown} is not in alarms.allow"), "add it"))
+        };
+        match source {
+            AlarmSource::Prometheus { url, query } => {
+                check_base_url(url).map_err(|problem| format!("prometheus {problem}"))?;
+                let endpoint = format!("{}/api/v1/query", url.trim_end_matches('/'));
+                listed(&endpoint, url)?;
+                Ok(AllowedSource::Prometheus { endpoint, query })
+            }
+            AlarmSource::Url { url } => {
+                check_url(url).map_err(|problem| format!("url {problem}"))?;
+                listed(url, url.split('?').next().unwrap_or(url))?;
+                Ok(AllowedSource::Url(url))
+            }
+            AlarmSource::CloudWatch { arn } if self.cloudwatch => {
+                arn.parse().map(AllowedSource::CloudWatch).map_err(|problem| format!("cloudwatch {problem}"))
+            }
+            AlarmSource::CloudWatch { .. } => {
+                Err(refusal("CloudWatch is not enabled", "set alarms.cloudwatch = true"))
+            }
+            AlarmSource::Program { name } => match self.programs.get(name) {
+                Some(program) => Ok(AllowedSource::Program(name, program)),
+                None => {
+                    Err(refusal(&format!("there is no program {name:?}"), "declare it under alarms.program"))
+                }
+            },
+        }
+    }
+}
+
+/// The error does not quote the URL, which may contain a credential.
+pub(crate) fn check_url(url: &str) -> Result<(), &'static str> {
+    // `Address` requires a path.
+    if !matches!(format!("{url}/").parse(), Ok(Address::Http(_) | Address::Https(_))) {
+        return Err("must be an http:// or https:// URL without a user, spaces or `#`");
+    }
+    if model::output::redact(url) != url {
+        return Err(
+            "must not contain a credential, which every viewer could read; use alarms.headers on the hosts",
+        );
+    }
+    Ok(())
+}
+
+pub(crate) fn check_base_url(url: &str) -> Result<(), &'static str> {
+    if url.contains(['?', '*']) || url.contains("..") {
+        return Err("must be a URL without `?`, `*` or `..`, such as \"http://prometheus:9090\"");
+    }
+    check_url(url)
+}
+
+/// `refuses_plaintext`: `transport.insecure` is off.
+pub(crate) fn read(mut section: Section<'_>, refuses_plaintext: bool) -> Option<Alarms> {
+    let allow = section.read("allow", prefixes).or(Vec::new());
+    let cloudwatch = section.read("cloudwatch", switch).or(DEFAULTS.alarm_cloudwatch);
+    let polls = Duration::from_millis(100)..=Duration::from_secs(300);
+    let poll = section.read("poll", duration(polls)).or(DEFAULTS.alarm_poll);
+    let timeout = section.read("timeout", program_timeout).or(DEFAULTS.alarm_timeout);
+    let headers = access::header_files(&mut section, refuses_plaintext);
+    let programs: Vec<_> =
+        section.named_sections("program").into_iter().map(|it| program(it, timeout)).collect();
+    section.finish(|_| None);
+    Some(Alarms {
+        allow: allow?,
+        cloudwatch: cloudwatch?,
+        programs: programs.into_iter().collect::<Option<_>>()?,
+        headers: headers?,
+        poll: poll?,
+        timeout: timeout?,
+    })
+}
+
+fn prefixes(value: &Value) -> Result<Vec<String>, String> {
+    let prefixes = texts(value)?;
+    for (number, prefix) in (1..).zip(&prefixes) {
+        check_base_url(prefix).map_err(|problem| format!("entry {number} {problem}"))?;
+    }
+    Ok(prefixes)
+}
+
+fn program(
+    (name, mut section): (String, Section<'_>),
+    default_timeout: Option<Duration>,
+) -> Option<(String, Program)> {
+    if let Err(problem) = label(&Value::String(name.clone())) {
+        section.sink().at(section.place(), format!("the program's name {problem}"));
+    }
+    let command = section.read("command", host_command).required(section.sink());
+    let timeout = section.read("timeout", program_timeout).optional();
+    section.finish(|_| None);
+    Some((name, Program { command: command?, timeout: timeout?.or(default_timeout)? }))
+}
