@@ -27,6 +27,8 @@ inputs:
     description: "`true` to stop all hosts before the migration"
   policy:
     description: A TOML file with the service's new policy
+  until:
+    description: "`held` to exit with 3 once only a person can continue, as at an approval; or `canary`"
   timeout:
     description: How long to wait, such as 10m. The rollout continues afterwards
 
@@ -53,4 +55,5 @@ runs:
         INPUT_SERVICE: ${{ inputs.service }}
         INPUT_DOWNTIME: ${{ inputs.downtime }}
         INPUT_POLICY: ${{ inputs.policy }}
+        INPUT_UNTIL: ${{ inputs.until }}
         INPUT_TIMEOUT: ${{ inputs.timeout }}

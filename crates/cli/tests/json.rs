@@ -118,7 +118,7 @@ fn examples() -> Vec<Example> {
         Refusal::Quarantined { release: "dir-0bad".parse().unwrap(), reason: "exited with code 3".into() };
     let refusal = refusal::refused_of(&"web".parse().unwrap(), &no);
     let rebuilt = ClusterShowResponse { cluster: fleet::NEW_CLUSTER.into(), ..fleet::cluster() };
-    vec![
+    let examples = vec![
         example("push", "push . --service web", script()),
         Example { code: 1, ..example("push --wait", "push . --service web --wait", script()) },
         example(
@@ -186,6 +186,25 @@ fn examples() -> Vec<Example> {
             code: 5,
             ..example("errors", "push . --service web", Script { push: Some(Err(refusal)), ..script() })
         },
+    ];
+    examples.into_iter().chain(gate_examples()).collect()
+}
+
+fn gate_examples() -> [Example; 7] {
+    let status = crate::gates::status(&["gate_approval!"]);
+    let picture = Play::Say(watch_response::Item::Picture(status.clone()));
+    let gated = |arguments| {
+        let watches = [vec![picture.clone(); 2]].into();
+        example(arguments, arguments, Script { status: Some(Ok(status.clone())), watches, ..script() })
+    };
+    [
+        Example { code: 3, ..gated("watch r42 --until held") },
+        gated("approve r42"),
+        gated("gate open review --reason hotfix --yes"),
+        gated("freeze --reason incident"),
+        gated("thaw"),
+        gated("quarantine add dir-0bad --reason leak"),
+        gated("rollback --quarantine --dry-run"),
     ]
 }
 

@@ -5,6 +5,7 @@ mod back;
 mod databases;
 mod fleets;
 mod follow;
+mod gates;
 mod hosts;
 mod json;
 mod logs;

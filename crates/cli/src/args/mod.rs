@@ -3,6 +3,7 @@
 mod ban;
 mod ca;
 mod fleets;
+mod gates;
 mod logs;
 mod meant;
 #[cfg(test)]
@@ -26,8 +27,8 @@ mod which;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 pub(crate) use self::{
-    ban::*, ca::*, fleets::*, logs::*, meant::explain, operators::*, rollouts::*, runs::*, schema::*,
-    setup::*, sign::*, system::*, ui::*, which::*,
+    ban::*, ca::*, fleets::*, gates::*, logs::*, meant::explain, operators::*, rollouts::*, runs::*,
+    schema::*, setup::*, sign::*, system::*, ui::*, which::*,
 };
 
 /// Roll out releases to a fleet of Linux hosts.
@@ -45,6 +46,7 @@ If something is wrong, start with `deployinator status`.
 
 Terms:
   hold        The reason why a rollout waits
+  gate        An approval or a time window that a rollout must pass
   slot        Permission for one host to be out of service
   silent      The leader gets no status reports from the host
   soak        The time a host must stay healthy after a change
@@ -55,7 +57,7 @@ Exit codes:
   0    Success
   1    The rollout failed, was rolled back or was aborted
   2    The rollback failed too, and a host is out of service
-  3    The rollout is halted until an operator acts
+  3    The rollout is halted or held until a person acts
   4    The rollout was superseded by a newer push
   5    The request was rejected, and nothing was changed
   64   Invalid usage
@@ -153,6 +155,16 @@ pub(crate) enum Command {
     Resume(Of),
     /// Abort a rollout, and roll back the updated hosts.
     Abort(Abort),
+    /// Approve a rollout that waits at a gate.
+    Approve(Approve),
+    /// Override a gate, an alarm or the freeze for one rollout.
+    #[command(subcommand)]
+    Gate(Gate),
+    /// Hold all rollouts of the fleet, except rollbacks, until `thaw`.
+    Freeze(Freeze),
+    /// End the freeze.
+    #[command(alias = "unfreeze")]
+    Thaw(By),
     /// Show the event log.
     Events(Events),
     /// Show the output of a service and its migrations.
@@ -166,7 +178,7 @@ pub(crate) enum Command {
     /// Deploy or roll back the hosts' whole system, or reboot them.
     #[command(
         subcommand,
-        after_help = "Other commands, such as policy, locks and quarantine, take --service @system."
+        after_help = "Other commands, such as policy, gate, locks and quarantine, take --service @system."
     )]
     System(System),
     /// List or force-release slots and migration locks.
@@ -183,7 +195,7 @@ pub(crate) enum Command {
     /// Show the schema floor, or set it after a database restore.
     #[command(subcommand)]
     Schema(Schema),
-    /// List quarantined releases, or lift a quarantine.
+    /// List, add or lift quarantines of releases.
     #[command(subcommand)]
     Quarantine(Quarantine),
     /// Show or set the rollout policy of a service.

@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Arg, Args, Subcommand, ValueEnum};
 use model::{HostId, ServiceName};
 
 use super::{By, Which};
@@ -19,6 +19,17 @@ pub(crate) struct OnYourWord {
     /// Skip the confirmation prompt.
     #[arg(long)]
     pub(crate) yes: bool,
+}
+
+/// Makes the reason of [`By`] required.
+pub(super) fn require_reason(arg: Arg) -> Arg {
+    if arg.get_id() != "reason" {
+        return arg;
+    }
+    arg.default_value(None)
+        .required(true)
+        .value_parser(reason)
+        .help("Reason to record in the event log. Required")
 }
 
 fn reason(text: &str) -> Result<String, String> {
@@ -209,9 +220,22 @@ pub(crate) enum Quarantine {
     /// List quarantined releases, and why they failed.
     #[command(alias = "ls")]
     List(OneOrAll),
+    /// Block a release from being deployed again. For the current one, use `rollback --quarantine`.
+    Add(QuarantineAdd),
     /// Allow a quarantined release to be deployed again.
     #[command(name = "lift", alias = "release")]
     Release(QuarantineRelease),
+}
+
+#[derive(Debug, Args)]
+#[command(mut_args(require_reason))]
+pub(crate) struct QuarantineAdd {
+    /// Release: an id, a git revision, or a prefix of either, as shown by `deployinator history`.
+    pub(crate) release: String,
+    #[command(flatten)]
+    pub(crate) which: Which,
+    #[command(flatten)]
+    pub(crate) by: By,
 }
 
 #[derive(Debug, Args)]

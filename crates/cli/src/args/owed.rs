@@ -6,7 +6,12 @@ use clap::CommandFactory as _;
 use super::Arguments;
 
 /// The commands that change something, and the call that each makes.
-const COMMANDS: [(&str, Call); 26] = [
+const COMMANDS: [(&str, Call); 31] = [
+    ("approve", Call::Approve),
+    ("gate open", Call::OpenGate),
+    ("freeze", Call::Freeze),
+    ("thaw", Call::Thaw),
+    ("quarantine add", Call::AddQuarantine),
     ("system reboot", Call::Reboot),
     ("cluster raise-level", Call::RaiseLevel),
     ("ban add", Call::AddBan),
@@ -46,7 +51,9 @@ fn a_command_requires_a_reason_where_its_call_owes_one() {
         let is_required = reason.is_some_and(clap::Arg::is_required_set);
         assert_eq!(is_required, call.rules().owes_reason, "{name}");
     }
-    let owing = Call::ALL.iter().filter(|call| call.rules().owes_reason);
+    // `rollback` checks the reason itself, because only `--quarantine` needs one.
+    let owing =
+        Call::ALL.iter().filter(|call| call.rules().owes_reason && **call != Call::RollbackAndQuarantine);
     for call in owing {
         assert!(COMMANDS.iter().any(|(_, made)| made == call), "{call:?} has no command here");
     }

@@ -86,6 +86,9 @@ pub(crate) struct Rollback {
     /// Roll back only if the service is still on this release; otherwise do nothing and exit with 0. Use it in scripts.
     #[arg(long, value_name = "RELEASE")]
     pub(crate) from: Option<String>,
+    /// Also quarantine the release that the service leaves. Needs --reason and the role operator.
+    #[arg(long, conflicts_with = "until")]
+    pub(crate) quarantine: bool,
     /// Show the target release and the migrations that ran after it, without changing anything.
     #[arg(long, conflicts_with = "waits")]
     pub(crate) dry_run: bool,
@@ -115,7 +118,7 @@ pub(crate) struct Abort {
     pub(crate) leave: bool,
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Copy, Args)]
 #[group(skip)]
 #[command(group(ArgGroup::new("waits").multiple(true).args(["wait", "until", "witness"])))]
 pub(crate) struct Wait {
@@ -125,7 +128,8 @@ pub(crate) struct Wait {
     /// In a fleet of one host: confirm from this machine that the host is still reachable. Implies --wait.
     #[arg(long, hide = true, conflicts_with = "until")]
     pub(crate) witness: bool,
-    /// Wait until this point. `canary` exits with 0 once the first wave has soaked; the rollout continues.
+    /// Wait until this point. `canary` exits with 0 once the first wave has soaked, and `held` with 3 once only a
+    /// person can continue. Neither ends the rollout.
     #[arg(long, value_enum)]
     pub(crate) until: Option<Until>,
     /// Stop waiting after this time, such as 10m, and exit with 75. The rollout continues.
@@ -145,6 +149,8 @@ impl Wait {
 pub(crate) enum Until {
     /// The first wave has soaked.
     Canary,
+    /// The rollout has finished, or needs a person, such as an approver.
+    Held,
     /// The rollout has finished.
     Done,
 }

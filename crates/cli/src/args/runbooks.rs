@@ -5,7 +5,8 @@ use std::{collections::BTreeMap, fs};
 use model::{
     HostId, RolloutId,
     fleet::{Obstacle, PhaseKind, Task},
-    planner::{Hold, SystemWait, Why},
+    planner::{GateWait, Hold, SystemWait, Why},
+    policy::AlarmAction,
 };
 
 use super::named::{PROGRAM, quoted, root};
@@ -61,7 +62,22 @@ pub(super) fn holds() -> Vec<Hold> {
         };
         [hold(Some(RolloutId(7))), hold(None)]
     };
-    whys.into_iter().chain(database_holds()).chain(system_holds()).flat_map(of).collect()
+    whys.into_iter().chain(database_holds()).chain(system_holds()).chain(gate_holds()).flat_map(of).collect()
+}
+
+fn gate_holds() -> [Why; 8] {
+    let alarm = || "errors".to_owned();
+    [
+        GateWait::Frozen { by: "ann".into(), reason: "REASON".into() },
+        GateWait::Approval { gate: "review".into(), has: 0, needs: 1, other_than: Some("ci".into()) },
+        GateWait::Closed { gate: "hours".into(), opens_at: "Mon 2027-01-04 09:00 Europe/Berlin".into() },
+        GateWait::Unreadable { gate: "hours".into(), reason: Some("REASON".into()) },
+        GateWait::Firing { alarm: alarm(), then: Some(AlarmAction::Halt), is_lasting: false },
+        GateWait::Firing { alarm: alarm(), then: None, is_lasting: true },
+        GateWait::Unknown { alarm: alarm(), reason: "REASON".into(), is_lasting: true },
+        GateWait::Watching { alarm: alarm() },
+    ]
+    .map(|wait| Why::Gate { wait })
 }
 
 fn system_holds() -> [Why; 6] {
@@ -125,6 +141,7 @@ fn has_an_example(why: &Why) -> bool {
         | Why::ContractFailed { .. }
         | Why::NoWayBack { .. }
         | Why::System { .. }
+        | Why::Gate { .. }
         | Why::NoHosts => true,
     }
 }
@@ -182,7 +199,7 @@ fn every_section_names_what_its_hold_tells_to_type() {
 
 /// Whether a word belongs to the name of a command, and is none of its arguments.
 fn is_of_a_verb(word: &str) -> bool {
-    let arguments = ["h2", "retry", "succeeded|failed|retry"];
+    let arguments = ["h2", "errors", "freeze", "hours", "review", "retry", "succeeded|failed|retry"];
     word.chars().all(|c| c.is_ascii_lowercase()) && !arguments.contains(&word)
 }
 

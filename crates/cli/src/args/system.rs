@@ -3,7 +3,7 @@
 use clap::{Arg, Args, Subcommand};
 use model::ServiceName;
 
-use super::{Abort, By, Events, History, Of, Push, Rollback, Sign, Status, Wait, Watch};
+use super::{Abort, Approve, By, Events, History, Of, Push, Rollback, Sign, Status, Wait, Watch};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum System {
@@ -42,6 +42,9 @@ pub(crate) enum System {
     /// Abort the rollout, and roll back the changed hosts.
     #[command(mut_args(for_system))]
     Abort(Abort),
+    /// Approve a rollout that waits at a gate.
+    #[command(mut_args(for_system))]
+    Approve(Approve),
 }
 
 #[derive(Debug, Args)]

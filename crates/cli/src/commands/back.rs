@@ -6,6 +6,7 @@ mod database;
 mod joint;
 mod migrations;
 mod plan;
+mod quarantine;
 mod way;
 
 use api::{
@@ -23,6 +24,9 @@ use crate::{args::Rollback, failure::Failure, render::RollbackPlan};
 
 pub(super) async fn rollback(context: &mut Context, args: Rollback) -> Result<u8, Failure> {
     let services = context.services(args.services.names()).await?;
+    if args.quarantine {
+        quarantine::check(context, &args).await?;
+    }
     if !args.dry_run {
         witness::check(context, &services[0], args.wait.witness).await?;
     }
@@ -33,14 +37,14 @@ pub(super) async fn rollback(context: &mut Context, args: Rollback) -> Result<u8
 }
 
 async fn roll_back_one(context: &mut Context, service: ServiceName, args: Rollback) -> Result<u8, Failure> {
-    let Rollback { to, from, dry_run, wait, by, .. } = args;
+    let Rollback { to, from, dry_run, quarantine, wait, by, .. } = args;
     let by = operator(by);
     let (to, mut from) = (to.map(as_pushed), from.map(as_pushed));
     let is_plain = to.is_none() && from.is_none();
     let (mut status, mut history) = read(context, &service).await?;
     loop {
         let seen = Seen { service: &service, now: status.service(service.as_str()), history: &history };
-        if let Some(notice) = seen.already_back().filter(|_| to.is_none() && from.is_none()) {
+        if let Some(notice) = seen.already_back().filter(|_| to.is_none() && from.is_none() && !quarantine) {
             context.printer.notice(&notice);
         }
         let plan = seen.plan(to.as_deref(), from.as_deref())?;
@@ -51,18 +55,37 @@ async fn roll_back_one(context: &mut Context, service: ServiceName, args: Rollba
         if !status.stale {
             database::check(seen, &plan)?;
         }
-        let shown = show(seen, &plan);
+        let mut shown = show(seen, &plan);
+        if quarantine {
+            quarantine::choose(seen, &plan, from.as_deref(), &mut shown)?;
+        }
         if dry_run || matches!(plan, Plan::Left(_)) {
             if matches!(plan, Plan::Go(Way { to: None, .. })) {
                 return Err(nothing_before(&service));
             }
             context.printer.rollback_plan(&shown, dry_run);
+            if !dry_run {
+                quarantine::add(context, &[shown], &by).await?;
+            }
             return Ok(0);
         }
         shown.text.iter().for_each(|line| context.printer.going(line));
         shown.warnings.iter().for_each(|line| context.printer.notice(line));
         let decided_from = basis(&status, &service);
-        let failure = match carry_out(context, &service, plan, by.clone(), decided_from).await {
+        let is_atomic = quarantine::is_atomic(seen, &plan, &shown);
+        let answer = if is_atomic {
+            context
+                .client
+                .rollback_and_quarantine(&service, by.clone(), decided_from)
+                .await
+                .map_err(Failure::from)
+        } else {
+            carry_out(context, &service, plan, by.clone(), decided_from).await
+        };
+        let failure = match answer {
+            Ok(pushed) if quarantine && !is_atomic => {
+                return quarantine::after_rollback(context, &[service], pushed, wait, &[shown], &by).await;
+            }
             Ok(pushed) => return begun(context, &[service], pushed, &wait).await,
             Err(failure) => failure,
         };
@@ -71,28 +94,34 @@ async fn roll_back_one(context: &mut Context, service: ServiceName, args: Rollba
         };
         let meant = seen.present().map(|release| release.id.clone());
         (status, history) = read(context, &service).await?;
-        let mut newer =
-            history.rollouts.iter().filter(|rollout| decided_from.revision < rollout.id).peekable();
-        if newer.peek().is_none()
-            && basis(&status, &service).is_none_or(|now| now.active == decided_from.active)
-        {
+        let is_same_rollout = basis(&status, &service).is_none_or(|now| now.active == decided_from.active);
+        if is_same_rollout && history.rollouts.iter().all(|it| it.id <= decided_from.revision) {
             return Err(failure);
         }
-        if let Some(pushed) = newer.find(|it| is_plain && it.kind() == RolloutKind::Push && !goes_back(it)) {
-            let text = format!(
-                "roll back {service}: {} was pushed at the same time; nothing was changed",
-                RolloutId(pushed.id)
-            );
-            return Err(Failure::new(
-                Exit::Rejected,
-                text,
-                Some(&format!("check the new state before you retry: `deployinator status {service}`")),
-            ));
+        if is_plain {
+            check_no_push_since(&service, &history, decided_from.revision)?;
         }
         // Another caller was first. Leaving the same release again is what this one meant; going one further back is not.
-        from = from.or(meant.filter(|_| is_plain));
+        from = from.or(meant.filter(|_| is_plain || quarantine));
         context.printer.going(&format!("{service} changed in the meantime"));
     }
+}
+
+fn check_no_push_since(
+    service: &ServiceName,
+    history: &HistoryResponse,
+    revision: u64,
+) -> Result<(), Failure> {
+    let mut newer = history.rollouts.iter().filter(|it| revision < it.id);
+    let Some(pushed) = newer.find(|it| it.kind() == RolloutKind::Push && !goes_back(it)) else {
+        return Ok(());
+    };
+    let text = format!(
+        "roll back {service}: {} was pushed at the same time; nothing was changed",
+        RolloutId(pushed.id)
+    );
+    let next = format!("check the new state before you retry: `deployinator status {service}`");
+    Err(Failure::new(Exit::Rejected, text, Some(&next)))
 }
 
 /// A link such as `./result` stands for what `push` would send.
@@ -119,6 +148,7 @@ fn show(seen: Seen, plan: &Plan) -> RollbackPlan {
         action: plan.word(),
         to: plan.target().map(|release| release.id.clone()),
         migrations: crossed.iter().map(|crossed| crossed.release.to_owned()).collect(),
+        quarantine: None,
         text: seen.describe(plan),
         warnings: crossed.iter().map(migrations::Crossed::describe).collect(),
     }

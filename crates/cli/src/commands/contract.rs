@@ -26,6 +26,10 @@ pub(super) async fn contract(context: &mut Context, args: Contract) -> Result<u8
         Ok(revision) => {
             let text = format!("bin/contract of {service} starts as soon as no older release runs");
             let done = Done::of("contract", service.clone(), revision).says(text);
+            let done = match before.freeze {
+                Some(_) => done.says("the fleet is frozen, so it also waits for `deployinator thaw`"),
+                None => done,
+            };
             let next = format!("check its result: `deployinator schema show {service}`");
             context.printer.done(&if args.wait.wait { done } else { done.next(next) });
         }

@@ -1,5 +1,7 @@
 //! `watch`, and whatever waits for the end of a rollout.
 
+mod held;
+
 use std::time::Duration;
 
 use api::{
@@ -130,6 +132,7 @@ async fn to_the_end(
 ) -> Result<u8, Failure> {
     let service = &what.service;
     let mut rollout = what.rollout;
+    let mut held_pictures = 0;
     while let Some(step) = watch.next().await? {
         let mut soaked = false;
         if let Step::Item(_) = step {
@@ -144,6 +147,16 @@ async fn to_the_end(
                 if !picture.stale {
                     missing.quorum = None;
                     soaked = is_past_canary(&picture, rollout);
+                    let holds = held::holds_of(&picture, rollout);
+                    held_pictures = if held::needs_person(&holds) { held_pictures + 1 } else { 0 };
+                    // One picture can have the holds of the plan before an approval or a thaw.
+                    if let Some(id) = rollout.filter(|_| what.until == Until::Held && 1 < held_pictures) {
+                        context.printer.held(service, id, &holds, &watching(service, rollout));
+                        return Ok(Exit::Halted.code());
+                    }
+                    if what.until != Until::Held || held_pictures == 0 {
+                        context.printer.gate_holds(&holds);
+                    }
                 }
             }
             Step::Item(Item::Ended(ended)) => {
@@ -181,7 +194,6 @@ fn under_way(status: &StatusResponse, service: &ServiceName) -> Option<RolloutId
 ///
 /// The picture of a joint push has all its services, and each must have passed.
 fn is_past_canary(status: &StatusResponse, rollout: Option<RolloutId>) -> bool {
-    let has_soaked = |active: &Rollout| 1 < active.waves || (active.waves == 1 && active.wave_soaked);
     let has_passed = |service: &ServiceStatus| {
         let Some(active) = service.active.as_ref().filter(|it| Some(RolloutId(it.id)) == rollout) else {
             return false;
@@ -194,7 +206,13 @@ fn is_past_canary(status: &StatusResponse, rollout: Option<RolloutId>) -> bool {
                 .parts
                 .iter()
                 .all(|part| matches!(part.state(), PartState::Changed | PartState::Dropped));
-        rolls && !may_skip_first_wave(active) && (has_soaked(active) || is_through)
+        let has_hold = |prefix| {
+            service.holds.iter().any(|it| it.rollout == Some(active.id) && it.name.starts_with(prefix))
+        };
+        // Alarms judge a wave after its soak. The planner checks them together with the next wave's gates.
+        let is_judged = service.whole_policy().alarms.is_empty() || has_hold("gate_");
+        let has_soaked = 1 < active.waves || (active.waves == 1 && active.wave_soaked && is_judged);
+        rolls && !may_skip_first_wave(active) && !has_hold("alarm_") && (has_soaked || is_through)
     };
     status.with_system().next().is_some() && status.with_system().all(has_passed)
 }

@@ -26,10 +26,13 @@ pub(super) fn of_policy(policy: &Policy) -> Option<&'static str> {
         (policy.downtime, "the policy key downtime"),
         (policy.contract_after != DEFAULTS.contract_after, "the policy key contract_after"),
         (policy.schema_of.is_some(), "the policy key schema_of"),
+        (policy.is_gated(), "a policy with gates or alarms"),
+        (policy.max_unavailable_percent.or(policy.wave_percent).is_some(), "a percentage in a policy"),
+        (policy.order != DEFAULTS.order, "the policy key order"),
     ])
 }
 
-fn first_used(features: [(bool, &'static str); 3]) -> Option<&'static str> {
+fn first_used<const N: usize>(features: [(bool, &'static str); N]) -> Option<&'static str> {
     features.into_iter().find_map(|(is_used, name)| is_used.then_some(name))
 }
 

@@ -11,6 +11,7 @@ mod events;
 mod explain;
 mod fleets;
 mod follow;
+mod gates;
 mod hosts;
 mod input;
 mod level;
@@ -49,7 +50,7 @@ use model::{
 
 pub(crate) use self::system::pack::Args as SystemPack;
 use crate::{
-    args::{Arguments, By, Command, OnYourWord, System},
+    args::{Arguments, By, Command, Gate, OnYourWord, Policy, System},
     failure::Failure,
     render::Printer,
 };
@@ -77,7 +78,9 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
             | Command::Man(_)
     );
     let client = if asks_nobody { Client::new(Vec::new()) } else { fleets::client(&common).await? };
-    let client = if json { client } else { client.for_printing() };
+    // These outputs are read back, so they escape text instead of replacing it.
+    let is_exact = json || matches!(command, Command::Policy(Policy::Show(_)));
+    let client = if is_exact { client } else { client.for_printing() };
     let mut context = Context { client, printer: Printer::new(common.output, common.color), json };
     let context = &mut context;
     match command {
@@ -100,6 +103,10 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
         Command::Pause(args) => stopping::pause(context, args).await,
         Command::Resume(args) => stopping::resume(context, args).await,
         Command::Abort(args) => stopping::abort(context, args).await,
+        Command::Approve(args) => gates::approve(context, args).await,
+        Command::Gate(Gate::Open(args)) => gates::open(context, args).await,
+        Command::Freeze(args) => gates::freeze(context, args.by).await,
+        Command::Thaw(by) => gates::thaw(context, by).await,
         Command::System(args) => system::run(context, args).await,
         Command::Locks(args) => locks::run(context, args).await,
         Command::Hosts(args) => hosts::run(context, args).await,

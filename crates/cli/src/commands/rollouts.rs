@@ -23,7 +23,7 @@ use super::{
     system::witness,
 };
 use crate::{
-    args::{Begin, Push, Wait},
+    args::{Begin, Push, Until, Wait},
     failure::Failure,
     render::{self, Meter},
 };
@@ -77,10 +77,17 @@ pub(super) async fn push(context: &mut Context, args: Push) -> Result<u8, Failur
         }
         std::future::pending().await
     };
-    tokio::select! {
-        ended = begun(context, &services, pushed, &args.wait) => ended,
+    let code = tokio::select! {
+        ended = begun(context, &services, pushed, &args.wait) => ended?,
         never = replace_lost_uploads => never,
+    };
+    if args.wait.until == Some(Until::Held) && code == Exit::Halted.code() {
+        // A queued rollout is held before any host has staged the release.
+        for upload in delivery.uploads() {
+            upload.wait_for_copies(rollout, None).await?;
+        }
     }
+    Ok(code)
 }
 
 /// Resolves the source argument, and warns about likely mistakes.

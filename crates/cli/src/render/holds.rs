@@ -29,7 +29,9 @@ pub(super) fn lines(all: &[Hold], how: How, text: &mut String) {
         let ends = hold.ends_in_ms.map(|ends| format!(", {} left", seconds(ends))).unwrap_or_default();
         line(format!("  {label} {} ({}{ends})", reason(&group), seconds(hold.lasted_ms)));
         // A person can shorten some waits that would end by themselves, such as the one for a silent host in staging.
-        let has_advice = needs_person || hold.remedies.iter().any(|remedy| remedy.call != "Abort");
+        let can_shorten = hold.remedies.iter().any(|remedy| remedy.call != "Abort");
+        // Every rollout watches its alarms, and should not invite an override each time.
+        let has_advice = needs_person || (can_shorten && hold.name != "alarm_watch");
         if how.whole || has_advice {
             line(format!("    until {}", hold.ends_when));
         }

@@ -152,7 +152,7 @@ fn service(service: &ServiceStatus) -> Value {
     )
 }
 
-fn hold(hold: &v1::Hold) -> Value {
+pub(super) fn hold(hold: &v1::Hold) -> Value {
     with(plain(hold), [("runbook", None), ("needs_person", Some(hold.waits_for_person().into()))])
 }
 

@@ -6,6 +6,7 @@ mod database;
 mod done;
 mod fleets;
 mod follow;
+mod gates;
 mod health;
 mod holds;
 mod hosts;
@@ -44,6 +45,7 @@ pub(crate) use self::{
     database::{contract_line, contract_remedy, contract_report, database_lines},
     done::Done,
     follow::StatusFeed,
+    gates::{frozen_by, gate_line},
     ids::{prefix, short},
     lists::{host_sentence, migration_line},
     locks::{Lock, locks_of},
@@ -90,6 +92,7 @@ pub(crate) struct RollbackPlan {
     pub(crate) to: Option<String>,
     /// Releases whose migration is not undone.
     pub(crate) migrations: Vec<String>,
+    pub(crate) quarantine: Option<String>,
     pub(crate) text: Vec<String>,
     pub(crate) warnings: Vec<String>,
 }
@@ -110,6 +113,8 @@ pub(crate) struct Printer {
     unread: bool,
     /// Whether events name their service, as in the watch of a joint push.
     names_services: bool,
+    /// The gate holds that a watch has printed and that still apply, by service and text.
+    announced: Vec<(String, String)>,
 }
 
 impl Printer {
@@ -129,6 +134,7 @@ impl Printer {
             columns: logs::Columns::default(),
             unread: false,
             names_services: false,
+            announced: Vec::new(),
         }
     }
 
@@ -207,10 +213,6 @@ impl Printer {
         self.answer(|| json::quarantine(status), |paint| lists::quarantine(status, paint));
     }
 
-    pub(crate) fn policies(&mut self, status: &StatusResponse) {
-        self.answer(|| json::policies(status), |_| policies::files(status));
-    }
-
     pub(crate) fn cluster(&mut self, cluster: &ClusterShowResponse) {
         self.answer(|| json::cluster(cluster), |paint| lists::cluster(cluster, paint));
     }
@@ -266,8 +268,8 @@ impl Printer {
     }
 
     pub(crate) fn rollback_plan(&mut self, plan: &RollbackPlan, dry_run: bool) {
-        let RollbackPlan { service, action, to, migrations, text, warnings } = plan;
-        let json = || json!({ "item": "rollback_plan", "service": service, "action": action, "to": to, "migrations": migrations, "dry_run": dry_run });
+        let RollbackPlan { service, action, to, migrations, quarantine, text, warnings } = plan;
+        let json = || json!({ "item": "rollback_plan", "service": service, "action": action, "to": to, "migrations": migrations, "quarantine": quarantine, "dry_run": dry_run });
         let end = dry_run.then(|| "nothing was changed (dry run)".to_owned());
         self.answer(json, |_| text.iter().chain(warnings).cloned().chain(end).collect::<Vec<_>>().join("\n"));
     }

@@ -1,18 +1,40 @@
 //! A policy as the file that makes it.
 
+mod tables;
+
 use std::{fmt::Write as _, time::Duration};
 
 use api::{
-    Dated as _,
-    v1::{MigratePer, OnFailure, Policy, StatusResponse},
+    Dated as _, Texts as _,
+    v1::{HostOrder, MigratePer, OnFailure, Policy, StatusResponse},
     word,
 };
+use model::output;
+
+use super::{Printer, json};
+
+impl Printer {
+    /// Neither wraps lines nor shortens ids, which would change a query.
+    pub(crate) fn policies(&mut self, status: &StatusResponse) {
+        let text = if self.json {
+            json::policies(status).to_string()
+        } else {
+            output::neutral_lines(&files(status))
+        };
+        self.write(text.trim_end());
+    }
+}
 
 /// The policies of the services: one is a file as it is; several have their services' names before them.
-pub(super) fn files(status: &StatusResponse) -> String {
+fn files(status: &StatusResponse) -> String {
     let mut text = String::new();
     if let Some(stale) = status.why_stale() {
-        let _ = writeln!(text, "# STALE (last known state of {}): {}", status.answered_by, stale.reason);
+        let _ = writeln!(
+            text,
+            "# STALE (last known state of {}): {}",
+            status.answered_by,
+            output::neutral(&stale.reason)
+        );
     }
     // With the system's policy added, the output of a one-service fleet would no longer be a policy file.
     for service in status.with_system().filter(|it| !it.is_system() || status.services.is_empty()) {
@@ -23,15 +45,22 @@ pub(super) fn files(status: &StatusResponse) -> String {
 
 /// What is another in the second policy, key by key.
 pub(crate) fn changes(before: &Policy, after: &Policy) -> Vec<String> {
-    let (before, after) = (keys(before), keys(after));
+    // A policy from a status has been through this filter.
+    let [before, after] = [before, after].map(|policy| {
+        let mut policy = policy.clone();
+        policy.neutralize();
+        policy
+    });
+    let tables = tables::changes(&before, &after);
+    let (before, after) = (keys(&before), keys(&after));
     let pairs = before.into_iter().zip(after).filter(|(before, after)| before != after);
-    pairs.map(|((key, before), (_, after))| format!("{key}: {before} → {after}")).collect()
+    pairs.map(|((key, before), (_, after))| format!("{key}: {before} → {after}")).chain(tables).collect()
 }
 
 /// Each key as the file has it, below which table it may stand.
 fn keys(policy: &Policy) -> Vec<(String, String)> {
     let (mut table, mut keys) = (String::new(), Vec::new());
-    for line in file(policy).lines() {
+    for line in fixed_keys(policy).lines() {
         if let Some(name) = line.strip_prefix('[') {
             table = name.replace(']', ".");
         } else if let Some((key, value)) = line.trim_start_matches("# ").split_once(" = ") {
@@ -42,18 +71,31 @@ fn keys(policy: &Policy) -> Vec<(String, String)> {
 }
 
 /// The whole policy, every key with its value, as `policy set` takes it.
-pub(super) fn file(policy: &Policy) -> String {
+fn file(policy: &Policy) -> String {
+    fixed_keys(policy) + &tables::text(policy)
+}
+
+fn time(ms: Option<u64>) -> String {
+    format!("\"{}\"", humantime::format_duration(Duration::from_millis(ms.unwrap_or_default())))
+}
+
+/// The keys that every policy has, one per line.
+fn fixed_keys(policy: &Policy) -> String {
     // An agent gives every key but `wave`.
     let count = Option::<u32>::unwrap_or_default;
-    let time = |ms: Option<u64>| {
-        format!("\"{}\"", humantime::format_duration(Duration::from_millis(ms.unwrap_or_default())))
+    let hosts = |percent: Option<u32>, number: Option<u32>| {
+        percent.map(|percent| format!("\"{percent}%\"")).or(number.map(|number| number.to_string()))
     };
     let on_failure = word::<OnFailure>(policy.on_failure);
     let per = word::<MigratePer>(policy.migrate_per);
     let mut text = String::new();
-    let _ = writeln!(text, "max_unavailable = {}", count(policy.max_unavailable));
+    let _ = writeln!(
+        text,
+        "max_unavailable = {}",
+        hosts(policy.max_unavailable_percent, policy.max_unavailable).unwrap_or_default()
+    );
     let _ = writeln!(text, "canary = {}", count(policy.canary));
-    let _ = match policy.wave {
+    let _ = match hosts(policy.wave_percent, policy.wave) {
         Some(wave) => writeln!(text, "wave = {wave}"),
         None => writeln!(text, "# wave = all remaining hosts"),
     };
@@ -66,6 +108,11 @@ pub(super) fn file(policy: &Policy) -> String {
     let _ = writeln!(text, "stop_grace = {}", time(policy.stop_grace_ms));
     // Older command lines refuse these keys, so they are written only where they matter.
     text.push_str(if policy.beside == Some(false) { "beside = false\n" } else { "# beside = true\n" });
+    text.push_str(if policy.order() == HostOrder::Zone {
+        "order = \"zone\"\n"
+    } else {
+        "# order = \"name\"\n"
+    });
     text.push_str(if policy.downtime { "downtime = true\n" } else { "# downtime = false\n" });
     let is_default = policy.contract_after_ms == Policy::from(model::Policy::default()).contract_after_ms;
     let after = if policy.contract_manual {

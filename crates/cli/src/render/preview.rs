@@ -12,6 +12,7 @@ use api::{
 use model::RolloutId;
 
 use super::{
+    gates,
     ids::short,
     paint::{Paint, pad},
     text::some_of,
@@ -43,6 +44,9 @@ fn plan(ahead: &PreviewPushResponse, paint: Paint) -> String {
     line("updating", &busy(&ahead.busy));
     line("up to date", &some_of(&ahead.there, HOSTS_SHOWN));
     line("will fetch", &some_of(&ahead.fetch, HOSTS_SHOWN));
+    for (position, gate) in ahead.gates.iter().enumerate() {
+        line(if position == 0 { "gates" } else { "" }, &gates::painted(gate, paint));
+    }
     if ahead.downtime {
         line("downtime", &paint.busy("all hosts would stop first"));
     }
@@ -166,11 +170,17 @@ fn end(ahead: &PreviewPushResponse, paint: Paint) -> String {
             paint.bad(&format!("would end: {}", word::<Outcome>(ahead.outcome)))
         }
         PreviewEnd::Over if ahead.waves.is_empty() => paint.good("nothing to do"),
+        PreviewEnd::Over if ahead.holds.iter().any(|hold| hold.name == "gate_closed") => {
+            paint.busy("would wait for the window, and then continue")
+        }
         PreviewEnd::Over if ahead.service == api::SYSTEM => {
             paint.good("would complete, if every host accepts the system and passes its trial")
         }
         PreviewEnd::Over => paint.good("would complete, if every host stages it and becomes healthy"),
         PreviewEnd::Cut => paint.busy("too many hosts to preview in full; the rest follows the same pattern"),
+        PreviewEnd::Held if ahead.holds.iter().any(|hold| hold.name == "gate_approval") => {
+            paint.busy("would wait there for approval")
+        }
         PreviewEnd::Held => paint.bad("would be blocked there until an operator acts"),
         PreviewEnd::Unspecified => paint.busy(&format!("would end: {}", word::<PreviewEnd>(ahead.end))),
     }

@@ -12,7 +12,7 @@ use api::{
 use model::RolloutId;
 
 use super::{
-    holds, hosts,
+    gates, holds, hosts,
     ids::{short, shortened},
     lists,
     paint::{Paint, wrap},
@@ -57,6 +57,14 @@ pub(super) fn header(status: &StatusResponse, how: How) -> String {
         status.revision
     );
     text.push_str(&lists::stale(status, paint));
+    if let Some(freeze) = &status.freeze {
+        let _ = writeln!(
+            text,
+            "{} {}; to end it: `deployinator thaw`",
+            paint.bad("FROZEN"),
+            gates::frozen_by(freeze)
+        );
+    }
     text
 }
 
@@ -239,6 +247,7 @@ pub(super) fn details(service: &ServiceStatus, how: How, text: &mut String) {
         false => format!("held by {}", slots.holders.join(", ")),
     };
     line(&format!("rollout slots: {} ({held})", slots.limit));
+    gates::lines(service, paint).iter().for_each(|gate| line(gate));
     service.database.iter().flat_map(super::database_lines).for_each(|fact| line(&fact));
     // A failure from before the last good push is history.
     let (mut quarantine, old): (Vec<_>, Vec<_>) = service

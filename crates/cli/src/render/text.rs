@@ -51,7 +51,7 @@ pub(crate) fn host_phase(phase: i32) -> String {
 pub(crate) fn event(event: &Event, paint: Paint) -> String {
     let host = event.host.as_deref().unwrap_or_default();
     let sentence = match event.kind.as_str() {
-        "host_failed" | "quarantined" | "not_staged" => paint.bad(&event.text),
+        "host_failed" | "quarantined" | "not_staged" | "alarm_fired" => paint.bad(&event.text),
         "host_settled" | "rollout_ended" => paint.good(&event.text),
         "rollout_moved" | "rollout_began" | "wave_started" => paint.strong(&event.text),
         _ => event.text.clone(),
@@ -161,6 +161,13 @@ pub(crate) fn history(history: &HistoryResponse, paint: Paint) -> String {
             state,
             by,
         ]);
+        for (verb, decisions) in [("approved", &rollout.approvals), ("overridden", &rollout.overrides)] {
+            for decision in decisions {
+                let person = decision.by.as_ref().map(self::by).unwrap_or_default();
+                table.note(&format!("{} {verb} by {person}", decision.gate));
+            }
+        }
+        rollout.fired_alarm.iter().for_each(|alarm| table.note(&format!("alarm {alarm} fired")));
     }
     text + &table.text(paint)
 }

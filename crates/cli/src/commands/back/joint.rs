@@ -6,13 +6,14 @@ use model::ServiceName;
 use super::{
     as_pushed, carry_out, database, nothing_before,
     plan::{Plan, Seen},
-    push_by_id, show,
+    push_by_id, quarantine, show,
     way::Way,
 };
 use crate::{
     args::Rollback,
     commands::{Context, basis, check_quorum, level, operator, rollouts::begun},
     failure::Failure,
+    render::RollbackPlan,
 };
 
 type Planned<'a> = (Seen<'a>, Plan<'a>);
@@ -23,6 +24,7 @@ pub(super) async fn rollback(
     args: Rollback,
 ) -> Result<u8, Failure> {
     let (to, from) = (args.to.map(as_pushed), args.from.map(as_pushed));
+    let by = operator(args.by);
     let status = context.client.status(None).await?;
     check_quorum(&status, "roll back")?;
     level::check(&status, "a rollback of several services")?;
@@ -52,32 +54,45 @@ pub(super) async fn rollback(
         database::check(seen, &plan)?;
         plans.push((seen, plan));
     }
-    let shown: Vec<_> = plans.iter().map(|(seen, plan)| show(*seen, plan)).collect();
+    let mut shown: Vec<_> = plans.iter().map(|(seen, plan)| show(*seen, plan)).collect();
+    for ((seen, plan), shown) in plans.iter().zip(&mut shown).filter(|_| args.quarantine) {
+        quarantine::choose(*seen, plan, from.as_deref(), shown)?;
+    }
     plans.retain(|(_, plan)| !matches!(plan, Plan::Left(_)));
     check_agree(&plans)?;
     check_same_database(&plans)?;
     if args.dry_run || plans.is_empty() {
         shown.iter().for_each(|plan| context.printer.rollback_plan(plan, args.dry_run));
+        if !args.dry_run {
+            quarantine::add(context, &shown, &by).await?;
+        }
         return Ok(0);
     }
+    announce(context, &shown);
+    // Only a service whose hosts have changed gets a rollback that can be followed.
+    plans.sort_by_key(|(_, plan)| matches!(plan, Plan::GiveUp(active) if active.waves == 0));
+    let services: Vec<_> = plans.iter().map(|(seen, _)| seen.service.clone()).collect();
+    let (Seen { service: first, .. }, plan) = plans.remove(0);
+    let basis = basis(&status, first);
+    let pushed = match plan {
+        Plan::Go(Way { to: Some(to), .. }) => {
+            let also = services[1..].iter().map(ToString::to_string).collect();
+            context.client.push(PushRequest { also, ..push_by_id(first, &to.id, by.clone(), basis) }).await?
+        }
+        plan => carry_out(context, first, plan, by.clone(), basis).await?,
+    };
+    if args.quarantine {
+        return quarantine::after_rollback(context, &services, pushed, args.wait, &shown, &by).await;
+    }
+    begun(context, &services, pushed, &args.wait).await
+}
+
+fn announce(context: &mut Context, shown: &[RollbackPlan]) {
     shown.iter().flat_map(|plan| &plan.text).for_each(|line| context.printer.going(line));
     let mut warnings = std::collections::BTreeSet::new();
     for line in shown.iter().flat_map(|plan| &plan.warnings).filter(|line| warnings.insert(*line)) {
         context.printer.notice(line);
     }
-    // Only a service whose hosts have changed gets a rollback that can be followed.
-    plans.sort_by_key(|(_, plan)| matches!(plan, Plan::GiveUp(active) if active.waves == 0));
-    let services: Vec<_> = plans.iter().map(|(seen, _)| seen.service.clone()).collect();
-    let (Seen { service: first, .. }, plan) = plans.remove(0);
-    let (by, basis) = (operator(args.by), basis(&status, first));
-    let pushed = match plan {
-        Plan::Go(Way { to: Some(to), .. }) => {
-            let also = services[1..].iter().map(ToString::to_string).collect();
-            context.client.push(PushRequest { also, ..push_by_id(first, &to.id, by, basis) }).await?
-        }
-        plan => carry_out(context, first, plan, by, basis).await?,
-    };
-    begun(context, &services, pushed, &args.wait).await
 }
 
 fn check_agree(plans: &[Planned]) -> Result<(), Failure> {

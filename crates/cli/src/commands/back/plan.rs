@@ -30,8 +30,14 @@ pub(super) enum Plan<'a> {
 }
 
 impl<'a> Seen<'a> {
-    fn active(self) -> Option<&'a Rollout> {
+    pub(super) fn active(self) -> Option<&'a Rollout> {
         self.now?.active.as_ref()
+    }
+
+    fn is_held_at_gate(self, rollout: &Rollout) -> bool {
+        let mut holds = self.now.into_iter().flat_map(|now| &now.holds);
+        holds
+            .any(|hold| hold.rollout == Some(rollout.id) && hold.gate.is_some() && hold.name != "alarm_watch")
     }
 
     /// The release that a plain `rollback` leaves.
@@ -49,7 +55,8 @@ impl<'a> Seen<'a> {
         }
     }
 
-    fn leave(self, typed: &str, to: Option<&str>) -> Result<Plan<'a>, Failure> {
+    /// The release that `--from` names.
+    pub(super) fn named(self, typed: &str) -> Result<&'a Release, Failure> {
         let Self { service, now, history } = self;
         let what = format!("roll back {service}");
         let look = format!("list past releases: `deployinator history {service}`");
@@ -58,7 +65,13 @@ impl<'a> Seen<'a> {
         let running =
             now.into_iter().flat_map(|now| now.hosts.iter().filter_map(|host| host.current.as_ref()));
         let mut in_use = self.present().into_iter().chain(running);
-        let from = in_use.find(|used| named.iter().any(|release| release.id == used.id)).unwrap_or(named[0]);
+        Ok(in_use.find(|used| named.iter().any(|release| release.id == used.id)).unwrap_or(named[0]))
+    }
+
+    fn leave(self, typed: &str, to: Option<&str>) -> Result<Plan<'a>, Failure> {
+        let Self { service, now, history } = self;
+        let what = format!("roll back {service}");
+        let from = self.named(typed)?;
         let is_it = |release: Option<&Release>| release.is_some_and(|release| release.id == from.id);
         let refuse = |why: String, next: String| {
             Err(Failure::new(Exit::Rejected, format!("{what}: {why}"), Some(&next)))
@@ -87,6 +100,20 @@ impl<'a> Seen<'a> {
                             short(&from.id)
                         );
                         refuse(why, format!("see why: `deployinator status {service}`"))
+                    }
+                    // It could wait for days, while a rollback is never held.
+                    None if self.is_held_at_gate(active) => {
+                        let why = format!(
+                            "{} would replace {}, but is held at a gate",
+                            RolloutId(active.id),
+                            short(&from.id)
+                        );
+                        refuse(
+                            why,
+                            format!(
+                                "name a target with --to, or first abort it: `deployinator abort {service}`"
+                            ),
+                        )
                     }
                     None => Ok(Plan::Join(active)),
                 }
@@ -128,6 +155,11 @@ impl<'a> Seen<'a> {
             Plan::GiveUp(active) if active.reboot.is_some() => {
                 vec![format!("aborting the reboot {}; the hosts keep their system", RolloutId(active.id))]
             }
+            Plan::GiveUp(active) if active.waves == 0 && self.is_held_at_gate(active) => vec![format!(
+                "aborting {}, which waits at a gate: {service} stays on {}. To leave that release too, roll back again",
+                RolloutId(active.id),
+                name(active.before.as_ref())
+            )],
             Plan::GiveUp(active) => {
                 let to = name(active.before.as_ref());
                 let of = if active.joint.is_empty() {

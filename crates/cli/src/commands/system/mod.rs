@@ -5,7 +5,9 @@ pub(super) mod witness;
 
 use model::ServiceName;
 
-use super::{Context, asking, back, events, follow, level, operator, rollouts, sign, status, stopping};
+use super::{
+    Context, asking, back, events, follow, gates, level, operator, rollouts, sign, status, stopping,
+};
 use crate::{
     args::{Reboot, System},
     failure::Failure,
@@ -27,6 +29,7 @@ pub(super) async fn run(context: &mut Context, args: System) -> Result<u8, Failu
         System::Events(args) => events::events(context, args).await,
         System::Pause(args) => stopping::pause(context, args).await,
         System::Resume(args) => stopping::resume(context, args).await,
+        System::Approve(args) => gates::approve(context, args).await,
         System::Abort(args) => stopping::abort(context, args).await,
     }
 }

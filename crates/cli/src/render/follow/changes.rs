@@ -63,6 +63,9 @@ pub(super) fn between(before: &StatusResponse, current: &StatusResponse, how: Ho
     if current.stale {
         return text;
     }
+    if old.freeze.is_some() && new.freeze.is_none() {
+        text.push_str("the freeze has ended\n");
+    }
     for (new, current) in new.with_system().zip(current.with_system()) {
         text += &match old.service(&new.service) {
             Some(old) => Versions { old, new, current, how }.changes(),

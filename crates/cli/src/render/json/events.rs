@@ -44,6 +44,7 @@ pub(super) fn detail(event: &Event) -> Value {
             let removed = it.removed_by.as_ref().map(|by| json!({ "removed": by }));
             json!({ "evidence": removed.unwrap_or("terminated".into()) })
         }
+        Some(Detail::AlarmFired(alarm)) => json!({ "alarm": alarm }),
         Some(Detail::Floor(generation)) => json!({ "generation": generation }),
         Some(Detail::LevelRaised(level)) => json!({ "level": level }),
         // Messages have their own fields, below their name.
@@ -83,6 +84,7 @@ fn phase(phase: &v1::RolloutPhase) -> Value {
 fn halt(halt: &v1::Halt) -> Value {
     match &halt.why {
         _ if let Some(failure) = &halt.backup_failed => json!({ "backup_failed": failure }),
+        _ if let Some(alarm) = &halt.alarm => json!({ "alarm": { "alarm": alarm } }),
         _ if let Some(cause) = &halt.no_way_back => json!({ "no_way_back": { "cause": cause } }),
         _ if let Some(refusal) = &halt.wrong_system => json!({ "wrong_system": refusal }),
         _ if let Some(failure) = &halt.trial => json!({ "trial": failure }),

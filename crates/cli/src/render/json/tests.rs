@@ -61,6 +61,7 @@ fn kinds() -> Vec<EventKind> {
         EventKind::Rebuilt { from: "c1-x".parse().unwrap(), last: Revision(40), by: by() },
         EventKind::ChannelRefused { channel: "s3://releases/web".into(), reason: reason() },
         EventKind::LevelRaised { level: 2 },
+        EventKind::AlarmFired { alarm: "errors".into() },
         EventKind::Floor { generation: 7 },
     ]
 }
@@ -74,6 +75,7 @@ fn states() -> Vec<EventKind> {
         RolloutPhase::RollingBack { by: RolloutId(13) },
         halted(Halt::NotStaged { hosts: vec![(host(), "no space".into())] }),
         halted(Halt::MigrationUnknown { host: host() }),
+        halted(Halt::Alarm { alarm: "errors".into() }),
         halted(Halt::Failed { host: host() }),
         halted(Halt::BackupFailed { host: host(), reason: "no space".into() }),
         halted(Halt::NoWayBack { cause: "failed on h1".into() }),

@@ -1,0 +1,116 @@
+//! Gates, alarms and the freeze, in a status and in a watch.
+
+use api::{
+    Exit,
+    v1::{Freeze, GatePoint, GateState, GateStatus, Hold, ServiceStatus},
+};
+use model::{RolloutId, ServiceName};
+use serde_json::Value;
+
+use super::{Printer, holds, json, paint::Paint, status::How, text};
+
+/// "since DATE UTC, by ann: REASON".
+pub(crate) fn frozen_by(freeze: &Freeze) -> String {
+    format!(
+        "since {} UTC, by {}",
+        text::date(freeze.at_ms),
+        freeze.by.as_ref().map(text::by).unwrap_or_default()
+    )
+}
+
+/// The state of a gate or an alarm, and the point at which a gate applies.
+pub(crate) fn gate_line(gate: &GateStatus) -> String {
+    let point = match gate.at() {
+        GatePoint::Start => " (at the start)",
+        GatePoint::Wave => " (between waves)",
+        GatePoint::Done => " (before completion)",
+        GatePoint::Unspecified => "",
+    };
+    format!("{}{point}", gate.text)
+}
+
+pub(super) fn painted(gate: &GateStatus, paint: Paint) -> String {
+    let line = gate_line(gate);
+    match gate.state() {
+        GateState::Firing => paint.bad(&line),
+        GateState::Closed | GateState::Overridden | GateState::Unknown => paint.busy(&line),
+        _ => line,
+    }
+}
+
+/// The gates of a service's rollouts, except those that a hold shows. Without a rollout, only their names are known.
+pub(super) fn lines(service: &ServiceStatus, paint: Paint) -> Vec<String> {
+    let mut lines = Vec::new();
+    for rollout in service.active.iter().chain(&service.next) {
+        let prefix =
+            if service.next.is_some() { format!("{}: ", RolloutId(rollout.id)) } else { String::new() };
+        let has_hold = |name| {
+            service.holds.iter().any(|it| it.rollout == Some(rollout.id) && it.gate.as_ref() == Some(name))
+        };
+        let gates = rollout.gates.iter().filter(|gate| !has_hold(&gate.name));
+        lines.extend(gates.map(|gate| format!("{prefix}{}", painted(gate, paint))));
+    }
+    if let (None, Some(policy)) = (&service.active, &service.policy) {
+        let gates: Vec<&str> = policy.gates.iter().map(|gate| gate.name.as_str()).collect();
+        let alarms = policy.alarms.iter().map(|alarm| alarm.name.as_str()).collect();
+        let lists = [("gates", gates), ("alarms", alarms)].into_iter().filter(|(_, names)| !names.is_empty());
+        lines.extend(lists.map(|(kind, names)| format!("{kind}: {}", names.join(", "))));
+    }
+    lines
+}
+
+fn hold_json(service: &str, hold: &Hold) -> Value {
+    let mut object = json::hold(hold);
+    object["service"] = service.into();
+    object
+}
+
+impl Printer {
+    /// Prints each gate hold once. Reaching a gate is not an event, so a CI log would otherwise fall silent without a reason.
+    pub(crate) fn gate_holds(&mut self, all: &[(&str, &Hold)]) {
+        if self.live.is_some() {
+            return;
+        }
+        let before = std::mem::take(&mut self.announced);
+        for &(service, hold) in all.iter().filter(|(_, hold)| hold.gate.is_some()) {
+            let key = (service.to_owned(), hold.text.clone());
+            if !before.contains(&key) {
+                let (mut object, text) =
+                    (hold_json(service, hold), self.hold_lines(&[(service, hold)], false));
+                object["item"] = "hold".into();
+                self.answer(|| object, |_| text);
+            }
+            self.announced.push(key);
+        }
+    }
+
+    /// Ends a watch with `--until held`.
+    pub(crate) fn held(
+        &mut self,
+        service: &ServiceName,
+        rollout: RolloutId,
+        all: &[(&str, &Hold)],
+        again: &str,
+    ) {
+        self.leave();
+        let (lines, code) = (self.hold_lines(all, true), Exit::Halted.code());
+        let holds: Vec<Value> = all.iter().map(|(service, hold)| hold_json(service, hold)).collect();
+        self.answer(
+            || json!({ "item": "held", "service": service, "rollout": rollout.to_string(), "holds": holds, "exit_code": code }),
+            |paint| {
+                let (name, exit) = (paint.strong(&format!("rollout {rollout}")), paint.faint(&format!("exit code {code}")));
+                format!("\n{name} {}\n{lines}  then follow it: `{again}`\n  {exit}", paint.busy("is held"))
+            },
+        );
+    }
+
+    fn hold_lines(&self, all: &[(&str, &Hold)], whole: bool) -> String {
+        let named = |&(service, hold): &(&str, &Hold)| {
+            let prefix = if self.names_services { format!("{service}: ") } else { String::new() };
+            Hold { text: prefix + &hold.text, ..hold.clone() }
+        };
+        let (how, mut text) = (How { paint: self.paint, width: None, all: false, whole }, String::new());
+        holds::lines(&all.iter().map(named).collect::<Vec<_>>(), how, &mut text);
+        text
+    }
+}

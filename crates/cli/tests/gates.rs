@@ -1,0 +1,192 @@
+//! Gates, alarms, the freeze and manual quarantines.
+
+use api::{
+    Operation,
+    fake::{FakeAgent, Play, Script},
+    v1::{
+        GatePoint, GateState, GateStatus, Hold, Outcome, PushResponse, Rollout, StatusResponse,
+        watch_response::Item,
+    },
+};
+
+use crate::support::{
+    Said, fleet,
+    operators::{asked, contains},
+    run, the_end,
+};
+
+const POLICY: &str = r#"
+max_unavailable = "25%"
+wave = "50%"
+order = "zone"
+[[gate]]
+name = "review"
+at = "wave"
+approvals = 2
+self_approval = true
+open = ["Mon-Thu 09:00-16:00", "Fri"]
+closed = ["2026-12-21..2027-01-03"]
+zone = "Europe/Berlin"
+every_weeks = 2
+starting = "2027-01-04"
+[[alarm]]
+name = "errors"
+prometheus = "http://127.0.0.1:9090"
+query = """
+sum(errors{instance=~"$changed", path=~'a\\.b'}) # dir-0123456789012345678901234567890123456789
+  > bool 0"""
+then = "rollback"
+[[alarm]]
+name = "odd"
+prometheus = "http://127.0.0.1:9090"
+query = "up ##[error] \u202e\n::x"
+"#;
+
+/// r42 after its canary has soaked, with these holds. Those that end in `!` need a person.
+pub(crate) fn status(holds: &[&str]) -> StatusResponse {
+    let hold = |name: &&str| Hold {
+        name: name.trim_end_matches('!').into(),
+        text: format!("held by {name}"),
+        ends_when: "`deployinator approve r42 --service web`".into(),
+        rollout: Some(42),
+        needs_person: Some(name.ends_with('!')),
+        gate: name.starts_with("gate").then(|| "review".into()),
+        ..Hold::default()
+    };
+    let review = GateStatus {
+        name: "review".into(),
+        at: GatePoint::Wave.into(),
+        state: GateState::Closed.into(),
+        text: "gate review has 0 of 2 approvals".into(),
+    };
+    let mut status = StatusResponse { fleet_level: 3, ..fleet::status() };
+    let web = &mut status.services[0];
+    web.policy = Some(config::policy(POLICY, "test").unwrap().into());
+    web.active = Some(Rollout { waves: 1, wave_soaked: true, gates: vec![review], ..fleet::rollout() });
+    web.holds = holds.iter().map(hold).collect();
+    status
+}
+
+/// An agent whose watch shows this status twice, and then this outcome.
+async fn agent(status: StatusResponse, outcome: Outcome) -> FakeAgent {
+    let picture = Play::Say(Item::Picture(status.clone()));
+    FakeAgent::start(Script {
+        status: Some(Ok(status)),
+        history: fleet::history(),
+        push: Some(Ok(PushResponse { rollout: 50, ..PushResponse::default() })),
+        watches: [vec![picture.clone(), picture, the_end(outcome)]].into(),
+        ..Script::default()
+    })
+    .await
+}
+
+async fn exits(agent: &FakeAgent, typed: &str, code: i32) -> Said {
+    let said = run(&[agent], &typed.split(' ').collect::<Vec<_>>()).await;
+    assert_eq!(said.code, Some(code), "{typed}: {}{}", said.out, said.err);
+    said
+}
+
+#[tokio::test]
+async fn a_watch_ends_early_only_after_the_alarms_have_judged() {
+    for (until, holds, code) in [
+        ("held", &["gate_approval!", "gate_closed"][..], 3),
+        ("held", &["alarm_unknown!"], 3),
+        ("held", &["gate_closed"], 1),
+        ("held", &["gate_approval!", "alarm_watch"], 1),
+        ("held", &["frozen!", "changing"], 1),
+        ("canary", &["gate_approval!"], 0),
+        ("canary", &["gate_approval!", "alarm_firing"], 1),
+        ("canary", &[], 1),
+    ] {
+        let agent = agent(status(holds), Outcome::RolledBack).await;
+        exits(&agent, &format!("watch r42 --until {until}"), code).await;
+    }
+}
+
+#[tokio::test]
+async fn a_log_gets_the_command_to_pass_on_once() {
+    for (typed, code, times) in
+        [("watch r42", 0, 1), ("watch r42 --until held", 3, 1), ("watch r50 --until held", 0, 0)]
+    {
+        let said = exits(&agent(status(&["gate_approval!"]), Outcome::Completed).await, typed, code).await;
+        assert_eq!(said.out.matches("deployinator approve r42").count(), times, "{}", said.out);
+    }
+}
+
+#[tokio::test]
+async fn a_shown_policy_can_be_set_again() {
+    let agent = agent(status(&[]), Outcome::Completed).await;
+    let shown = exits(&agent, "policy show", 0).await.out;
+    assert_eq!(config::policy(&shown, "shown").unwrap(), config::policy(POLICY, "test").unwrap());
+    assert!(shown.is_ascii() && !shown.contains("##["), "{shown}");
+
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let set = format!("policy set {}", file.path().display());
+    std::fs::write(&file, &shown).unwrap();
+    contains(&exits(&agent, &set, 0).await, &["the policy is unchanged"]);
+    std::fs::write(&file, shown.replace("approvals = 2", "approvals = 1").replace("odd", "new")).unwrap();
+    contains(
+        &exits(&agent, &set, 0).await,
+        &["gate review: approvals: 2 → 1", "alarm new: added", "alarm odd: removed"],
+    );
+}
+
+#[tokio::test]
+async fn older_agents_get_no_request_that_they_would_misread() {
+    let agent = agent(StatusResponse { fleet_level: 2, ..status(&[]) }, Outcome::Completed).await;
+    let refuses =
+        async |typed: &str| assert!(exits(&agent, typed, 5).await.err.contains("fleet level 3"), "{typed}");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for policy in
+        ["wave = '5%'", "max_unavailable = '5%'", "order = 'zone'", "[[gate]]\nname = 'a'\napprovals = 1"]
+    {
+        std::fs::write(&file, policy).unwrap();
+        refuses(&format!("policy set {}", file.path().display())).await;
+        refuses(&format!("push . --policy {}", file.path().display())).await;
+    }
+    for typed in [
+        "approve r42",
+        "gate open review --yes",
+        "freeze",
+        "thaw",
+        "quarantine add dir-0bad",
+        "rollback --quarantine",
+    ] {
+        refuses(&format!("{typed} --reason x")).await;
+    }
+    assert!(asked(&agent).is_empty());
+}
+
+#[tokio::test]
+async fn an_override_never_guesses_its_rollout() {
+    let mut status = status(&[]);
+    status.services[0].next = Some(Rollout { id: 50, ..fleet::rollout() });
+    let agent = agent(status, Outcome::Completed).await;
+    exits(&agent, "gate open review --reason x --yes", 5).await;
+    exits(&agent, "gate open other --rollout r42 --reason x --yes", 5).await;
+    exits(&agent, "gate open review --rollout r42 --reason x", 64).await;
+    exits(&agent, "gate open review --rollout r42 --reason x --yes", 0).await;
+    assert!(matches!(&asked(&agent)[..], [Operation::OpenGate(it)] if it.rollout == 42));
+}
+
+#[tokio::test]
+async fn a_rollback_after_a_failed_push_does_not_quarantine_the_good_release() {
+    let mut status = status(&[]);
+    status.services[0].active = None;
+    let agent = agent(status, Outcome::Completed).await;
+    agent.script().history.rollouts = vec![fleet::failed()];
+    exits(&agent, "rollback --quarantine", 64).await;
+    exits(&agent, "rollback --quarantine --reason x", 5).await;
+    exits(&agent, "rollback --quarantine --from dir-0bad --dry-run", 0).await;
+    exits(&agent, "rollback --quarantine --from dir-0bad --reason x", 0).await;
+    assert!(matches!(&asked(&agent)[..], [Operation::AddQuarantine(it)] if it.release == "dir-0bad"));
+}
+
+#[tokio::test]
+async fn a_rollback_whose_quarantine_is_refused_does_not_exit_with_zero() {
+    let agent = agent(status(&[]), Outcome::Completed).await;
+    let refusal = model::fleet::Refusal::NotAllowed("the role operator is required".into());
+    agent.script().refusal = Some(api::refusal::refused_of(&"web".parse().unwrap(), &refusal));
+    let said = exits(&agent, "rollback --to dir-1111 --quarantine --reason x", 1).await;
+    assert!(said.err.contains("deployinator quarantine add dir-2222"), "{}", said.err);
+}
