@@ -55,6 +55,7 @@ fn as_json(mut builder: Builder, descriptors: &FileDescriptorSet) -> Builder {
         let said = "#[serde(skip_serializing_if = \"String::is_empty\")]";
         builder = builder.field_attribute(format!("Provenance.{part}"), said);
     }
+    builder = builder.field_attribute("Policy.knows_gates", "#[serde(skip)]");
     builder.field_attribute("Operator.caller", "#[serde(skip_serializing_if = \"Option::is_none\")]")
 }
 

@@ -89,6 +89,7 @@ table! {
     CountCopies        Viewer    Asked          Question  false   15
     PreviewPush        Deployer  Leader         Question  false   120
     Rollback           Deployer  Leader         Never     false   5
+    RollbackAndQuarantine Operator Leader       Never     true    5
     Restart            Deployer  Leader         Never     false   5
     Reboot             Deployer  Leader         Never     false   5
     Witness            Deployer  Asked          Question  false   12
@@ -104,6 +105,11 @@ table! {
     Pause              Deployer  Leader         Never     false   5
     Resume             Deployer  Leader         Never     false   5
     Abort              Deployer  Leader         Never     false   5
+    Approve            Deployer  Leader         Never     false   5
+    OpenGate           Operator  Leader         Freely    true    5
+    Freeze             Operator  Leader         Freely    true    5
+    Thaw               Operator  Leader         Never     false   5
+    AddQuarantine      Operator  Leader         Freely    true    5
     Statement          Viewer    Asked          Question  false   30
     Sign               Deployer  Leader         Freely    false   30
     SetPolicy          Operator  Leader         Freely    false   5
@@ -173,6 +179,11 @@ macro_rules! operations {
             pause PauseRequest Pause,
             resume ResumeRequest Resume,
             abort AbortRequest Abort,
+            approve ApproveRequest Approve,
+            open_gate OpenGateRequest OpenGate,
+            freeze FreezeRequest Freeze,
+            thaw FreezeRequest Thaw,
+            add_quarantine AddQuarantineRequest AddQuarantine,
             sign SignRequest Sign,
             set_policy SetPolicyRequest SetPolicy,
             resolve_migration ResolveMigrationRequest ResolveMigration,

@@ -68,6 +68,8 @@ pub struct Script {
     pub pushed: Vec<v1::PushRequest>,
     /// Every roll back received.
     pub rolled_back: Vec<v1::RollbackRequest>,
+    /// The requests of `RollbackAndQuarantine`.
+    pub rolled_back_and_quarantined: Vec<v1::RollbackRequest>,
     /// Every watch received.
     pub watched: Vec<v1::WatchRequest>,
     /// Every stream of events asked for.
@@ -235,6 +237,14 @@ impl v1::deployinator_server::Deployinator for Playing {
 
     async fn rollback(&self, request: Request<v1::RollbackRequest>) -> Answer<v1::PushResponse> {
         self.script().rolled_back.push(request.into_inner());
+        self.pushed()
+    }
+
+    async fn rollback_and_quarantine(
+        &self,
+        request: Request<v1::RollbackRequest>,
+    ) -> Answer<v1::PushResponse> {
+        self.script().rolled_back_and_quarantined.push(request.into_inner());
         self.pushed()
     }
 

@@ -36,7 +36,8 @@ pub use client::{
 };
 pub use condition::{Capacity, Condition};
 pub use convert::{
-    Invalid, Push, advised, asker, failed, millis, reasons, service, write_outcome, write_provenance,
+    Invalid, Push, advised, asker, failed, millis, reasons, rollback_and_quarantine, service, write_outcome,
+    write_provenance,
 };
 pub use cursor::InvalidCursor;
 pub use exit::Exit;

@@ -1,7 +1,7 @@
 //! What is asked of the fleet and answered with "done": everything but what begins a rollout.
 
 use model::{
-    ServiceName,
+    HostId, RolloutId,
     fleet::{Act, Ban, Evidence, Lock, Operator, Request},
     signature::Signature,
 };
@@ -10,7 +10,7 @@ use tonic::{Response, Status};
 use crate::{
     SYSTEM, Signing,
     calls::Call,
-    convert::{Given as _, Invalid, asker, named, needed, read},
+    convert::{Given as _, Invalid, asker, gate_name, named, needed, policy_sender, read},
     operations,
     v1::{self, ban_request::Subject, break_lock_request, deployinator_client::DeployinatorClient},
 };
@@ -20,6 +20,7 @@ macro_rules! define {
         /// One such request, named as its call.
         #[derive(Debug, Clone, PartialEq)]
         #[expect(missing_docs, reason = "the protocol says what each is for")]
+        #[expect(clippy::large_enum_variant, reason = "there is one for each call, and none is stored")]
         pub enum Operation {
             $($call(v1::$message),)+
         }
@@ -68,6 +69,13 @@ impl Operation {
             Self::Pause(it) => (&it.service, format!("pause the rollout of {}", it.service)),
             Self::Resume(it) => (&it.service, format!("resume the rollout of {}", it.service)),
             Self::Abort(it) => (&it.service, format!("abort the rollout of {}", it.service)),
+            Self::Approve(it) => {
+                (&it.service, format!("approve {} of {}", RolloutId(it.rollout), it.service))
+            }
+            Self::OpenGate(it) => (&it.service, format!("open gate {} of {}", it.gate, it.service)),
+            Self::Freeze(_) => return (None, "freeze the fleet".into()),
+            Self::Thaw(_) => return (None, "thaw the fleet".into()),
+            Self::AddQuarantine(it) => (&it.service, format!("quarantine {} of {}", it.release, it.service)),
             Self::Sign(it) => (&it.service, format!("sign {} of {}", it.release, it.service)),
             Self::SetPolicy(it) => (&it.service, format!("set the policy of {}", it.service)),
             Self::ResolveMigration(it) => {
@@ -109,85 +117,94 @@ impl TryFrom<Operation> for Act {
     type Error = Invalid;
 
     fn try_from(asked: Operation) -> Result<Self, Invalid> {
-        let (service, by, request) = match asked {
-            Operation::Pause(it) => (it.service, it.by, Request::Pause),
-            Operation::Resume(it) => (it.service, it.by, Request::Resume),
+        match asked {
+            Operation::Pause(it) => ask(&it.service, it.by, Request::Pause),
+            Operation::Resume(it) => ask(&it.service, it.by, Request::Resume),
             Operation::Abort(it) => {
                 let by = Operator { basis: it.basis.map(Into::into), ..asker(it.by)? };
-                let request = Request::Abort { leave: it.leave };
-                return Ok(Self::Ask { service: named("service", &it.service)?, by, request });
+                ask_as(&it.service, by, Request::Abort { leave: it.leave })
             }
-            Operation::Contract(it) => (it.service, it.by, Request::Contract),
-            Operation::SetSchema(it) => {
-                let undo = it.undo.iter().map(|id| named("undo", id)).collect::<Result<_, _>>()?;
-                (
-                    it.service,
-                    it.by,
-                    Request::SetSchema {
-                        generation: needed("generation", it.generation)?,
-                        keep_migrations: it.keep_migrations,
-                        undo,
-                    },
-                )
+            Operation::Approve(it) => {
+                let gate = it.gate.map(gate_name).transpose()?;
+                ask(&it.service, it.by, Request::Approve { rollout: RolloutId(it.rollout), gate })
             }
-            Operation::RaiseLevel(it) => (ServiceName::system().into(), it.by, Request::AllowLevel),
-            Operation::Stop(it) => (it.service, it.by, Request::Stop),
-            Operation::Start(it) => (it.service, it.by, Request::Start),
-            Operation::DrainServices(it) => {
-                if it.services.iter().any(|name| name == SYSTEM) {
-                    return Err(Invalid::new("services", "@system cannot be drained: name only services"));
-                }
-                let services =
-                    it.services.iter().map(|name| named("services", name)).collect::<Result<_, _>>()?;
-                return Ok(Self::DrainHost { host: named("host", &it.host)?, services, by: asker(it.by)? });
+            Operation::OpenGate(it) => {
+                let gate = gate_name(it.gate)?;
+                ask(&it.service, it.by, Request::OpenGate { rollout: RolloutId(it.rollout), gate })
             }
+            Operation::Freeze(it) => Ok(Self::Freeze { by: asker(it.by)? }),
+            Operation::Thaw(it) => Ok(Self::Thaw { by: asker(it.by)? }),
+            Operation::Contract(it) => ask(&it.service, it.by, Request::Contract),
+            Operation::SetSchema(it) => set_schema(it),
+            Operation::RaiseLevel(it) => ask(SYSTEM, it.by, Request::AllowLevel),
+            Operation::Stop(it) => ask(&it.service, it.by, Request::Stop),
+            Operation::Start(it) => ask(&it.service, it.by, Request::Start),
+            Operation::DrainServices(it) => drain_services(it),
             Operation::Sign(it) => {
                 let signature = Signature { content: it.content, armored: it.signature.into() };
                 signature.check_form().map_err(|problem| Invalid::new("signature", problem))?;
-                (it.service, it.by, Request::Sign { release: named("release", &it.release)?, signature })
+                ask(&it.service, it.by, Request::Sign { release: named("release", &it.release)?, signature })
             }
             Operation::SetPolicy(it) => {
-                (it.service, it.by, Request::SetPolicy { policy: read("policy", it.policy)? })
+                let by = policy_sender(it.by, it.policy.as_ref())?;
+                ask_as(&it.service, by, Request::SetPolicy { policy: read("policy", it.policy)? })
             }
             Operation::ResolveMigration(it) => {
                 let verdict = model::fleet::Verdict::read("verdict", it.verdict)?;
                 let release = named("release", &it.release)?;
-                (it.service, it.by, Request::ResolveMigration { release, verdict })
+                ask(&it.service, it.by, Request::ResolveMigration { release, verdict })
+            }
+            Operation::AddQuarantine(it) => {
+                ask(&it.service, it.by, Request::Quarantine { release: named("release", &it.release)? })
             }
             Operation::ReleaseQuarantine(it) => {
                 let release = named("release", &it.release)?;
-                (it.service, it.by, Request::ReleaseQuarantine { release })
+                ask(&it.service, it.by, Request::ReleaseQuarantine { release })
             }
-            Operation::BreakLock(it) => {
-                let request = broken(it.lock, it.expected_fence)?;
-                (it.service, it.by, request)
-            }
-            Operation::ExcludeHost(it) => {
-                (it.service, it.by, Request::Exclude { host: named("host", &it.host)? })
-            }
-            Operation::IncludeHost(it) => {
-                (it.service, it.by, Request::Include { host: named("host", &it.host)? })
-            }
-            Operation::DrainHost(it) => {
-                (it.service, it.by, Request::Drain { host: named("host", &it.host)? })
-            }
-            Operation::AdmitHost(it) => {
-                (it.service, it.by, Request::Admit { host: named("host", &it.host)? })
-            }
+            Operation::BreakLock(it) => ask(&it.service, it.by, broken(it.lock, it.expected_fence)?),
+            Operation::ExcludeHost(it) => ask_of_host(it, |host| Request::Exclude { host }),
+            Operation::IncludeHost(it) => ask_of_host(it, |host| Request::Include { host }),
+            Operation::DrainHost(it) => ask_of_host(it, |host| Request::Drain { host }),
+            Operation::AdmitHost(it) => ask_of_host(it, |host| Request::Admit { host }),
             Operation::RemoveHost(it) => {
                 let host = named("host", &it.host)?;
-                return Ok(Self::Depart { host, evidence: Evidence::Removed(asker(it.by)?) });
+                Ok(Self::Depart { host, evidence: Evidence::Removed(asker(it.by)?) })
             }
-            Operation::AddBan(it) => return Ok(Self::Ban { ban: banned(it.subject)?, by: asker(it.by)? }),
-            Operation::LiftBan(it) => {
-                return Ok(Self::LiftBan { ban: banned(it.subject)?, by: asker(it.by)? });
-            }
-            Operation::RequireTls(it) => {
-                return Ok(Self::RequireTls { required: !it.undo, by: asker(it.by)? });
-            }
-        };
-        Ok(Self::Ask { service: named("service", &service)?, by: asker(by)?, request })
+            Operation::AddBan(it) => Ok(Self::Ban { ban: banned(it.subject)?, by: asker(it.by)? }),
+            Operation::LiftBan(it) => Ok(Self::LiftBan { ban: banned(it.subject)?, by: asker(it.by)? }),
+            Operation::RequireTls(it) => Ok(Self::RequireTls { required: !it.undo, by: asker(it.by)? }),
+        }
     }
+}
+
+fn ask(service: &str, by: Option<v1::Operator>, request: Request) -> Result<Act, Invalid> {
+    ask_as(service, asker(by)?, request)
+}
+
+fn ask_as(service: &str, by: Operator, request: Request) -> Result<Act, Invalid> {
+    Ok(Act::Ask { service: named("service", service)?, by, request })
+}
+
+fn ask_of_host(wire: v1::HostRequest, request: fn(HostId) -> Request) -> Result<Act, Invalid> {
+    ask(&wire.service, wire.by, request(named("host", &wire.host)?))
+}
+
+fn set_schema(wire: v1::SetSchemaRequest) -> Result<Act, Invalid> {
+    let undo = wire.undo.iter().map(|id| named("undo", id)).collect::<Result<_, _>>()?;
+    let generation = needed("generation", wire.generation)?;
+    ask(
+        &wire.service,
+        wire.by,
+        Request::SetSchema { generation, keep_migrations: wire.keep_migrations, undo },
+    )
+}
+
+fn drain_services(wire: v1::DrainServicesRequest) -> Result<Act, Invalid> {
+    if wire.services.iter().any(|name| name == SYSTEM) {
+        return Err(Invalid::new("services", "@system cannot be drained: name only services"));
+    }
+    let services = wire.services.iter().map(|name| named("services", name)).collect::<Result<_, _>>()?;
+    Ok(Act::DrainHost { host: named("host", &wire.host)?, services, by: asker(wire.by)? })
 }
 
 fn banned(subject: Option<Subject>) -> Result<Ban, Invalid> {

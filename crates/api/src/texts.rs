@@ -21,10 +21,15 @@ pub trait Texts {
         });
     }
 
-    /// Makes it safe to print. Only a program's last output keeps its line breaks: it is printed with a mark before each line.
+    /// Makes it safe to print. Only a program's last output and an alarm's query keep their line breaks: the first is printed
+    /// with a mark before each line, the second as a quoted string.
     fn neutralize(&mut self) {
         self.edit_texts("", |field, text| {
-            *text = if field == "tail" { output::neutral_lines(text) } else { output::neutral(text).into() };
+            *text = if matches!(field, "tail" | "query") {
+                output::neutral_lines(text)
+            } else {
+                output::neutral(text).into()
+            };
         });
     }
 }

@@ -150,6 +150,9 @@ impl Signed {
                 release(&push).map(|release| push.into_act(release))
             }
             Call::Rollback => v1::RollbackRequest::decode(request).ok()?.try_into().ok(),
+            Call::RollbackAndQuarantine => {
+                crate::rollback_and_quarantine(Message::decode(request).ok()?).ok()
+            }
             Call::Reboot => v1::RebootRequest::decode(request).ok()?.try_into().ok(),
             Call::Restart => v1::RestartRequest::decode(request).ok()?.try_into().ok(),
             call => Operation::decode(call, request)?.try_into().ok(),

@@ -20,8 +20,8 @@ macro_rules! lists {
 }
 
 lists! {
-    Availability Cause HostPhase LogStream MigratePer MigrationAheadWord MigrationWord OnFailure Outcome PartState PreviewEnd PreviewStart
-    RolloutKind RolloutWord SettledWord Verdict
+    AlarmAction Availability Cause GatePoint GateState HostOrder HostPhase LogStream MigratePer MigrationAheadWord MigrationWord OnFailure
+    Outcome PartState PreviewEnd PreviewStart RolloutKind RolloutWord SettledWord Verdict
 }
 
 /// "parked" of `HOST_PHASE_PARKED`: the protocol has the name of the list before each word.

@@ -141,6 +141,22 @@ impl Client {
         self.call(Attempted::change(Call::Rollback, what, look), call).await
     }
 
+    /// Like [`Self::rollback`], and quarantines the release that the service leaves.
+    ///
+    /// # Errors
+    /// Refused, no quorum, no agent answers, or the answer was lost.
+    pub async fn rollback_and_quarantine(
+        &self,
+        service: &ServiceName,
+        by: Operator,
+        basis: Option<v1::Basis>,
+    ) -> Result<v1::PushResponse, ClientError> {
+        let request = v1::RollbackRequest { service: service.to_string(), by: Some(by.into()), basis };
+        let call = async |mut wire: Wire<Signing>| wire.rollback_and_quarantine(request.clone()).await;
+        let (what, look) = (format!("roll back {service} with --quarantine"), history_of(&request.service));
+        self.call(Attempted::change(Call::RollbackAndQuarantine, what, look), call).await
+    }
+
     /// Restarts the present release of a service on all its hosts.
     ///
     /// # Errors
@@ -164,6 +180,7 @@ impl Client {
         let (service, what) = asked.told();
         let look = match service {
             Some(service) => format!("`deployinator events --service {service}`"),
+            None if matches!(asked.call(), Call::Freeze | Call::Thaw) => "`deployinator status`".to_owned(),
             None => "`deployinator hosts list`".to_owned(),
         };
         let attempted = Attempted::change(asked.call(), what, look);

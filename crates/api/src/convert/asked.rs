@@ -2,7 +2,7 @@
 
 use model::{
     Policy, Release, ServiceName,
-    fleet::{Act, Operator, Provenance, PushOptions, Request},
+    fleet::{Act, Operator, Provenance, PushOptions, Request, Rights},
     system::Reboot,
 };
 
@@ -61,6 +61,15 @@ pub fn asker(by: Option<v1::Operator>) -> Result<Operator, Invalid> {
     Ok(Operator::new(name, text("by.reason", reason, REASON_LIMIT_BYTES)?))
 }
 
+/// Like [`asker`], for a request that can replace a policy.
+pub(crate) fn policy_sender(
+    by: Option<v1::Operator>,
+    policy: Option<&v1::Policy>,
+) -> Result<Operator, Invalid> {
+    let rights = Rights { knows_gates: policy.is_some_and(|policy| policy.knows_gates), is_operator: false };
+    Ok(Operator { rights, ..asker(by)? })
+}
+
 impl TryFrom<v1::PushRequest> for Push {
     type Error = Invalid;
     fn try_from(wire: v1::PushRequest) -> Result<Self, Invalid> {
@@ -77,8 +86,11 @@ impl TryFrom<v1::PushRequest> for Push {
         Ok(Self {
             service: named("service", &wire.service)?,
             source: text("source", wire.source, SOURCE_LIMIT_BYTES)?,
+            by: Operator {
+                basis: wire.basis.map(Into::into),
+                ..policy_sender(wire.by, wire.policy.as_ref())?
+            },
             policy: maybe("policy", wire.policy)?,
-            by: Operator { basis: wire.basis.map(Into::into), ..asker(wire.by)? },
             provenance: maybe("provenance", wire.provenance)?.unwrap_or_default(),
             options: PushOptions { also, downtime: wire.downtime },
         })
@@ -129,12 +141,24 @@ impl From<v1::Basis> for model::fleet::Basis {
 impl TryFrom<v1::RollbackRequest> for Act {
     type Error = Invalid;
     fn try_from(wire: v1::RollbackRequest) -> Result<Self, Invalid> {
-        Ok(Self::Ask {
-            service: named("service", &wire.service)?,
-            by: Operator { basis: wire.basis.map(Into::into), ..asker(wire.by)? },
-            request: Request::Rollback,
-        })
+        rollback(wire, Request::Rollback)
     }
+}
+
+/// Reads the request of `RollbackAndQuarantine`. It is a call of its own, because an older agent would ignore a new field.
+///
+/// # Errors
+/// The invalid field.
+pub fn rollback_and_quarantine(wire: v1::RollbackRequest) -> Result<Act, Invalid> {
+    rollback(wire, Request::RollbackAndQuarantine)
+}
+
+fn rollback(wire: v1::RollbackRequest, request: Request) -> Result<Act, Invalid> {
+    Ok(Act::Ask {
+        service: named("service", &wire.service)?,
+        by: Operator { basis: wire.basis.map(Into::into), ..asker(wire.by)? },
+        request,
+    })
 }
 
 impl TryFrom<v1::RestartRequest> for Act {

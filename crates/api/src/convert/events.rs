@@ -40,10 +40,9 @@ fn write_detail(event: &Event) -> Option<Detail> {
         }
         EventKind::Paused { by } => Detail::Paused(by.into()),
         EventKind::Resumed { by } => Detail::Resumed(by.into()),
-        EventKind::WaveStarted { wave, hosts } => Detail::WaveStarted(v1::WaveStarted {
-            wave,
-            hosts: hosts.into_iter().map(String::from).collect(),
-        }),
+        EventKind::WaveStarted { wave, hosts } => {
+            Detail::WaveStarted(v1::WaveStarted { wave, hosts: super::each(hosts) })
+        }
         EventKind::WaveSoaked { wave } => Detail::WaveSoaked(wave),
         EventKind::Staged { release } => Detail::Staged(release.into()),
         EventKind::NotStaged { release, reason } => {
@@ -96,6 +95,7 @@ fn write_detail(event: &Event) -> Option<Detail> {
         EventKind::ChannelRefused { channel, reason } => {
             Detail::ChannelRefused(v1::ChannelRefused { channel, reason })
         }
+        EventKind::AlarmFired { alarm } => Detail::AlarmFired(alarm),
         EventKind::LevelRaised { level } => Detail::LevelRaised(level),
     })
 }

@@ -4,6 +4,7 @@
 
 mod asked;
 mod events;
+mod gates;
 mod health;
 mod policy;
 mod previews;
@@ -19,7 +20,9 @@ use std::str::FromStr;
 
 use model::ids::InvalidId;
 
-pub use asked::{Push, asker, service, write_provenance};
+pub(crate) use asked::policy_sender;
+pub use asked::{Push, asker, rollback_and_quarantine, service, write_provenance};
+pub(crate) use gates::gate_name;
 pub use previews::reasons;
 pub use remedies::advised;
 pub(crate) use remedies::set_schema;
@@ -81,6 +84,15 @@ pub(crate) fn read<M, T: TryFrom<M, Error = Invalid>>(field: &str, value: Option
 /// Reads a message that may be absent.
 fn maybe<M, T: TryFrom<M, Error = Invalid>>(field: &str, value: Option<M>) -> Result<Option<T>, Invalid> {
     value.map(T::try_from).transpose().map_err(|error| error.within(field))
+}
+
+/// Reads several messages.
+fn read_each<M, T: TryFrom<M, Error = Invalid>>(field: &str, values: Vec<M>) -> Result<Vec<T>, Invalid> {
+    values
+        .into_iter()
+        .enumerate()
+        .map(|(index, value)| read(&format!("{field}[{index}]"), Some(value)))
+        .collect()
 }
 
 /// Writes several messages.

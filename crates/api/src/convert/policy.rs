@@ -6,12 +6,16 @@ use model::{
     Policy,
     policy::{CONTRACT_LIMIT, ContractAfter, DEFAULTS, Deadlines, GRACE_LIMIT, HOSTS_LIMIT, WAIT_LIMIT},
 };
+use prost::Message;
 
 use super::{
-    Invalid, millis, named,
+    Invalid, each, millis, named, read_each,
     words::{Word, maybe_word},
 };
 use crate::v1;
+
+/// A signed call travels in a header, which must have room for the whole policy.
+const GATES_LIMIT_BYTES: usize = 8 << 10;
 
 impl From<Policy> for v1::Policy {
     fn from(policy: Policy) -> Self {
@@ -41,6 +45,12 @@ impl From<Policy> for v1::Policy {
             },
             contract_manual: policy.contract_after == ContractAfter::Manual,
             schema_of: policy.schema_of.map(Into::into),
+            max_unavailable_percent: policy.max_unavailable_percent,
+            wave_percent: policy.wave_percent,
+            order: policy.order.write(),
+            gates: each(policy.gates),
+            alarms: each(policy.alarms),
+            knows_gates: true,
         }
     }
 }
@@ -48,12 +58,13 @@ impl From<Policy> for v1::Policy {
 impl TryFrom<v1::Policy> for Policy {
     type Error = Invalid;
     fn try_from(wire: v1::Policy) -> Result<Self, Invalid> {
+        check_size(&wire)?;
         let wave = match wire.wave {
             Some(wave) => Some(count("wave", Some(wave), NonZeroU32::MIN)?),
             None => DEFAULTS.wave,
         };
         let ours = DEFAULTS.deadlines;
-        Ok(Self {
+        let policy = Self {
             max_unavailable: count("max_unavailable", wire.max_unavailable, DEFAULTS.max_unavailable)?,
             canary: count("canary", wire.canary, DEFAULTS.canary)?,
             wave,
@@ -83,8 +94,29 @@ impl TryFrom<v1::Policy> for Policy {
             downtime: wire.downtime,
             contract_after: contract_after(&wire)?,
             schema_of: wire.schema_of.map(|name| named("schema_of", &name)).transpose()?,
-        })
+            max_unavailable_percent: wire.max_unavailable_percent,
+            wave_percent: wire.wave_percent,
+            order: maybe_word("order", wire.order)?.unwrap_or_default(),
+            gates: read_each("gates", wire.gates)?,
+            alarms: read_each("alarms", wire.alarms)?,
+        };
+        match policy.problems().into_iter().next() {
+            Some((field, problem)) => Err(Invalid { field, problem }),
+            None => Ok(policy),
+        }
     }
+}
+
+fn check_size(wire: &v1::Policy) -> Result<(), Invalid> {
+    let gates = wire.gates.iter().map(Message::encoded_len);
+    let bytes: usize = gates.chain(wire.alarms.iter().map(Message::encoded_len)).sum();
+    if bytes <= GATES_LIMIT_BYTES {
+        return Ok(());
+    }
+    let problem = format!(
+        "gates and alarms take {bytes} bytes, and at most {GATES_LIMIT_BYTES} are allowed; move long queries into recording rules"
+    );
+    Err(Invalid::new("alarms", problem))
 }
 
 fn contract_after(wire: &v1::Policy) -> Result<ContractAfter, Invalid> {
@@ -110,7 +142,12 @@ fn hosts(field: &str, value: u32) -> Result<u32, Invalid> {
 }
 
 /// A time, at most `most`.
-fn time(field: &str, value: Option<u64>, default: Duration, most: Duration) -> Result<Duration, Invalid> {
+pub(super) fn time(
+    field: &str,
+    value: Option<u64>,
+    default: Duration,
+    most: Duration,
+) -> Result<Duration, Invalid> {
     let value = value.map_or(default, Duration::from_millis);
     let too_long =
         || Invalid::new(field, format!("must be at most {} ({} h)", millis(most), most.as_secs() / 3600));

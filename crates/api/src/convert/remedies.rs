@@ -14,6 +14,11 @@ fn command(remedy: &Remedy) -> String {
     let (does, owes_reason) = match remedy {
         Remedy::Contract(service) => (format!("contract --service {service}"), false),
         Remedy::SetSchema(generation, service) => (set_schema(*generation, service.as_str()), true),
+        Remedy::Approve(rollout, service) => (format!("approve {rollout} --service {service}"), false),
+        Remedy::OpenGate(gate, rollout, service) => {
+            (format!("gate open {gate} --rollout {rollout} --service {service}"), true)
+        }
+        Remedy::Thaw => ("thaw".to_owned(), false),
         Remedy::Abort(service) => (format!("abort --service {service}"), false),
         Remedy::Resume(service) => (format!("resume --service {service}"), false),
         Remedy::ListLocks(service) => (format!("locks list --service {service}"), false),
@@ -65,6 +70,9 @@ fn call(remedy: &Remedy, service: &ServiceName) -> Option<v1::Remedy> {
         Remedy::ListLocks(_) => return None,
         Remedy::Contract(_) => (Call::Contract, None, None, None),
         Remedy::SetSchema(..) => (Call::SetSchema, None, None, None),
+        Remedy::Approve(..) => (Call::Approve, None, None, None),
+        Remedy::OpenGate(..) => (Call::OpenGate, None, None, None),
+        Remedy::Thaw => (Call::Thaw, None, None, None),
         Remedy::Abort(_) => (Call::Abort, None, None, None),
         Remedy::Resume(_) => (Call::Resume, None, None, None),
         Remedy::BreakSlot(host, _) => (Call::BreakLock, Some(host), None, None),
@@ -79,15 +87,26 @@ fn call(remedy: &Remedy, service: &ServiceName) -> Option<v1::Remedy> {
         Remedy::Remove(host) => (Call::RemoveHost, host.as_ref(), None, None),
         Remedy::FormWithout(host) => (Call::ClusterBootstrap, Some(host), None, None),
     };
-    // A contract may be that of a partner, and an exclusion may be from `@system`.
+    // A contract or a gate may be that of a partner, and an exclusion may be from `@system`.
     let service = match remedy {
-        Remedy::Contract(other) | Remedy::Exclude(_, Some(other)) => other,
-        _ => service,
+        Remedy::Contract(other)
+        | Remedy::Exclude(_, Some(other))
+        | Remedy::Approve(_, other)
+        | Remedy::OpenGate(_, _, other) => Some(other),
+        Remedy::Thaw => None,
+        _ => Some(service),
+    };
+    let (rollout, gate) = match remedy {
+        Remedy::Approve(rollout, _) => (Some(rollout.0), None),
+        Remedy::OpenGate(gate, rollout, _) => (Some(rollout.0), Some(gate.clone())),
+        _ => (None, None),
     };
     Some(v1::Remedy {
         call: call.rules().name.to_owned(),
         command: command(remedy),
-        service: Some(service.to_string()),
+        service: service.map(ToString::to_string),
+        rollout,
+        gate,
         host: host.map(ToString::to_string),
         release: release.map(ToString::to_string),
         verdict: verdict.map(|verdict| v1::Verdict::from(verdict).into()),

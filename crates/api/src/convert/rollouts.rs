@@ -42,6 +42,10 @@ impl From<Rollout> for v1::Rollout {
             reboot: rollout.reboot.map(|reboot| v1::Reboot { if_needed: reboot == Reboot::IfNeeded }),
             joint: super::each(rollout.joint),
             downtime: (requested || stopped).then_some(v1::Downtime { stopped, irreversible }),
+            gates: Vec::new(),
+            approvals: super::each(rollout.gating.approvals.into_iter().map(|it| (it.gate, it.by))),
+            overrides: super::each(rollout.gating.opened),
+            fired_alarm: rollout.gating.fired,
         }
     }
 }
@@ -123,6 +127,7 @@ impl From<Halt> for v1::Halt {
             Halt::BackupFailed { host, reason } => {
                 return Self { backup_failed: Some(v1::HostReason { host: host.into(), reason }), ..plain };
             }
+            Halt::Alarm { alarm } => return Self { alarm: Some(alarm), ..plain },
             Halt::NoWayBack { cause } => return Self { no_way_back: Some(cause), ..plain },
             Halt::NotStaged { hosts } => {
                 let hosts =

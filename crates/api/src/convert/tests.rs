@@ -127,3 +127,46 @@ fn a_missing_generation_does_not_set_the_floor_to_zero() {
     let request = v1::SetSchemaRequest { service: "web".into(), ..Default::default() };
     assert_eq!(Act::try_from(crate::Operation::SetSchema(request)).unwrap_err().field, "generation");
 }
+
+#[test]
+fn gates_and_alarms_survive_the_wire_and_mistakes_name_their_field() {
+    let text = || Some("a\nb".to_owned());
+    let alarm = |name: &str| v1::Alarm {
+        name: name.into(),
+        lasting_ms: Some(5),
+        then: v1::AlarmAction::Rollback.into(),
+        ..Default::default()
+    };
+    let window = v1::Window { open: vec!["Mon".into()], every_weeks: Some(2), ..Default::default() };
+    let at = v1::GatePoint::Done.into();
+    let wire = v1::Policy {
+        max_unavailable_percent: Some(25),
+        wave_percent: Some(50),
+        order: v1::HostOrder::Zone.into(),
+        gates: vec![v1::Gate {
+            name: "g".into(),
+            at,
+            approvals: 2,
+            self_approval: true,
+            window: Some(window),
+        }],
+        alarms: vec![
+            v1::Alarm { prometheus: Some("http://p".into()), query: text(), ..alarm("a") },
+            v1::Alarm { cloudwatch: text(), ..alarm("b") },
+            v1::Alarm { url: text(), ..alarm("c") },
+            v1::Alarm { program: text(), ..alarm("d") },
+        ],
+        ..Policy::default().into()
+    };
+    assert_eq!(Policy::try_from(wire.clone()).map(v1::Policy::from), Ok(wire.clone()));
+    let refused = |edit: fn(&mut v1::Policy)| {
+        let mut wire = wire.clone();
+        edit(&mut wire);
+        Policy::try_from(wire).unwrap_err().field
+    };
+    assert_eq!(refused(|it| it.gates[0].at = 9), "gates[0].at");
+    assert_eq!(refused(|it| it.alarms[0].query = None), "alarms[0].source");
+    assert_eq!(refused(|it| it.alarms[1].url = Some("u".into())), "alarms[1].source");
+    assert_eq!(refused(|it| it.alarms[2].name = "g".into()), "alarm.g");
+    assert_eq!(refused(|it| it.wave_percent = Some(0)), "wave");
+}

@@ -3,7 +3,7 @@
 use model::{
     Fence, HostId, Incarnation, Release, ReleaseId, Revision, Schema,
     fleet::{Failure, MigrationState, Operator},
-    planner::hold::TimedHold,
+    planner::{TimedHold, Why},
 };
 
 use super::{
@@ -108,6 +108,7 @@ impl From<&TimedHold> for v1::Hold {
             ends_in_ms: ends_in.map(millis),
             host: hold.why.host().map(ToString::to_string),
             rollout: hold.rollout.map(|rollout| rollout.0),
+            gate: if let Why::Gate { wait } = &hold.why { Some(wait.gate().to_owned()) } else { None },
         }
     }
 }

@@ -2,7 +2,8 @@
 
 use model::{
     fleet::{Availability, Cause, PartState, PhaseKind, Verdict},
-    policy::{MigratePer, OnFailure},
+    planner::GateState,
+    policy::{AlarmAction, GatePoint, HostOrder, MigratePer, OnFailure},
 };
 
 use super::Invalid;
@@ -58,6 +59,13 @@ words!(Cause, v1::Cause, { Release = Release, Surroundings = Surroundings });
 given!(OnFailure, v1::OnFailure, { Rollback = Rollback, Pause = Pause });
 given!(MigratePer, v1::MigratePer, { Fleet = Fleet, Host = Host });
 given!(Verdict, v1::Verdict, { Succeeded = Succeeded, Failed = Failed, Retry = Retry });
+given!(HostOrder, v1::HostOrder, { Name = Name, Zone = Zone });
+given!(GatePoint, v1::GatePoint, { Start = Start, Wave = Wave, Done = Done });
+given!(AlarmAction, v1::AlarmAction, { Halt = Halt, Rollback = Rollback });
+words!(GateState, v1::GateState, {
+    Open = Open, Closed = Closed, Passed = Passed, Overridden = Overridden, Quiet = Quiet, Firing = Firing,
+    Unknown = Unknown, NotAsked = NotAsked,
+});
 words!(PartState, v1::PartState, {
     Pending = Pending, Changing = Changing, Changed = Changed, Failed = Failed, Dropped = Dropped,
 });

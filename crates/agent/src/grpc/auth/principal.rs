@@ -145,6 +145,10 @@ impl Principal {
         }
     }
 
+    pub(crate) fn is_operator_of(&self, service: &str) -> bool {
+        self.check_role(Role::Operator, Some(service)).is_ok()
+    }
+
     /// Refuses a caller that acts on behalf of another host.
     pub(crate) fn check_is(&self, host: &str) -> Result<(), Status> {
         match self {

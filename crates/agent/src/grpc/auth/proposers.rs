@@ -35,6 +35,8 @@ pub(crate) fn check_proposer(
         | Act::DrainHost { .. }
         | Act::GiveWay { .. }
         | Act::RequireTls { .. }
+        | Act::Freeze { .. }
+        | Act::Thaw { .. }
         | Act::Ban { .. }
         | Act::LiftBan { .. }
         | Act::Depart { evidence: Evidence::Removed(_), .. } => Ok(()),

@@ -20,3 +20,13 @@ pub(crate) fn of_act(act: &Act) -> Vec<&str> {
         _ => Vec::new(),
     }
 }
+
+/// Records whether the caller is an operator of all the act's services. A deployer's push or abort can need that, depending
+/// on the gates that the fleet has when it applies the act.
+pub(crate) fn with_rights(act: Act, is_operator_of: impl Fn(&str) -> bool) -> Act {
+    let Act::Ask { service, request: Request::Push { .. } | Request::Abort { .. }, .. } = &act else {
+        return act;
+    };
+    let is_operator = of_act(&act).into_iter().chain([service.as_str()]).all(is_operator_of);
+    act.with_operator_role(is_operator)
+}

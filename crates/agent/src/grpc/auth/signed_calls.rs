@@ -9,7 +9,7 @@ use api::{
     warrant::{LIFE, Signed},
 };
 use model::{
-    HostId, Release, ServiceName,
+    HostId, Release, Role, ServiceName,
     fleet::{Act, Ban, Caller, Fleet, Refusal, Request},
     key::KeyId,
     time::WallTime,
@@ -87,6 +87,8 @@ fn check(
     for other in scope::of_act(&signed_act) {
         person.check(signed.call.rules().role, Some(other))?;
     }
+    let signed_act =
+        scope::with_rights(signed_act, |service| person.check(Role::Operator, Some(service)).is_ok());
     let caller = Caller { ticket: Some(signed.ticket), ..Caller::new(person.known_by, person.name) };
     Ok(Checked { act: signed_act.asked_by(|| caller), identity: person.identity, key: Some(signed.key) })
 }

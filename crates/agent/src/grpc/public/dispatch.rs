@@ -25,7 +25,7 @@ use crate::grpc::{
     auth::{
         audit::{Audit, Subject},
         principal::{Presented, Principal, RemoteEnd},
-        recorded_caller, signed_calls,
+        recorded_caller, scope, signed_calls,
     },
     backend::Backend,
 };
@@ -231,7 +231,9 @@ impl Dispatcher {
     pub(crate) async fn execute(&self, incoming: Incoming<Act>) -> Result<(Revision, Reply), Status> {
         incoming.check_reason(incoming.message.by().map_or("", |by| &by.reason))?;
         let Incoming { caller, principal, warrant, audit, message, .. } = incoming;
-        let (dispatcher, act) = (self.clone(), message.asked_by(|| caller));
+        let act =
+            scope::with_rights(message.asked_by(|| caller), |service| principal.is_operator_of(service));
+        let dispatcher = self.clone();
         // A separate task, so that a caller cannot avoid the audit trail by disconnecting.
         let task = tokio::spawn(async move {
             let result = match dispatcher.check_root(&principal, &act) {

@@ -7,12 +7,13 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use api::{Push, Stale, reasons, refusal, v1};
 use model::{
-    HostId, Release, ServiceName,
-    fleet::Fleet,
+    HostId, Release, Revision, ServiceName,
+    fleet::{Command, Fleet, Reply},
     planner::{
         Hold, TimedHold, Why,
         preview::{self, End, Preview, preview_each},
     },
+    time::WallTime,
 };
 use tonic::Status;
 
@@ -22,7 +23,11 @@ use super::{
     forwarded::Forwarded,
     routing::{Client, Source},
 };
-use crate::{context::Membership, grpc::auth::scope, leader::View};
+use crate::{
+    context::Membership,
+    grpc::auth::{principal::Principal, scope},
+    leader::{View, gates::sight_window},
+};
 
 pub(crate) async fn push(
     dispatcher: &Dispatcher,
@@ -34,6 +39,7 @@ pub(crate) async fn push(
 
     let push = Push::try_from(incoming.message.clone())?;
     incoming.check_scope(&scope::of_push(&push.options.also, push.policy.as_ref()))?;
+    dispatcher.check_pushed_policy(&push).await?;
     let is_direct = incoming.forwarded == Forwarded::Not;
     let release = match incoming.message.release.clone().filter(|_| !is_direct) {
         Some(resolved) => Release::try_from(resolved)?,
@@ -55,6 +61,7 @@ pub(crate) async fn push(
     let forward = async |mut agent: Client, request| Ok(agent.preview_push(request).await?.into_inner());
     let local = async |membership: Arc<Membership>, source: Source| {
         let Some(view) = source.into_parts().0 else { return Err(lost_leadership()) };
+        check_rights(&membership, &incoming.principal, &push, &release)?;
         simulate(dispatcher, &membership, push, release, &view).await
     };
     let mut first = dispatcher.route(&incoming, forward, local).await?;
@@ -64,6 +71,22 @@ pub(crate) async fn push(
     let also = std::mem::take(&mut first.also);
     let each = [first].into_iter().chain(also).zip(obstacles);
     Ok(combine(each.map(|(preview, obstacle)| with_obstacles(preview, obstacle)).collect()))
+}
+
+/// The simulation pushes as an operator, so the caller's own request is tried on a copy of the fleet first.
+fn check_rights(
+    membership: &Membership,
+    caller: &Principal,
+    push: &Push,
+    release: &Release,
+) -> Result<(), Status> {
+    let act = scope::with_rights(push.clone().into_act(release.clone()), |it| caller.is_operator_of(it));
+    let mut fleet = Fleet::clone(&membership.link.node().state().borrow());
+    let command = Command { proposer: "preview".into(), sequence: 1, at: WallTime::default(), act };
+    match fleet.apply(Revision(fleet.revision.0 + 1), &command) {
+        Reply::Refused(refused) => Err(refusal::refused_of(&push.service, &refused)),
+        _ => Ok(()),
+    }
 }
 
 /// The services of a push complete together, so one that is blocked blocks all.
@@ -88,13 +111,17 @@ async fn simulate(
     release: Release,
     view: &View,
 ) -> Result<v1::PreviewPushResponse, Status> {
-    let (sightings, now) = dispatcher.context().leadership.sightings().ok_or_else(lost_leadership)?;
+    let (mut sightings, now) = dispatcher.context().leadership.sightings().ok_or_else(lost_leadership)?;
     let fleet = membership.link.node().state().borrow().clone();
     let service = push.service.clone();
     let beside = push.policy.as_ref().is_none_or(|policy| policy.beside);
     let snapshot = fleet.clone();
     let simulated = tokio::task::spawn_blocking(move || {
         let Push { service, policy, options, .. } = &push;
+        // The leader has read only the windows of stored policies.
+        for window in policy.iter().flat_map(|it| &it.gates).filter_map(|gate| gate.window.as_ref()) {
+            sightings.see_window(window, sight_window(window), now);
+        }
         let push = preview::Push { service, release: &release, policy: policy.as_ref(), options };
         preview_each(&snapshot, &sightings, now, push)
     });
@@ -120,6 +147,7 @@ fn describe(
         answered_by: leader.to_string(),
         revision: fleet.revision.0,
         holds: simulated.holds.into_iter().map(hold).collect(),
+        gates: simulated.gates.into_iter().map(Into::into).collect(),
         troubles: reasons(troubles(view, &service)),
         no_previous_apply: without_previous_apply(fleet, &service),
         ..simulated.ahead.into()

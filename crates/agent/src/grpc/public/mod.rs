@@ -7,6 +7,7 @@ pub(crate) mod dry_run;
 pub(crate) mod forming_status;
 pub(crate) mod forwarded;
 pub(crate) mod logs;
+mod policies;
 pub(crate) mod queries;
 pub(crate) mod recover;
 pub(crate) mod refusals;

@@ -4,7 +4,7 @@
 use api::{Call, Operation, Push, Texts, refusal, serve_operations, v1};
 use model::{
     HostId, Release, Revision, RolloutId,
-    fleet::{Act, Reply},
+    fleet::{Act, Reply, Request::SetPolicy},
 };
 use tokio::sync::oneshot;
 use tokio_stream::StreamExt as _;
@@ -35,6 +35,9 @@ impl Dispatcher {
             match &incoming.message {
                 Act::RequireTls { required, .. } => self.check_all_have_tls(*required).await?,
                 Act::Ban { ban, .. } => self.check_enforceable(ban).await?,
+                Act::Ask { service, by, request: SetPolicy { policy } } => {
+                    self.check_policy(service, policy, by.rights).await?;
+                }
                 _ => (),
             }
             self.check_readable(&incoming.message).await?;
@@ -122,6 +125,7 @@ impl Dispatcher {
         let incoming = incoming.try_map(Push::try_from)?;
         let push = incoming.message.clone();
         incoming.check_scope(&scope::of_push(&push.options.also, push.policy.as_ref()))?;
+        self.check_pushed_policy(&push).await?;
         let release = self.resolve_release(&incoming, &push).await?;
         let (membership, mut unshared) = (self.membership()?, Vec::new());
         for service in push.services() {
@@ -252,6 +256,16 @@ impl Deployinator for Dispatcher {
             self.start_rollout(incoming.try_map(Act::try_from)?, None).await
         };
         self.handle_for(Call::Rollback, request, |it| Some(&it.service), handler).await
+    }
+
+    async fn rollback_and_quarantine(
+        &self,
+        request: Request<v1::RollbackRequest>,
+    ) -> RpcResult<v1::PushResponse> {
+        let handler = |incoming: Incoming<_>| async {
+            self.start_rollout(incoming.try_map(api::rollback_and_quarantine)?, None).await
+        };
+        self.handle_for(Call::RollbackAndQuarantine, request, |it| Some(&it.service), handler).await
     }
 
     async fn restart(&self, request: Request<v1::RestartRequest>) -> RpcResult<v1::PushResponse> {

@@ -5,12 +5,12 @@ use std::time::Duration;
 use api::{Stale, failed, millis, v1};
 use model::{
     Fence, HostId, ServiceName,
-    fleet::{Availability, Change, Fleet, HostService, MigrationState, PhaseKind, Purpose, Service},
+    fleet::{Availability, Change, Fleet, HostService, MigrationState, PhaseKind, Purpose, Rollout, Service},
     host::{
         Sighting,
         health::{Health, Probe},
     },
-    planner::TimedHold,
+    planner::{TimedHold, gate_statuses},
 };
 use tonic::Status;
 
@@ -57,6 +57,7 @@ pub(crate) fn status(
         wrong_clocks: setups.wrong_clocks(),
         notices: view.iter().flat_map(|view| setups.notices(&fleet, &view.expired)).collect(),
         fleet_level: fleet.level,
+        freeze: fleet.freeze.clone().map(Into::into),
     })
 }
 
@@ -74,11 +75,19 @@ fn service_status(
         reason: why.reason.clone(),
         rollout: why.rollout.map(|rollout| rollout.0),
     });
+    let with_gates = |rollout: &Rollout| {
+        // Only the leader has readings, and copying them is not free in a large fleet.
+        let has_gates = view.is_some() && (service.policy.is_gated() || fleet.freeze.is_some());
+        let readings = has_gates.then(|| context.leadership.sightings()).flatten();
+        let gates =
+            readings.iter().flat_map(|(sightings, now)| gate_statuses(fleet, sightings, *now, rollout));
+        v1::Rollout { gates: gates.map(Into::into).collect(), ..rollout.clone().into() }
+    };
     v1::ServiceStatus {
         service: name.to_string(),
         policy: Some(service.policy.clone().into()),
-        active: service.active().cloned().map(Into::into),
-        next: service.next().cloned().map(Into::into),
+        active: service.active().map(with_gates),
+        next: service.next().map(with_gates),
         completed: service.last_completed().cloned().map(Into::into),
         quarantine: quarantine.collect(),
         migrations: migrations(service),
@@ -88,7 +97,7 @@ fn service_status(
             .map(|(host, on_host)| host_status(fleet, (name, service), (host, on_host), view))
             .collect(),
         slots: Some(v1::Slots {
-            limit: service.policy.max_unavailable.get(),
+            limit: fleet.max_unavailable(name),
             holders: holders.map(|(host, _)| host.to_string()).collect(),
         }),
         migration_lock: service.migration_lock.as_ref().map(|lock| v1::MigrationLock {

@@ -19,6 +19,16 @@ pub(super) fn next(rollout: &Rollout, outcome: &Outcome, quarantined: Option<&st
         (Outcome::FailedInMigration | Outcome::Failed | Outcome::RolledBack, Some(why)) => {
             retry_advice(rollout, outcome, why)
         }
+        (Outcome::RolledBack, None)
+            if rollout.gating.fired.is_some()
+                && let Some(release) = &rollout.target =>
+        {
+            format!(
+                "an alarm quarantines nothing. If the release was the cause, keep it out: \
+             `deployinator quarantine add {} --service {service} --reason WHY`",
+                release.id
+            )
+        }
         (Outcome::FailedInMigration | Outcome::Failed | Outcome::RolledBack, None) => {
             format!("`deployinator status --service {service}` shows the current state")
         }
@@ -46,6 +56,12 @@ pub(super) fn after_halt(fleet: &Fleet, known: &Service, rollout: &Rollout, halt
         Halt::Trial { host, .. } => {
             format!("read `journalctl -t deployinator-guard` on {host}. The halt lasts until {ends}")
         }
+        Halt::Alarm { alarm } => format!(
+            "roll back: `deployinator abort --service {service}`; or go on once {alarm} is quiet: \
+             `deployinator resume --service {service}`. To go on while it fires, first run \
+             `deployinator gate open {alarm} --rollout {} --service {service} --reason WHY`",
+            rollout.id
+        ),
         // The hold's text continues the word "until".
         Halt::NoWayBack { .. } => ends.trim_start_matches("you ").to_owned(),
         _ => ends,

@@ -96,7 +96,9 @@ fn of_one(fleet: &Fleet, service: &ServiceName, id: RolloutId) -> Option<Ended> 
             (write_outcome(&Outcome::Failed), Outcome::RollbackFailed.exit_code(), reason, next)
         }
         RolloutPhase::Ended { outcome } => {
-            let why = rollout.failures.first().map(|(host, failure)| format!("{host}: {}", failure.reason));
+            let failure =
+                rollout.failures.first().map(|(host, failure)| format!("{host}: {}", failure.reason));
+            let why = rollout.gating.fired.as_ref().map(|alarm| format!("alarm {alarm} fired")).or(failure);
             let quarantined = quarantined(fleet, rollout);
             let next = advice::next(rollout, outcome, quarantined.as_deref());
             let reason = why.or(quarantined).or_else(|| skipped_reboots(fleet, rollout)).unwrap_or_default();

@@ -1,0 +1,68 @@
+//! Refuses mistakes in a new policy before it is proposed. The fleet itself decides who may change a policy with gates.
+
+use api::{Exit, refusal};
+use model::{Policy, ServiceName, fleet::Rights, policy::DEFAULTS};
+use tonic::{Code, Status};
+
+use super::dispatch::Dispatcher;
+use crate::leader::gates;
+
+impl Dispatcher {
+    /// Refuses a policy whose gates cannot work here, or that would reset keys which its sender does not know.
+    pub(super) async fn check_policy(
+        &self,
+        service: &ServiceName,
+        policy: &Policy,
+        rights: Rights,
+    ) -> Result<(), Status> {
+        // CI sends the stored policy with each push. If that has stopped working, its gate holds the rollout and says why.
+        if let Err(problem) = gates::check_policy(policy, &self.context().configuration.settings())
+            && self.stored_policy(service).await?.as_ref() != Some(policy)
+        {
+            return Err(refusal::status(Code::InvalidArgument, Exit::Rejected, problem, None));
+        }
+        if rights.knows_gates || !newer_keys(policy).is_empty() {
+            return Ok(());
+        }
+        let dropped = self.stored_policy(service).await?.as_ref().map(newer_keys).unwrap_or_default();
+        if dropped.is_empty() {
+            return Ok(());
+        }
+        let text =
+            format!("the policy of {service} has {}, which this client would drop", dropped.join(", "));
+        let next = "upgrade the command line, or push without a policy; other clients set policy.knows_gates";
+        Err(refusal::rejected(text, Some(next)))
+    }
+
+    pub(super) async fn check_pushed_policy(&self, push: &api::Push) -> Result<(), Status> {
+        let Some(policy) = &push.policy else { return Ok(()) };
+        for service in push.services() {
+            self.check_policy(service, policy, push.by.rights).await?;
+        }
+        Ok(())
+    }
+
+    async fn stored_policy(&self, service: &ServiceName) -> Result<Option<Policy>, Status> {
+        let membership = self.membership()?;
+        if membership.link.has_replica() {
+            let fleet = membership.link.node().state().borrow().clone();
+            return Ok(fleet.services.get(service).map(|known| known.policy.clone()));
+        }
+        // Boxed, or the future of a push is nested too deeply for the compiler.
+        let status = Box::pin(self.own_status(Some(service.to_string()))).await?;
+        Ok(status.service(service.as_str()).and_then(|known| known.policy.clone()?.try_into().ok()))
+    }
+}
+
+/// The keys in use that clients before 0.3.0 cannot send. `schema_of` is not listed, because omitting it separates no database.
+fn newer_keys(policy: &Policy) -> Vec<&'static str> {
+    let keys = [
+        (!policy.gates.is_empty(), "gates"),
+        (!policy.alarms.is_empty(), "alarms"),
+        (policy.max_unavailable_percent.or(policy.wave_percent).is_some(), "percentages"),
+        (policy.order != DEFAULTS.order, "order"),
+        (policy.downtime, "downtime"),
+        (policy.contract_after != DEFAULTS.contract_after, "contract_after"),
+    ];
+    keys.into_iter().filter_map(|(is_set, key)| is_set.then_some(key)).collect()
+}
