@@ -65,11 +65,10 @@ impl ServiceContext<'_> {
         let part = self.service.active.and_then(|active| self.part(active, host));
         // A gate can hold the rollout for days, and a new host must serve meanwhile.
         let view = self.view();
-        let is_new_at_gate = part == Some(PartState::Pending)
-            && self.host(host).is_ok_and(|here| here.current.is_none())
-            && self.service.active().is_some_and(|it| {
-                it.gating.fired.is_some() || view.companions(it).iter().any(|it| view.is_gated(it))
-            });
+        let is_new_at_gate = self.service.active().is_some_and(|it| {
+            self.host(host).is_ok_and(|here| it.leaves_empty(host, here))
+                && (it.gating.fired.is_some() || view.companions(it).iter().any(|it| view.is_gated(it)))
+        });
         if matches!(part, Some(PartState::Pending | PartState::Changing | PartState::Changed))
             && !is_new_at_gate
         {

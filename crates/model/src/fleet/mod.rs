@@ -146,6 +146,7 @@ impl Fleet {
         }
         let mut writer = EventWriter::new(revision, self.incarnation, command.at);
         let reply = self.decide_once(command, &mut writer).unwrap_or_else(Reply::Refused);
+        self.let_rollbacks_pass(&mut writer);
         self.follow_failures(&mut writer);
         self.keep(writer);
         self.proposals.remember(command, revision, &reply);

@@ -144,8 +144,8 @@ impl ServiceContext<'_> {
     /// The active rollout, if the push `id` takes its place without staging first.
     fn replaced_at_once(&self, id: RolloutId) -> Option<RolloutId> {
         let (active, new) = (self.service.active().filter(|active| active.id != id)?, self.rollout(id).ok()?);
-        let may_replace = active.joint.is_empty() || self.service.is_exempt(new);
-        (!new.joint.is_empty() || may_replace && self.is_before_gates(active)).then_some(active.id)
+        (!new.joint.is_empty() || active.joint.is_empty() && self.is_before_gates(active))
+            .then_some(active.id)
     }
 
     /// A joint push does not queue, because its rollouts would get their turns at different times. It replaces a push that is

@@ -101,12 +101,10 @@ impl ServicePlanner<'_> {
             .map(|(host, _)| host)
     }
 
-    /// Whether the host runs nothing until its turn, although a release has completed.
+    /// Whether the host runs nothing while the rollout waits, although a release has completed.
     fn waits_without_release(&self, host: &HostId, here: &HostService) -> bool {
-        let part = self.service.active().and_then(|active| active.parts.get(host));
-        here.current.is_none()
+        self.service.active().is_some_and(|active| active.leaves_empty(host, here))
             && self.service.last_completed().is_some()
-            && part.is_some_and(|part| part.state == PartState::Pending)
             && !self
                 .steps
                 .iter()

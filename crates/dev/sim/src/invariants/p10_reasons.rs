@@ -96,12 +96,9 @@ impl Waits {
                 continue;
             };
             let service = &applied.after.services[name];
-            let canary = service.rollouts.get(&id).is_some_and(|rollout| {
+            let canary = applied.before.services[name].rollouts.get(&id).is_some_and(|rollout| {
                 // The last wave soaks only for alarms.
-                let is_last = !rollout
-                    .parts
-                    .values()
-                    .any(|it| matches!(it.state, PartState::Pending | PartState::Changing));
+                let is_last = !rollout.parts.values().any(|it| it.state == PartState::Pending);
                 rollout.has_canary() && !(is_last && service.policy.alarms.is_empty())
             });
             let lasted = self.soaking.remove(&(name.clone(), id, *wave)).map_or(0, |mut watch| {

@@ -64,7 +64,7 @@ impl World {
         }
     }
 
-    fn holds(&self, service: ServiceNo) -> impl Iterator<Item = &Hold> {
+    pub(super) fn holds(&self, service: ServiceNo) -> impl Iterator<Item = &Hold> {
         let all = self.leaders.last().into_iter().flat_map(|leader| &leader.holds);
         all.filter(move |hold| hold.service == self.services[service])
     }

@@ -1,8 +1,8 @@
 //! Connects the leaders and the log to `gates`. Without `--gates`, nothing here has an effect.
 
 use model::{
-    fleet::{Fleet, Operator},
-    planner::Plan,
+    fleet::{Fleet, Operator, Request, RolloutPhase},
+    planner::{GateWait, Plan, Why},
 };
 
 use super::World;
@@ -32,6 +32,26 @@ impl World {
         let holds = self.leaders.last().map(|leader| leader.holds.as_slice()).unwrap_or_default();
         for act in action.acts(seed, &self.fleet, holds) {
             self.somebody(act, None);
+        }
+    }
+
+    /// Opens gates when the faults are over.
+    pub(super) fn tend_gates(&mut self) {
+        self.act_on_gates(Action::FollowHolds, 0);
+        // A migration's obstacles show only while its window is open, and the operator's rounds can miss each opening.
+        for service in 0..self.services.len() {
+            let active = self
+                .known(service)
+                .and_then(|it| it.active())
+                .filter(|it| it.phase == RolloutPhase::Migrating);
+            let Some(rollout) = active.map(|it| it.id) else { continue };
+            let closed = self.holds(service).find_map(|hold| match &hold.why {
+                Why::Gate { wait: GateWait::Closed { gate, .. } } => Some(gate.clone()),
+                _ => None,
+            });
+            if let Some(gate) = closed {
+                self.ask(service, Request::OpenGate { rollout, gate });
+            }
         }
     }
 

@@ -8,7 +8,7 @@ use model::{
 };
 
 use super::{Happening, Spot, World};
-use crate::{At, HostNo, ServiceNo, gates::Action};
+use crate::{At, HostNo, ServiceNo};
 
 /// Longest time until everything has settled, in milliseconds.
 pub(super) const LIMIT: At = 3 * 3600 * 1000;
@@ -39,7 +39,7 @@ impl World {
         if self.scenario.database.is_some() {
             self.tend_database();
         }
-        self.act_on_gates(Action::FollowHolds, 0);
+        self.tend_gates();
         self.later(ROUND, Happening::Tidy);
     }
 

@@ -5,6 +5,7 @@
 mod approvals;
 mod freeze;
 mod rights;
+mod rollbacks;
 mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,6 +74,16 @@ impl Rollout {
             0 if !self.is_proven() => Advance::Turn,
             _ => Advance::Wave,
         }
+    }
+
+    /// Whether a host of this rollout that runs nothing would stay so while a gate is closed. A reboot installs nothing.
+    pub(crate) fn leaves_empty(&self, host: &HostId, here: &HostService) -> bool {
+        here.current.is_none()
+            && self.parts.get(host).is_some_and(|part| match part.state {
+                PartState::Pending | PartState::Failed => true,
+                PartState::Changed => self.reboot.is_some(),
+                PartState::Changing | PartState::Dropped => false,
+            })
     }
 
     pub(crate) fn has_opened(&self, name: &str) -> bool {

@@ -1,7 +1,7 @@
 //! P20: an alarm stops a rollout if it began during the rollout and has lasted, and only then.
 
 use model::{
-    fleet::{Fleet, PartState, Rollout, RolloutPhase, Service},
+    fleet::{Fleet, Outcome, PartState, Rollout, RolloutPhase, Service},
     planner::AlarmReading,
     policy::{Alarm, AlarmAction, AlarmSource, CHANGED},
 };
@@ -97,7 +97,11 @@ impl Gates {
         let was_quiet = compares_hosts(alarm)
             || self.sources.readings(rollout, alarm).any(|it| it.reading == AlarmReading::Quiet);
         require(was_quiet && 0 < rollout.waves, "P20", || format!("the old alarm {name} stops {id}"))?;
-        let is_halted = matches!(service.rollouts[&id].phase, RolloutPhase::Halted { .. });
+        // A newer push can supersede it in the same entry.
+        let is_halted = matches!(
+            service.rollouts[&id].phase,
+            RolloutPhase::Halted { .. } | RolloutPhase::Ended { outcome: Outcome::Superseded { .. } }
+        );
         self.met(if is_halted { "alarm halts" } else { "alarm rolls back" });
         require(is_halted || alarm.then == AlarmAction::Rollback, "P20", || {
             format!("alarm {name} does not halt {id}")

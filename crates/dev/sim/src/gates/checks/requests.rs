@@ -6,6 +6,7 @@ use model::{
 };
 
 use super::{Applied, Gates, Verdict, new_events, require};
+use crate::gates::is_manual;
 
 fn person(by: &Operator) -> Option<String> {
     by.caller.as_ref().map(|caller| caller.name.clone())
@@ -83,6 +84,9 @@ impl Gates {
     /// A completed rollout quarantines a release if a person has asked for that, and only then.
     pub(super) fn check_quarantines(&mut self, applied: &Applied<'_>) -> Verdict {
         for event in new_events(applied.after) {
+            if matches!(&event.kind, EventKind::Quarantined { reason, .. } if is_manual(reason)) {
+                self.met("quarantined by a person");
+            }
             let (EventKind::RolloutEnded { outcome: Outcome::Completed }, Some(name), Some(id)) =
                 (&event.kind, &event.service, event.rollout)
             else {
@@ -92,9 +96,6 @@ impl Gates {
             let added = applied.after.services[name].quarantine.keys().find(|it| !before.contains_key(*it));
             let wanted = self.record.entry(name, id).quarantines.as_ref();
             require(added == wanted, "P6", || format!("{id} quarantines {added:?} instead of {wanted:?}"))?;
-            if added.is_some() {
-                self.met("quarantined by a person");
-            }
         }
         Ok(())
     }

@@ -67,6 +67,18 @@ fn a_push_to_one_service_queues_behind_it() {
 }
 
 #[test]
+fn a_rollback_does_not_queue_behind_it_during_a_freeze() {
+    let mut rig = Rig::new();
+    rig.hangs = "h3 b";
+    rig.ask(WEB, push_with(plain("b"), &[WORKER], false));
+    assert_eq!(rig.ask(WEB, push(plain("a"))), "");
+    rig.play.apply(Act::Freeze { by: Operator::new("olga", "an incident") });
+    assert_eq!(rig.run(), "h1 a, h2 a");
+    assert_eq!(rig.phase(WEB), "completed");
+    assert!(rig.service(WORKER).active().unwrap().is_rollback());
+}
+
+#[test]
 fn each_preview_has_its_own_waves_and_the_shared_migration() {
     let mut rig = Rig::new();
     rig.enrol(3, WORKER, true);
