@@ -125,7 +125,7 @@ fn check_no_push_since(
 }
 
 /// A link such as `./result` stands for what `push` would send.
-fn as_pushed(typed: String) -> String {
+pub(super) fn as_pushed(typed: String) -> String {
     let resolved = typed.contains('/').then(|| source::of(typed.as_ref(), None).ok());
     resolved.flatten().unwrap_or(typed)
 }

@@ -132,9 +132,8 @@ pub(super) async fn freeze(context: &mut Context, by: By) -> Result<u8, Failure>
     let mut done = Done::of_all("freeze", Vec::new(), revision)
         .says("the fleet is frozen: pushes, restarts, reboots and bin/contract wait")
         .says("rollbacks, maintenance and updates that a host has begun continue");
-    done.says.extend(
-        before.freeze.iter().map(|old| format!("this replaces the freeze {}", render::frozen_by(old))),
-    );
+    done.says
+        .extend(before.freeze.iter().map(|old| format!("it was already frozen {}", render::frozen_by(old))));
     for (name, rollout) in all_rollouts(&before) {
         if rollout.overrides.iter().any(|it| it.gate == FREEZE) {
             done.says.push(format!("{name} continues, because an operator has opened the freeze for it"));
@@ -152,7 +151,7 @@ pub(super) async fn thaw(context: &mut Context, by: By) -> Result<u8, Failure> {
     let revision =
         context.client.operate(Operation::Thaw(FreezeRequest { by: Some(operator(by).into()) })).await?;
     let mut done = Done::of_all("thaw", Vec::new(), revision).says(match &before.freeze {
-        Some(freeze) => format!("ended the freeze {}", render::frozen_by(freeze)),
+        Some(freeze) => format!("thawed the fleet; it was frozen {}", render::frozen_by(freeze)),
         None => "the fleet is not frozen".to_owned(),
     });
     for (name, rollout) in all_rollouts(&before) {

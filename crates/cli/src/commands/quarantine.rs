@@ -6,7 +6,7 @@ use api::{
 };
 use model::{Revision, ServiceName, fleet::Operator};
 
-use super::{Context, confirm::Override, exit_of, level, naming, operator};
+use super::{Context, back::as_pushed, confirm::Override, exit_of, level, naming, operator};
 use crate::{
     args::{OneOrAll, Quarantine, QuarantineAdd, QuarantineRelease},
     failure::Failure,
@@ -37,7 +37,7 @@ async fn add(context: &mut Context, args: QuarantineAdd) -> Result<u8, Failure> 
     let (now, history) = (status.service(service.as_str()), context.client.history(&service, 0).await?);
     let what = format!("quarantine a release of {service}");
     let look = format!("list past releases: `deployinator history {service}`");
-    let found = naming::known_releases(now, &history, &args.release, &what, &look)?;
+    let found = naming::known_releases(now, &history, &as_pushed(args.release.clone()), &what, &look)?;
     let release = naming::only(&found, &args.release, &what)?.id.clone();
     let revision = request(context, &service, &release, operator(args.by)).await?;
     let mut done = Done::of("quarantine add", service.clone(), revision)

@@ -92,6 +92,10 @@ impl Printer {
         all: &[(&str, &Hold)],
         again: &str,
     ) {
+        if let Some(live) = &mut self.live {
+            // The picture has the same holds.
+            live.draw("");
+        }
         self.leave();
         let (lines, code) = (self.hold_lines(all, true), Exit::Halted.code());
         let holds: Vec<Value> = all.iter().map(|(service, hold)| hold_json(service, hold)).collect();

@@ -159,6 +159,7 @@ fn time(ms: u64) -> String {
     match ms / 1000 {
         0 => format!("{ms} ms"),
         seconds @ 1..=119 => format!("{seconds} s"),
+        7200.. => api::format::seconds(ms),
         seconds if seconds % 60 == 0 => format!("{} min", seconds / 60),
         seconds => format!("{} min {} s", seconds / 60, seconds % 60),
     }

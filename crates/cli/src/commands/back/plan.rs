@@ -173,6 +173,10 @@ impl<'a> Seen<'a> {
                 )]
             }
             Plan::Go(Way { from, to, .. }) => {
+                // No host runs the release of a push that waits at its start.
+                let waiting = self.active().filter(|it| it.waves == 0 && self.is_held_at_gate(it));
+                let from =
+                    waiting.map_or(from.clone(), |it| it.before.as_ref().map(|before| before.id.clone()));
                 let to = to.as_ref().filter(|to| from.as_ref() != Some(&to.id));
                 let from = from.as_ref().map(|from| format!(" from {from}")).unwrap_or_default();
                 to.map(|to| format!("{service} rolls back{from} to {}", to.id)).into_iter().collect()
