@@ -48,6 +48,7 @@ push() {
     for service in "${services[@]}"; do options+=("--service=$service"); done
     [[ $INPUT_DOWNTIME != true ]] || options+=(--downtime)
     [[ -z $INPUT_POLICY ]] || options+=("--policy=$INPUT_POLICY")
+    [[ -z $INPUT_UNTIL ]] || options+=("--until=$INPUT_UNTIL")
     [[ -z $INPUT_TIMEOUT ]] || options+=("--timeout=$INPUT_TIMEOUT")
     "$work/deployinator" whoami && "$work/deployinator" push "${options[@]}" -- "$INPUT_RELEASE"
 }
@@ -58,7 +59,7 @@ meaning() {
     0) echo "completed" ;;
     1) echo "failed or aborted" ;;
     2) echo "failed, and the roll back failed too" ;;
-    3) echo "halted until an operator decides" ;;
+    3) echo "halted or held until a person acts" ;;
     4) echo "replaced by a newer push" ;;
     5) echo "rejected" ;;
     64) echo "wrong input" ;;

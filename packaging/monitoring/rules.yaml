@@ -33,7 +33,10 @@ groups:
           runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatortoomanyhostsout
 
       - alert: DeployinatorNeedsPerson
-        expr: max by (cluster, service) (last_over_time(deployinator_needs_person[2m])) == 1
+        expr: |
+          max by (cluster, service) (
+            last_over_time(deployinator_needs_person[2m]) unless last_over_time(deployinator_needs_person_at_gate[2m]) == 1
+          ) == 1
         for: 5m
         labels:
           severity: critical
@@ -135,6 +138,8 @@ groups:
         expr: |
           max by (cluster, service) (last_over_time(deployinator_rollout_start_timestamp_seconds[2m]))
             < time() - 2 * 3600
+          unless on (cluster, service)
+          last_over_time(deployinator_hold_seconds{hold=~"frozen|gate_.*|alarm_firing|alarm_unknown|other_service"}[2h])
         for: 5m
         labels:
           severity: warning
@@ -142,6 +147,38 @@ groups:
           summary: 'A rollout of {{ $labels.service }} in {{ $labels.cluster }} has taken more than 2 hours'
           description: '`deployinator status` shows what it is waiting for.'
           runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatorrolloutslow
+
+      - alert: DeployinatorGateWaiting
+        expr: |
+          max by (cluster, service) (last_over_time(deployinator_needs_person_at_gate[2m])) == 1
+          unless on (cluster, service) last_over_time(deployinator_hold_seconds{hold=~"frozen|alarm_unknown"}[2m])
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A rollout of {{ $labels.service }} in {{ $labels.cluster }} has waited at a gate for an hour'
+          description: '`deployinator status` names the gate or alarm, and the command that lets the rollout continue.'
+          runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatorgatewaiting
+
+      - alert: DeployinatorAlarmUnknown
+        expr: group by (cluster, service) (last_over_time(deployinator_hold_seconds{hold="alarm_unknown"}[2m]))
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'An alarm of {{ $labels.service }} in {{ $labels.cluster }} cannot be read'
+          description: 'The rollout is held, and the alarm cannot roll back a bad canary. `deployinator status` shows the cause.'
+          runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatoralarmunknown
+
+      - alert: DeployinatorFrozen
+        expr: max by (cluster) (last_over_time(deployinator_frozen_seconds[2m])) > 3 * 86400
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.cluster }} has been frozen for more than 3 days'
+          description: '`deployinator status` shows who froze it and why. `deployinator thaw` starts the rollouts that wait.'
+          runbook_url: file:///usr/share/deployinator/monitoring/monitoring.md#deployinatorfrozen
 
       - alert: DeployinatorChannelUnreadable
         expr: min by (cluster, service) (last_over_time(deployinator_channel_readable[2m])) == 0

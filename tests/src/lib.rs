@@ -4,6 +4,7 @@
 //! another one. Every wait has a deadline, and says what it waited for. The programs are those that were built last: `cargo build --workspace --bins`.
 //! Absent on purpose: sleeps in place of conditions, and any way into an agent but its API and its signals.
 
+mod alarms;
 mod asks;
 mod certificate;
 mod clusters;
@@ -18,6 +19,7 @@ mod mischief;
 mod namespaces;
 mod output;
 mod packing;
+mod pages;
 mod processes;
 mod proxy;
 mod releases;
@@ -28,6 +30,7 @@ mod userdata;
 mod views;
 mod web;
 
+pub use alarms::{alarm_is_unknown, push_with_policy};
 pub use asks::{by, client, exit_of, next_of};
 pub use certificate::Certificate;
 pub use clusters::{goes_over, show};
@@ -42,6 +45,7 @@ pub use mischief::{Blow, Victim};
 pub use namespaces::{ahead_by_secs, as_pid_1, skipped, with_own_mounts};
 pub use output::Output;
 pub use packing::packed;
+pub use pages::{code_block, code_blocks};
 pub use processes::{keeper_of, memory_mib, service_pid, service_pids, signal};
 pub use proxy::Wires;
 pub use stage::{PATIENCE, Stage, THINK, policy, within};

@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 mod ending;
+mod gates;
 mod leaders;
 mod orphans;
 mod scenes;

@@ -18,6 +18,7 @@ mod faults_network;
 mod faults_seeded;
 mod faults_stop;
 mod forming;
+mod gates;
 mod harness;
 mod held_socket;
 mod init;

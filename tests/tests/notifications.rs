@@ -12,7 +12,9 @@ use demo::{
 };
 use rustix::process::{Pid, Signal};
 use serde_json::json;
-use tests::{OneDaemon, PATIENCE, Stage, done, goes_over, policy, says, service_pid, show, signal, within};
+use tests::{
+    OneDaemon, PATIENCE, Stage, Web, done, goes_over, policy, says, service_pid, show, signal, within,
+};
 
 use self::receiver::Receiver;
 
@@ -248,5 +250,34 @@ async fn a_test_message_and_check_find_mistakes_without_revealing_the_files() ->
     run("check", 0, "url cannot be read").await?;
     run("notify-test", 1, "secret must contain whsec_").await?;
     assert_eq!(receiver.all().len(), 2);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_gate_asks_for_its_approval_and_the_result_names_the_alarm() -> Result<()> {
+    let (receiver, alarm) = (Receiver::up(ACCEPT)?, Web::start().await?);
+    let url = alarm.url();
+    alarm.say("ok");
+    let stage =
+        formed(1, &format!("{}[alarms]\nallow = ['{url}']\npoll = '100ms'\n", receiver.webhook("team")))
+            .await?;
+    stage.serve(&Recipe::good("release-1")).await?;
+    let gate = |at| format!("[[gate]]\nname = 'at-{at}'\nat = '{at}'\napprovals = 1\nself_approval = true\n");
+    let errors = format!("[[alarm]]\nname = 'errors'\nurl = '{url}'\nlasting = '1s'\nthen = 'rollback'");
+    stage.set_policy(&(gate("start") + &gate("done") + &errors)).await?;
+    let push = stage.push_at(0, &stage.release(&Recipe::good("release-2"))?, None).await??;
+
+    let (message, approve) =
+        (receiver.gets("at-start has 0 of 1").await?, format!("approve r{}", push.rollout));
+    assert!(message.text.contains("web needs an approval") && message.text.contains(&approve), "{message:?}");
+    assert!(message.text.contains("push of dir-"), "{message:?}");
+    done(&stage, &[0], &approve).await?;
+    receiver.gets("at-done has 0 of 1").await?;
+    done(&stage, &[0], "freeze --reason incident-4711").await?;
+    receiver.gets("incident-4711").await?;
+    alarm.fail(true);
+    let text = receiver.gets("rolled_back").await?.text;
+    assert!(text.contains("alarm errors fired") && text.contains("at-start approved by engineer"), "{text}");
+    assert!(!text.contains("is quarantined"), "{text}");
     Ok(())
 }

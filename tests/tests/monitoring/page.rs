@@ -1,5 +1,6 @@
 //! `deployinator ui` in a browser, in front of real fleets.
 
+mod gates;
 mod scripted;
 
 use std::{fs, os::unix::fs::PermissionsExt as _};

@@ -1,6 +1,8 @@
 //! The agents' metrics, with the packaged alert rules and dashboard.
 
 mod alerts;
+mod queries;
+mod error_rate;
 mod rules;
 mod series;
 mod server;

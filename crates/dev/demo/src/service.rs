@@ -2,12 +2,21 @@
 //!
 //! ```text
 //! GET /healthz     200, or 503 when it was told to be unhealthy
+//! GET /metrics     the number of other requests by status, for Prometheus
 //! GET /            release and host
 //! GET /slow?ms=N   the same, in pieces, complete after N ms
 //! POST /upload     the same, once all of what was sent has been read
 //! ```
 
-use std::{convert::Infallible, io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    io,
+    net::SocketAddr,
+    pin::pin,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
@@ -50,6 +59,8 @@ pub struct Options {
     pub host: String,
     /// Whether `/healthz` answers 200.
     pub healthy: bool,
+    /// Whether it answers 500 to everything except `/healthz` and `/metrics`.
+    pub fails_requests: bool,
 }
 
 /// A service that runs. Dropping it is killing it: connections break.
@@ -67,6 +78,8 @@ struct Identity {
     release: String,
     host: String,
     healthy: bool,
+    fails_requests: bool,
+    requests: Mutex<BTreeMap<u16, u64>>,
 }
 
 type Answer = Response<UnsyncBoxBody<Bytes, Infallible>>;
@@ -82,8 +95,9 @@ impl Service {
             None => TcpListener::bind(options.listen).await?,
         };
         let address = listener.local_addr()?;
-        let Options { release, host, healthy, .. } = options;
-        let identity = Arc::new(Identity { release, host, healthy });
+        let Options { release, host, healthy, fails_requests, .. } = options;
+        let identity =
+            Arc::new(Identity { release, host, healthy, fails_requests, requests: Mutex::default() });
         let (stop, kill, tasks) = (CancellationToken::new(), CancellationToken::new(), TaskTracker::new());
         let accepting = accept(listener, identity, stop.clone(), kill.clone(), tasks.clone());
         let (stopped, killed) = (stop.clone(), kill.clone());
@@ -163,6 +177,7 @@ async fn serve(stream: TcpStream, identity: Arc<Identity>, stop: CancellationTok
 
 impl Identity {
     async fn answer(&self, request: Request<Incoming>) -> Answer {
+        let is_counted = !matches!(request.uri().path(), "/healthz" | "/metrics");
         let mut answer = match (request.method(), request.uri().path()) {
             (&Method::GET | &Method::HEAD, "/healthz") if self.healthy => {
                 plain(StatusCode::OK, "healthy\n".into())
@@ -170,19 +185,34 @@ impl Identity {
             (&Method::GET | &Method::HEAD, "/healthz") => {
                 plain(StatusCode::SERVICE_UNAVAILABLE, "told to be unhealthy\n".into())
             }
+            (&Method::GET, "/metrics") => self.metrics(),
+            _ if self.fails_requests => plain(StatusCode::INTERNAL_SERVER_ERROR, self.line()),
             (&Method::GET | &Method::HEAD, "/") => plain(StatusCode::OK, self.line()),
             (&Method::GET | &Method::HEAD, "/slow") => self.slow(request.uri().query()),
             (&Method::POST, "/upload") => self.upload(request.into_body()).await,
             _ => plain(
                 StatusCode::NOT_FOUND,
-                "there is GET /, /healthz and /slow?ms=N, and POST /upload\n".into(),
+                "there is GET /, /healthz, /metrics and /slow?ms=N, and POST /upload\n".into(),
             ),
         };
+        if is_counted {
+            let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
+            *requests.entry(answer.status().as_u16()).or_default() += 1;
+        }
         for (name, value) in [(RELEASE_HEADER, &self.release), (HOST_HEADER, &self.host)] {
             if let Ok(value) = HeaderValue::from_str(value) {
                 answer.headers_mut().insert(name, value);
             }
         }
+        answer
+    }
+
+    fn metrics(&self) -> Answer {
+        let requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
+        let lines =
+            requests.iter().map(|(code, count)| format!("http_requests_total{{code=\"{code}\"}} {count}\n"));
+        let mut answer = plain(StatusCode::OK, lines.collect());
+        answer.headers_mut().insert("content-type", HeaderValue::from_static("text/plain; version=0.0.4"));
         answer
     }
 

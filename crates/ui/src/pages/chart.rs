@@ -57,6 +57,7 @@ pub(super) fn render(page: &Page<'_>, timeline: &Timeline<'_>, is_system: bool) 
                 div.more.inline {
                     span { "Total:" }
                     @for (activity, total_ms) in timeline.totals() { (chart.key(activity, total_ms)) }
+                    @if 0 < timeline.omitted_ms { span { "Not drawn: " (seconds(timeline.omitted_ms)) " of waiting" } }
                 }
             }
             (widgets::show_all("timeline", lanes.len(), timeline.hosts.len()))

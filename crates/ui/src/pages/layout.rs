@@ -4,7 +4,7 @@ use api::{ClientError, format::shortened};
 use maud::{DOCTYPE, Markup, html};
 
 use super::{
-    Page, advice,
+    Page, advice, gates,
     widgets::{Tone, time},
 };
 use crate::route::Route;
@@ -38,7 +38,7 @@ pub(super) fn document(page: &Page<'_>, route: Route<'_>, state: &str, content: 
                     (header(page, route))
                     main {
                         (outage(page))
-                        div.stack.outdated[!page.snapshot.is_live()] #content { (content) }
+                        div.stack.outdated[!page.snapshot.is_live()] #content { (gates::freeze(page)) (content) }
                     }
                     (footer(page))
                 }

@@ -6,6 +6,7 @@ mod activity;
 mod advice;
 mod chart;
 mod failures;
+mod gates;
 mod hosts;
 mod layout;
 mod overview;

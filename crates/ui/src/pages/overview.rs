@@ -46,7 +46,7 @@ fn hero(page: &Page<'_>, services: &[&ServiceStatus]) -> Markup {
         (State::Unknown, _) => headline("the fleet", state, false),
         (_, []) => "No services yet".to_owned(),
         (State::Ok, all) if all.len() == services.len() => headline("All services", state, true),
-        (_, [one]) => headline(&one.service, state, false),
+        (_, [one]) => super::service::headline(one, state),
         (_, several) => headline(&count(several.len(), "service"), state, true),
     };
     let hosts: BTreeSet<_> = services.iter().flat_map(|it| &it.hosts).map(|it| &it.host).collect();
@@ -66,7 +66,7 @@ fn row(page: &Page<'_>, service: &ServiceStatus) -> Markup {
             td.wide {
                 @if let Some(current) = snapshot.current_rollout(service) {
                     a href=(page.link(Route::Rollout(name, current.id))) { "r" (current.id) }
-                    " " (rollout::state(current).1)
+                    " " (rollout::live_state(service, current).1)
                     @if let Some(active) = &service.active { ", " (steps::progress(active.parts.iter())) }
                     @else if let Some(at_ms) = current.ended_ms {
                         span.muted { " at " (widgets::time(at_ms, snapshot.polled_at_ms)) }

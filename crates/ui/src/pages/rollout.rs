@@ -7,13 +7,13 @@ use api::{
 use maud::{Markup, html};
 
 use super::{
-    Page, activity, advice, chart, failures, steps,
+    Page, activity, advice, chart, failures, gates, steps,
     widgets::{self, Tone, badge, operator, release},
 };
 use crate::{route::Route, timeline::Timeline};
 
 pub(super) fn render(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout) -> Markup {
-    let ((tone, state), name) = (state(rollout), &service.service);
+    let ((tone, state), name) = (live_state(service, rollout), &service.service);
     let summary = html! { "A rollout of " a href=(page.link(Route::Service(name))) { (name) } };
     let is_open = rollout.ended_ms.is_none();
     html! {
@@ -30,8 +30,8 @@ pub(super) fn render(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout
 pub(super) fn card(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout) -> Markup {
     html! {
         section.card #rollout {
-            header { h2 { "Rollout r" (rollout.id) } (badge(state(rollout))) span.aside { (change(rollout)) } }
-            (steps::render(rollout, rollback(page, service, rollout)))
+            header { h2 { "Rollout r" (rollout.id) } (badge(live_state(service, rollout))) span.aside { (change(rollout)) } }
+            (steps::render(rollout, rollback(page, service, rollout), gates::held(service, rollout)))
             div.more.inline {
                 span { "Started " (widgets::time(rollout.began_ms, page.snapshot.polled_at_ms)) }
                 span { @if rollout.ended_ms.is_some() { "Took " } @else { "Elapsed " } (duration(page, rollout)) }
@@ -52,13 +52,19 @@ pub(super) fn card(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout) 
     }
 }
 
-/// Its failures and its timeline, including those of its rollback.
+/// Its failures, gates and timeline, including those of its rollback.
 pub(super) fn details(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout) -> Markup {
     let events = events(page, service, rollout);
     html! {
         (failures::of_rollout(page, service, rollout, rollback(page, service, rollout), &events))
+        (gates::card(service, rollout))
         (chart::render(page, &Timeline::new(rollout, &events, page.snapshot.status_at_ms), service.is_system()))
     }
+}
+
+/// Its state, or the kind of gate that holds it.
+pub(super) fn live_state(service: &ServiceStatus, rollout: &Rollout) -> (Tone, String) {
+    gates::held(service, rollout).unwrap_or_else(|| state(rollout))
 }
 
 pub(super) fn state(rollout: &Rollout) -> (Tone, String) {

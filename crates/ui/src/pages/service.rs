@@ -8,7 +8,7 @@ use api::{
 use maud::{Markup, html};
 
 use super::{
-    Page, activity, advice, failures, hosts, rollout,
+    Page, activity, advice, failures, gates, hosts, rollout,
     widgets::{self, Tone, badge, operator},
 };
 use crate::route::Route;
@@ -45,7 +45,12 @@ fn hero(page: &Page<'_>, service: &ServiceStatus) -> Markup {
         (hosts::capacity(service)) " · " (widgets::release(service.completed.as_ref(), name))
         @if let Some(by) = &service.stopped { " · stopped by " (operator(by)) }
     };
-    widgets::hero(widgets::state(state).0, &widgets::headline(name, state, false), &summary)
+    widgets::hero(widgets::state(state).0, &headline(service, state), &summary)
+}
+
+pub(super) fn headline(service: &ServiceStatus, state: State) -> String {
+    let waiting = gates::window_headline(service).filter(|_| state == State::InProgress);
+    waiting.unwrap_or_else(|| widgets::headline(&service.service, state, false))
 }
 
 fn history(page: &Page<'_>, service: &ServiceStatus) -> Markup {
@@ -61,7 +66,7 @@ fn history(page: &Page<'_>, service: &ServiceStatus) -> Markup {
                         @for it in rollouts.iter().take(limit) {
                             tr id={ "history-" (it.id) } {
                                 th scope="row" { a href=(page.link(Route::Rollout(name, it.id))) { "r" (it.id) } }
-                                td { (badge(rollout::state(it))) }
+                                td { (badge(rollout::live_state(service, it))) }
                                 td { (rollout::change(it)) }
                                 td.number { (widgets::time(it.began_ms, page.snapshot.polled_at_ms)) }
                                 td.number { (rollout::duration(page, it)) }

@@ -18,13 +18,17 @@ enum Step {
     Done,
 }
 
-pub(super) fn render(rollout: &Rollout, rollback: Option<&Rollout>) -> Markup {
-    let reached = reached(rollout);
+/// `held` is the rollout's state if a gate holds it.
+pub(super) fn render(rollout: &Rollout, rollback: Option<&Rollout>, held: Option<(Tone, String)>) -> Markup {
+    let migrates =
+        rollout.kind() == RolloutKind::Push && rollout.target.as_ref().is_some_and(|it| it.migrates);
+    let reached = if held.is_some() { upcoming(rollout, migrates) } else { reached(rollout) };
     let is_over = rollout.ended_ms.is_some() || rollback.is_some();
     let current = match rollback {
         Some(rollback) if rollback.aborted => (Tone::Off, "aborted".to_owned()),
+        Some(_) if rollout.fired_alarm.is_some() => (Tone::Bad, "alarm fired".to_owned()),
         Some(_) => (Tone::Bad, "failed".to_owned()),
-        None => rollout::state(rollout),
+        None => held.unwrap_or_else(|| rollout::state(rollout)),
     };
     let item = |step: Step, title: &str, hosts: Option<String>| {
         let (tone, word) = match step {
@@ -36,8 +40,6 @@ pub(super) fn render(rollout: &Rollout, rollback: Option<&Rollout>) -> Markup {
     };
     let (canaries, rest): (Vec<_>, Vec<_>) = rollout.parts.iter().partition(|part| part.wave == Some(0));
     let hosts = |parts: &[&Part]| (0 < rollout.waves).then(|| progress(parts.iter().copied()));
-    let migrates =
-        rollout.kind() == RolloutKind::Push && rollout.target.as_ref().is_some_and(|it| it.migrates);
     let waves =
         if 2 < rollout.waves { format!("Waves 1–{}", rollout.waves - 1) } else { "Other hosts".into() };
     html! {
@@ -70,6 +72,20 @@ fn entry(tone: Tone, title: &str, word: &str, hosts: Option<String>) -> Markup {
             strong { (title) }
             span.small.muted { (capitalized(word)) @if let Some(hosts) = hosts { ", " (hosts) } }
         }
+    }
+}
+
+/// The step that a gate keeps a rollout from beginning or finishing.
+fn upcoming(rollout: &Rollout, migrates: bool) -> Step {
+    let mut left =
+        rollout.parts.iter().filter(|it| matches!(it.state(), PartState::Pending | PartState::Changing));
+    match reached(rollout) {
+        Step::Stage if migrates => Step::Migrate,
+        Step::Stage => Step::Canary,
+        step if rollout.waves == 0 => step,
+        _ if left.clone().next().is_none() => Step::Done,
+        _ if left.any(|part| part.wave == Some(0)) => Step::Canary,
+        _ => Step::Waves,
     }
 }
 

@@ -7,6 +7,9 @@ use std::collections::BTreeMap;
 
 use api::v1::{Event, HostPhase, MigrationWord, Rollout, RolloutWord, event::Detail};
 
+/// Longer waits, such as for a time window, would squeeze the steps into one pixel.
+const MAX_IDLE_MS: u64 = 600_000;
+
 /// What a span's time was spent on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Activity {
@@ -40,6 +43,8 @@ pub(crate) struct Timeline<'a> {
     pub(crate) overall: Lane,
     pub(crate) hosts: BTreeMap<&'a str, Lane>,
     pub(crate) length_ms: u64,
+    /// The total of the long waits that are left out.
+    pub(crate) omitted_ms: u64,
     /// The rollout's first event is still known.
     pub(crate) is_complete: bool,
     phase: Option<RolloutWord>,
@@ -78,8 +83,9 @@ impl<'a> Timeline<'a> {
         let mut timeline = Self::default();
         let Some(start_ms) = events.first().map(|event| event.at_ms) else { return timeline };
         for event in events {
-            // Each event has the clock of the host that proposed it, so times can go backwards.
-            timeline.length_ms = timeline.length_ms.max(event.at_ms.saturating_sub(start_ms));
+            // A download has no event at its start, so no lane shows it until it ends.
+            let was_staging = matches!(event.detail, Some(Detail::Staged(_)));
+            timeline.advance(event.at_ms.saturating_sub(start_ms), was_staging);
             let Some(detail) = &event.detail else { continue };
             if event.rollout == Some(rollout.id) {
                 timeline.record_phase(detail, rollout);
@@ -88,10 +94,9 @@ impl<'a> Timeline<'a> {
                 timeline.record_step(host, detail);
             }
         }
-        // A rollout that waits all night for a person would squeeze its steps into one pixel.
         let is_waiting = rollout.paused.is_some() || rollout.phase_word() == RolloutWord::Halted;
         if rollout.ended_ms.is_none() && (!is_waiting || timeline.hosts.values().any(|lane| lane.is_open)) {
-            timeline.length_ms = timeline.length_ms.max(now_ms.saturating_sub(start_ms));
+            timeline.advance(now_ms.saturating_sub(start_ms), false);
         }
         timeline.hosts.retain(|_, lane| !lane.spans.is_empty());
         for lane in timeline.hosts.values_mut().chain([&mut timeline.overall]) {
@@ -107,6 +112,16 @@ impl<'a> Timeline<'a> {
             *totals.entry(span.activity).or_default() += span.length_ms;
         }
         totals
+    }
+
+    fn advance(&mut self, elapsed_ms: u64, was_staging: bool) {
+        // Each event has the clock of the host that proposed it, so times can go backwards.
+        let step_ms = elapsed_ms.saturating_sub(self.length_ms + self.omitted_ms);
+        if MAX_IDLE_MS < step_ms && !was_staging && !self.hosts.values().any(|lane| lane.is_open) {
+            self.omitted_ms += step_ms;
+        } else {
+            self.length_ms += step_ms;
+        }
     }
 
     fn record_phase(&mut self, detail: &Detail, rollout: &Rollout) {

@@ -55,3 +55,10 @@ fn time_in_the_queue_does_not_count_as_staging() {
 fn a_step_whose_start_is_gone_is_left_out() {
     check(RolloutWord::Halted, &[(100, "staged"), (150, "soaking"), (170, "settled")], &[(50, 20)], 70);
 }
+
+#[test]
+fn a_long_wait_is_left_out_but_a_long_step_is_not() {
+    const HOUR: u64 = 3_600_000;
+    let events = [(0, "began"), (HOUR, "staged"), (9 * HOUR, "draining"), (10 * HOUR, "settled")];
+    check(RolloutWord::Halted, &events, &[(0, HOUR), (HOUR, HOUR)], 2 * HOUR);
+}

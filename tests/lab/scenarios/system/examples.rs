@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
+use tests::code_block;
 
 use super::{default_configuration, without_network};
 use crate::{
@@ -12,13 +13,6 @@ use crate::{
 const REMOTE_SERVER: &str = include_str!("../../../../docs/examples/remote-nixos-server.md");
 const CHANNEL: &str = include_str!("../../../../docs/examples/nixos-from-a-channel.md");
 const DROPLETS: &str = include_str!("../../../../packaging/inventory/droplets");
-
-/// The first code block under a heading.
-fn block<'a>(page: &'a str, heading: &str) -> Result<&'a str> {
-    let section = page.split("\n## ").find(|section| section.lines().next() == Some(heading));
-    let fenced = section.and_then(|section| section.split("```").nth(1)?.split_once('\n'));
-    Ok(fenced.with_context(|| format!("the page has no code under {heading:?}"))?.1)
-}
 
 /// Evaluates a NixOS module, and replaces the tables of the fleet's settings that it has. Only the deadlines stay short.
 async fn configure(fleet: &mut Fleet, module: &str) -> Result<()> {
@@ -45,9 +39,9 @@ fn edit_flake(fleet: &Fleet, label: &str, system: &Definition) -> Result<String>
 #[tokio::test(flavor = "multi_thread")]
 async fn s32_a_single_server_takes_back_a_system_that_cuts_its_network() -> Result<()> {
     play(1, async |fleet| {
-        configure(fleet, block(REMOTE_SERVER, "Configure the server")?).await?;
+        configure(fleet, code_block(REMOTE_SERVER, "Configure the server")?).await?;
         fleet.start().await?;
-        let (release, pids) = (block(REMOTE_SERVER, "Release")?, fleet.service_pids()?);
+        let (release, pids) = (code_block(REMOTE_SERVER, "Release")?, fleet.service_pids()?);
         let traffic = fleet.traffic();
         let good = edit_flake(fleet, "good", &fleet.system())?;
         contains(&fleet.user.shell(&release.replace(" --witness", ""), 3).await?, &["--witness"])?;
@@ -65,7 +59,7 @@ async fn s32_a_single_server_takes_back_a_system_that_cuts_its_network() -> Resu
         let kernel = edit_flake(fleet, "kernel", &fleet.system().kernel("2"))?;
         fleet.user.shell(release, 0).await?;
         fleet.is_on(&kernel).await?;
-        fleet.user.shell(block(REMOTE_SERVER, "Roll back")?, 0).await?;
+        fleet.user.shell(code_block(REMOTE_SERVER, "Roll back")?, 0).await?;
         ensure!(fleet.boots() == [3]);
         fleet.is_on(&good).await
     })
@@ -76,7 +70,7 @@ async fn s32_a_single_server_takes_back_a_system_that_cuts_its_network() -> Resu
 async fn s33_droplets_follow_their_channel_and_refuse_a_default_configuration() -> Result<()> {
     const IDENTITY: &str = "cat /etc/machine-id /etc/ssh/*.pub /etc/deployinator/tls/tls.crt";
     play(3, async |fleet| {
-        let module = block(CHANNEL, "Configure the servers")?;
+        let module = code_block(CHANNEL, "Configure the servers")?;
         configure(fleet, &module.replace("https://releases.example.com", &format!("file:{SHARED}"))).await?;
         fleet.base = fleet.system().file("etc/deployinator/droplets", &droplets_with_fake_doctl());
         fleet.start().await?;
@@ -86,15 +80,15 @@ async fn s33_droplets_follow_their_channel_and_refuse_a_default_configuration() 
             let path = publish_from_ci(fleet, label, &system).await?;
             // `watch` shows the previous rollout until this one has replaced it.
             fleet.shows("system watch | head -n 1", &format!("nixos-system-{label}, by channel")).await?;
-            anyhow::Ok((path, fleet.user.shell(block(CHANNEL, "See the result")?, code).await?))
+            anyhow::Ok((path, fleet.user.shell(code_block(CHANNEL, "See the result")?, code).await?))
         };
 
-        let (monday, _) = release("monday", fleet.system(), 0).await?;
+        let current = follow_both_schedules(fleet).await?;
         let pids = fleet.service_pids()?;
         contains(&release("default", default_configuration(fleet), 3).await?.1, &["deployinator.json"])?;
         publish_from_ci(fleet, "other", &fleet.system().named("stable")).await?;
         fleet.shows("system status", "it is the system stable").await?;
-        fleet.is_on(&monday).await?;
+        fleet.is_on(&current).await?;
         ensure!(fleet.service_pids()? == pids, "a service was restarted");
 
         let (tuesday, _) = release("tuesday", fleet.system(), 0).await?;
@@ -105,9 +99,55 @@ async fn s33_droplets_follow_their_channel_and_refuse_a_default_configuration() 
     .await
 }
 
+/// Returns the system that the fleet ends on. The window stays open.
+async fn follow_both_schedules(fleet: &Fleet) -> Result<String> {
+    let (nightly, two_weekly) =
+        (code_block(CHANNEL, "Update every night")?, code_block(CHANNEL, "Update every second week")?);
+    let held = async |label, gate| {
+        let path = publish_from_ci(fleet, label, &fleet.system()).await?;
+        fleet.shows("history @system --output json", &format!("nixos-system-{label}")).await?;
+        fleet.shows("system status --output json", "\"gate_closed\"").await?;
+        fleet.shows("system status", &format!("gate {gate} is closed until")).await?;
+        anyhow::Ok(path)
+    };
+    let completes = async |path: &str| {
+        fleet.user.shell(code_block(CHANNEL, "See the result")?, 0).await?;
+        fleet.is_on(path).await
+    };
+
+    set_schedule(fleet, nightly, 6, 0).await?;
+    let (noon, evening) = (held("noon", "nightly").await?, held("evening", "nightly").await?);
+    set_schedule(fleet, nightly, -2, 0).await?;
+    completes(&evening).await?;
+    ensure!(!fleet.hosts.iter().any(|host| host.has_tried(&noon)), "a host did not wait for the window");
+
+    set_schedule(fleet, two_weekly, -2, 10).await?;
+    let urgent = held("urgent", "two-weekly").await?;
+    fleet.user.shell(code_block(CHANNEL, "Release an urgent fix")?, 0).await?;
+    completes(&urgent).await?;
+    set_schedule(fleet, two_weekly, -2, 17).await?;
+    Ok(urgent)
+}
+
+/// Containers share the machine's clock, so this moves the page's window instead. The cluster tests move the clock.
+async fn set_schedule(fleet: &Fleet, policy: &str, opens_in_hours: i32, started_days_ago: u32) -> Result<()> {
+    let date = async |offset: String, format: &str| {
+        let text = fleet.user.output(&format!("date --utc --date '{offset}' '+{format}'")).await?;
+        anyhow::Ok(text.trim().to_owned())
+    };
+    let policy = policy
+        .replace("America/New_York", "UTC")
+        .replace("Tue", &date(format!("{opens_in_hours} hours"), "%a").await?)
+        .replace("02:00-", &date(format!("{opens_in_hours} hours"), "%R-").await?)
+        .replace("-05:00", &date(format!("{} hours", opens_in_hours + 3), "-%R").await?)
+        .replace("2027-01-04", &date(format!("{started_days_ago} days ago"), "%F").await?);
+    fleet.user.write("policy.toml", &format!("soak = '1s'\n{policy}"))?;
+    fleet.user.shell(code_block(CHANNEL, "Set the policy")?, 0).await.map(drop)
+}
+
 async fn publish_from_ci(fleet: &Fleet, label: &str, system: &Definition) -> Result<String> {
     let path = edit_flake(fleet, label, system)?;
-    let (cache, job) = (fleet.user.cache.folder.display(), block(CHANNEL, "Publish from CI")?);
+    let (cache, job) = (fleet.user.cache.folder.display(), code_block(CHANNEL, "Publish from CI")?);
     fleet.user.shell(&format!("FLEET=nightly CACHE=file://{cache} WEB_ROOT={SHARED}\n{job}"), 0).await?;
     Ok(path)
 }

@@ -90,3 +90,13 @@ async fn a_halted_rollout_fires_through_a_change_of_leader_until_it_is_aborted()
     let completed_earlier = format!("{ends}{{outcome='completed'}} < on () {ends}{{outcome!='completed'}}");
     prometheus.wait_for(&completed_earlier).await.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_missing_approval_warns_without_paging() -> Result<()> {
+    let (stage, prometheus) = monitored().await?;
+    stage.set_policy("[[gate]]\nname = 'review'\napprovals = 1").await?;
+    done(&stage, &[0], "restart web").await?;
+    firing_since(&prometheus, "alertname='DeployinatorGateWaiting', service='web'").await?;
+    assert_eq!(prometheus.query("ALERTS{severity='critical'}").await?.first(), None);
+    Ok(())
+}

@@ -362,3 +362,89 @@ tests:
       - expr: sum without (alertname, alertstate, severity) (ALERTS{alertname="DeployinatorNotificationsUndelivered", alertstate="firing"})
         eval_time: 31m
         exp_samples: []
+
+  - name: a missing approval warns without paging, and a freeze does neither
+    interval: 1m
+    input_series:
+      - series: deployinator_needs_person{cluster="prod", instance="h1", service="web"}
+        values: 1+0x20 stale
+      - series: deployinator_needs_person{cluster="prod", instance="h2", service="web"}
+        values: _x22 1+0x60
+      - series: deployinator_needs_person_at_gate{cluster="prod", instance="h1", service="web"}
+        values: 1+0x20 stale
+      - series: deployinator_needs_person_at_gate{cluster="prod", instance="h2", service="web"}
+        values: _x22 1+0x45 0+0x14
+      - series: deployinator_needs_person_at_gate{cluster="prod", instance="h1", service="api"}
+        values: 1+0x80
+      - series: deployinator_hold_seconds{cluster="prod", instance="h1", service="api", hold="frozen"}
+        values: 0+60x80
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate, severity) (ALERTS{alertname="DeployinatorGateWaiting", alertstate="firing"})
+        eval_time: 59m
+        exp_samples: []
+      - expr: sum without (alertname, alertstate, severity) (ALERTS{alertname="DeployinatorGateWaiting", alertstate="firing"})
+        eval_time: 61m
+        exp_samples: [{ labels: '{cluster="prod", service="web"}', value: 1 }]
+      - expr: sum without (alertname, alertstate, severity) (ALERTS{alertname="DeployinatorNeedsPerson", alertstate="firing"})
+        eval_time: 61m
+        exp_samples: []
+      - expr: sum without (alertname, alertstate, severity) (ALERTS{alertname="DeployinatorGateWaiting", alertstate="firing"})
+        eval_time: 75m
+        exp_samples: []
+      - expr: sum without (alertname, alertstate, severity) (ALERTS{alertname="DeployinatorNeedsPerson", alertstate="firing"})
+        eval_time: 75m
+        exp_samples: [{ labels: '{cluster="prod", service="web"}', value: 1 }]
+
+  - name: a rollout is slow only 2 hours after its window has opened
+    interval: 1m
+    input_series:
+      - series: deployinator_rollout_start_timestamp_seconds{cluster="prod", instance="h1", service="web"}
+        values: 0+0x300
+      - series: deployinator_hold_seconds{cluster="prod", instance="h1", service="web", hold="gate_closed"}
+        values: 0+60x150 stale
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate, severity) (ALERTS{alertname="DeployinatorRolloutSlow", alertstate="firing"})
+        eval_time: 140m
+        exp_samples: []
+      - expr: sum without (alertname, alertstate, severity) (ALERTS{alertname="DeployinatorRolloutSlow", alertstate="firing"})
+        eval_time: 260m
+        exp_samples: []
+      - expr: sum without (alertname, alertstate, severity) (ALERTS{alertname="DeployinatorRolloutSlow", alertstate="firing"})
+        eval_time: 280m
+        exp_samples: [{ labels: '{cluster="prod", service="web"}', value: 1 }]
+
+  - name: an alarm is unknown
+    interval: 1m
+    input_series:
+      - series: deployinator_hold_seconds{cluster="prod", instance="h1", service="web", hold="alarm_unknown"}
+        values: 0+60x20 stale
+      - series: deployinator_hold_seconds{cluster="prod", instance="h2", service="web", hold="alarm_unknown"}
+        values: _x22 0+60x5 stale
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate, severity) (ALERTS{alertname="DeployinatorAlarmUnknown", alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: sum without (alertname, alertstate, severity) (ALERTS{alertname="DeployinatorAlarmUnknown", alertstate="firing"})
+        eval_time: 23m
+        exp_samples: [{ labels: '{cluster="prod", service="web"}', value: 1 }]
+      - expr: sum without (alertname, alertstate, severity) (ALERTS{alertname="DeployinatorAlarmUnknown", alertstate="firing"})
+        eval_time: 31m
+        exp_samples: []
+
+  - name: a freeze fires after 3 days
+    interval: 1m
+    input_series:
+      - series: deployinator_frozen_seconds{cluster="prod", instance="h1"}
+        values: 258600+60x20 stale
+      - series: deployinator_frozen_seconds{cluster="prod", instance="h2"}
+        values: _x22 259920+60x7 0+0x10
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate, severity) (ALERTS{alertname="DeployinatorFrozen", alertstate="firing"})
+        eval_time: 14m
+        exp_samples: []
+      - expr: sum without (alertname, alertstate, severity) (ALERTS{alertname="DeployinatorFrozen", alertstate="firing"})
+        eval_time: 23m
+        exp_samples: [{ labels: '{cluster="prod"}', value: 1 }]
+      - expr: sum without (alertname, alertstate, severity) (ALERTS{alertname="DeployinatorFrozen", alertstate="firing"})
+        eval_time: 31m
+        exp_samples: []

@@ -8,11 +8,10 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use api::v1;
 use demo::releases::{Bad, Recipe};
 use model::fleet::SUPPORTED_LEVEL;
 use serde_json::Value;
-use tests::{OneDaemon, Stage, enable_metrics, policy, says, scrape};
+use tests::{OneDaemon, Stage, done, enable_metrics, policy, says, scrape};
 
 use super::{
     DASHBOARD, GUIDE, RULES,
@@ -20,7 +19,10 @@ use super::{
 };
 
 /// True of [`busy_fleet`].
-const FACTS: [&str; 15] = [
+const FACTS: [&str; 18] = [
+    "deployinator_frozen == 1 and deployinator_frozen_seconds > 0 < 600",
+    "deployinator_gate_state{service='web', gate='review', state='closed'}",
+    "deployinator_needs_person_at_gate{service='@system'} == 0",
     "deployinator_change_seconds{host='h1', phase='probing'} > 0",
     "deployinator_rollout_hosts{state='pending'} == 1",
     "deployinator_hosts{service='web', availability='out'} == 1",
@@ -38,7 +40,7 @@ const FACTS: [&str; 15] = [
     "process_resident_memory_bytes > 1e6 < 1e9 and time() - process_start_time_seconds > 0 < 600",
 ];
 
-/// Two hosts in a rollout, with a pending contract, system releases, a broken channel and a receiver that is down.
+/// Two hosts in a rollout that overrides a freeze, with a pending contract, system releases, a broken channel and a receiver that is down.
 async fn busy_fleet() -> Result<(Stage, Vec<SocketAddr>)> {
     let mut stage = Stage::set(2).await?;
     let (url, channel) = (stage.dir().join("url"), stage.dir().join("channel"));
@@ -67,7 +69,12 @@ async fn busy_fleet() -> Result<(Stage, Vec<SocketAddr>)> {
     let first = stage.push(&release(&Recipe::good("release-1"))?, policy()).await?;
     assert_eq!(stage.watch(&first).ended().await?.exit_code, 0);
     let unhealthy = release(&Recipe { bad: Some(Bad::Health), ..Recipe::good("release-2") })?;
-    stage.push(&unhealthy, v1::Policy { healthy_deadline_ms: Some(600_000), ..policy() }).await?;
+    stage
+        .set_policy("deadlines.healthy = '10m'\n[[gate]]\nname = 'review'\nat = 'done'\napprovals = 1")
+        .await?;
+    done(&stage, &[0], "freeze --reason private-token").await?;
+    done(&stage, &[0], &format!("push {unhealthy} web")).await?;
+    done(&stage, &[0], "gate open freeze --service web --reason private-token --yes").await?;
     Ok((stage, targets))
 }
 

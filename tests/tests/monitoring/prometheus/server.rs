@@ -3,11 +3,13 @@
 use std::{
     fs::{self, File},
     net::SocketAddr,
+    path::Path,
     process::{Child, Command, Stdio},
 };
 
 use anyhow::{Context, Result, ensure};
-use serde_json::Value;
+use demo::fleet::SERVICE_PORT;
+use serde_json::{Value, json};
 use tests::{Stage, http, within};
 
 use super::{GUIDE, RULES};
@@ -31,15 +33,33 @@ impl Prometheus {
             None => line.replace("[2m]", ELECTION_WINDOW) + "\n",
         };
         fs::write(dir.join("rules.yaml"), RULES.lines().map(shorten).collect::<String>())?;
-        fs::write(dir.join("prometheus.yml"), configuration(targets)?)?;
+        Self::run(stage, &dir, &configuration(targets)?, targets.len()).await
+    }
 
-        let address = SocketAddr::new(targets[0].ip(), 7190);
+    /// Starts one that scrapes the service instead of the agents.
+    pub(super) async fn of_service(stage: &Stage) -> Result<Self> {
+        let dir = stage.dir().join("prometheus");
+        fs::create_dir(&dir)?;
+        let targets: Vec<_> =
+            stage.fleet.agents.iter().map(|it| SocketAddr::new(it.address.ip(), SERVICE_PORT)).collect();
+        let job = json!({ "job_name": "web", "scrape_interval": "500ms", "static_configs": [{ "targets": targets }] });
+        Self::run(stage, &dir, &json!({ "scrape_configs": [job] }).to_string(), targets.len()).await
+    }
+
+    /// Each stage has its own loopback addresses.
+    pub(super) fn address(stage: &Stage) -> SocketAddr {
+        SocketAddr::new(stage.fleet.agents[0].address.ip(), 7190)
+    }
+
+    async fn run(stage: &Stage, dir: &Path, configuration: &str, targets: usize) -> Result<Self> {
+        fs::write(dir.join("prometheus.yml"), configuration)?;
+        let address = Self::address(stage);
         let mut command = Command::new("prometheus");
         command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"]);
         command.arg(format!("--web.listen-address={address}"));
-        command.current_dir(&dir).stdin(Stdio::null()).stderr(File::create(dir.join("log"))?);
+        command.current_dir(dir).stdin(Stdio::null()).stderr(File::create(dir.join("log"))?);
         let server = Self { address, process: command.spawn().context(INSTALL)? };
-        let scraped = server.wait_for(&format!("sum(up) == {}", targets.len())).await;
+        let scraped = server.wait_for(&format!("sum(up) == {targets}")).await;
         scraped.with_context(|| fs::read_to_string(dir.join("log")).unwrap_or_default())?;
         Ok(server)
     }

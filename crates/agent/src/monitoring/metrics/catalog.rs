@@ -59,10 +59,18 @@ metrics! {
     MISCONFIGURED_HOSTS = "deployinator_misconfigured_hosts";
     /// The fleet level.
     FLEET_LEVEL = "deployinator_fleet_level";
+    /// 1 while the fleet is frozen.
+    FROZEN = "deployinator_frozen";
+    /// How long the fleet has been frozen, or 0.
+    FROZEN_FOR = "deployinator_frozen_seconds";
     /// 1 for the worst state that applies to the service, 0 for the others.
     STATE = "deployinator_state";
     /// 1 if any hold needs a person.
     NEEDS_PERSON = "deployinator_needs_person";
+    /// 1 if a person is needed only for gates, alarms or a freeze.
+    NEEDS_PERSON_AT_GATE = "deployinator_needs_person_at_gate";
+    /// Always 1, for each gate and alarm of the running rollout.
+    GATE_STATE = "deployinator_gate_state";
     /// Age of the oldest hold of this name. A new leader starts from 0.
     HOLD = "deployinator_hold_seconds";
     /// Hosts of the service. Silent hosts are unknown.
@@ -71,7 +79,7 @@ metrics! {
     HOSTS_SERVING = "deployinator_hosts_serving";
     /// Hosts that should serve. Drained and excluded hosts do not count.
     HOSTS_EXPECTED = "deployinator_hosts_expected";
-    /// The policy's max_unavailable.
+    /// The policy's max_unavailable, as a number of hosts.
     HOSTS_OUT_LIMIT = "deployinator_hosts_out_limit";
     /// Quarantined releases.
     QUARANTINED_RELEASES = "deployinator_quarantined_releases";

@@ -34,6 +34,11 @@ pub(super) fn collect(out: &mut Scope<'_>, context: &Context, link: &Link, statu
     out.with("problem", "plaintext").count(catalog::MISCONFIGURED_HOSTS, &status.plaintext);
     out.with("problem", "roles").count(catalog::MISCONFIGURED_HOSTS, &status.other_roles);
     out.with("problem", "clock").count(catalog::MISCONFIGURED_HOSTS, &status.wrong_clocks);
+    out.set(catalog::FROZEN, fleet.freeze.is_some());
+    out.set_ms(
+        catalog::FROZEN_FOR,
+        fleet.freeze.as_ref().map_or(0, |it| clock::wall().0.saturating_sub(it.at.0)),
+    );
     notifications(out, &fleet.outbox);
 
     for service in status.with_system() {
@@ -59,6 +64,8 @@ fn state(out: &mut Scope<'_>, service: &v1::ServiceStatus, current: State) {
         out.with("state", state.word()).set(catalog::STATE, state == current);
     }
     out.set(catalog::NEEDS_PERSON, service.needs_person());
+    let has_other_cause = service.holds.iter().any(|hold| hold.waits_for_person() && hold.gate.is_none());
+    out.set(catalog::NEEDS_PERSON_AT_GATE, service.needs_person() && !has_other_cause);
     for hold in &service.holds {
         out.with("hold", &hold.name).set_ms(catalog::HOLD, hold.lasted_ms);
     }
@@ -85,6 +92,9 @@ fn hosts(out: &mut Scope<'_>, service: &v1::ServiceStatus) {
 fn rollout(out: &mut Scope<'_>, active: &v1::Rollout) {
     out.with("phase", snake_case(active.phase_word())).set(catalog::ROLLOUT_PHASE, 1);
     out.set_ms(catalog::ROLLOUT_START, active.began_ms);
+    for gate in &active.gates {
+        out.with("gate", &gate.name).with("state", snake_case(gate.state())).set(catalog::GATE_STATE, 1);
+    }
     for state in PART_STATES {
         let parts = active.parts.iter().filter(|part| part.state() == state);
         out.with("state", state).count(catalog::ROLLOUT_HOSTS, parts);

@@ -42,7 +42,8 @@ fn ended(fleet: &Fleet, ending: &Ending) -> Option<Message> {
         let result = outcome::of_all(fleet, &services, id).filter(|it| it.exit() != EXIT_HALTED)?;
         word = result.outcome().to_string();
         message.release = rollout.target.as_ref().map(|target| target.id.clone());
-        message.details = lines([result.reason, origin(rollout), rollout.provenance.to_string()]);
+        message.details =
+            lines([result.reason, origin(rollout), rollout.provenance.to_string(), decisions(rollout)]);
         message.next = lines([result.next]);
     }
     let names = services.iter().map(ServiceName::as_str).collect::<Vec<_>>().join(", ");
@@ -63,6 +64,29 @@ fn origin(rollout: &Rollout) -> String {
     format!("{action} {release} by {}{reason}", rollout.by.attribution())
 }
 
+/// The overrides come first, because a long line is cut off.
+fn decisions(rollout: &Rollout) -> String {
+    let gating = &rollout.gating;
+    let overrides = gating
+        .opened
+        .iter()
+        .map(|(gate, by)| format!("{gate} overridden by {}: {}", by.attribution(), by.reason));
+    let approvals =
+        gating.approvals.iter().map(|it| format!("{} approved by {}", it.gate, it.by.attribution()));
+    overrides.chain(approvals).collect::<Vec<_>>().join("; ")
+}
+
+/// Tells an approver what the rollout deploys, and who asked for it.
+fn approval_subject(rollout: &v1::Rollout) -> [String; 2] {
+    let release = rollout.target.as_ref().map_or("the hosts", |target| target.id.as_str());
+    let action = if rollout.reboot.is_some() { "reboot".to_owned() } else { rollout.kind().to_string() };
+    let by = rollout.by.as_ref().map(v1::Operator::attribution).unwrap_or_default();
+    [
+        format!("{action} of {release} by {by}"),
+        rollout.provenance.as_ref().map(ToString::to_string).unwrap_or_default(),
+    ]
+}
+
 pub(super) fn needs_person(name: &ServiceName, status: &v1::ServiceStatus) -> Message {
     let mut groups = hold_groups(&status.holds);
     groups.retain(|group| group.first.waits_for_person());
@@ -74,11 +98,13 @@ pub(super) fn needs_person(name: &ServiceName, status: &v1::ServiceStatus) -> Me
     let waiting = status.active.iter().chain(&status.next).find(|it| Some(it.id) == rollout);
     let failure = waiting.and_then(|it| it.failures.last()).map(|it| format!("{}: {}", it.host, it.reason));
     let release = waiting.map_or(&status.completed, |it| &it.target);
+    let is_approval = holds.iter().all(|hold| hold == "gate_approval");
+    let subject = waiting.filter(|_| is_approval).into_iter().flat_map(approval_subject);
     Message {
         kind: NotifyEvent::NeedsPerson.word().into(),
-        title: format!("{name} needs a person"),
+        title: format!("{name} needs {}", if is_approval { "an approval" } else { "a person" }),
         rollout: rollout.map(RolloutId),
-        details: lines(reasons.chain(failure)),
+        details: lines(reasons.chain(failure).chain(subject)),
         next: lines(remedies.chain(runbooks)),
         holds,
         ..about(name, release.as_ref())

@@ -131,7 +131,9 @@ fn problem_of(hold: &v1::Hold) -> Problem {
         "no_free_slot" => "budget_spent",
         name => name,
     };
-    Problem::Hold { name: name.to_owned(), rollout: hold.rollout.map(RolloutId) }
+    // The next gate needs its own message, however soon it follows.
+    let name = hold.gate.as_ref().map_or_else(|| name.to_owned(), |gate| format!("{name} {gate}"));
+    Problem::Hold { name, rollout: hold.rollout.map(RolloutId) }
 }
 
 #[cfg(test)]

@@ -47,7 +47,7 @@ struct Arguments {
     #[arg(long, env = "DEMO_TIMELINE", value_name = "FILE")]
     timeline: Option<PathBuf>,
     /// How this release is bad.
-    #[arg(long)]
+    #[arg(long, env = "DEMO_BAD")]
     bad: Option<Bad>,
     /// Short for `--bad health`, from the environment.
     #[arg(long, env = "DEMO_UNHEALTHY", hide = true, value_parser = FalseyValueParser::new())]
@@ -64,6 +64,8 @@ enum Bad {
     Health,
     /// It exits with 1 instead of listening.
     Exit,
+    /// It answers requests with 500, and its health checks with 200.
+    Requests,
 }
 
 #[derive(Debug, Subcommand)]
@@ -161,7 +163,8 @@ async fn serve(arguments: &Arguments) -> anyhow::Result<()> {
     let listen = SocketAddr::new(arguments.bind, arguments.port);
     let healthy = !arguments.unhealthy && arguments.bad != Some(Bad::Health);
     let (release, host) = (arguments.release.clone(), arguments.host.clone());
-    let service = Service::start(Options { listen, release, host, healthy })
+    let fails_requests = arguments.bad == Some(Bad::Requests);
+    let service = Service::start(Options { listen, release, host, healthy, fails_requests })
         .await
         .map_err(|error| anyhow::Error::new(error).context(format!("listen on {listen}")))?;
     mark(arguments, Moment::Listens)?;

@@ -79,7 +79,7 @@ impl Fleet {
 
 async fn serve(listen: SocketAddr, release: &str, host: &str) -> Service {
     let (release, host) = (release.to_owned(), host.to_owned());
-    Service::start(Options { listen, release, host, healthy: true }).await.unwrap()
+    Service::start(Options { listen, release, host, healthy: true, fails_requests: false }).await.unwrap()
 }
 
 /// Waits until so many more long requests, and at least as many short ones, have ended.

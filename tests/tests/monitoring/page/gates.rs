@@ -1,0 +1,70 @@
+//! Gates, alarms and a freeze on the page.
+
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context, Result};
+use demo::releases::Recipe;
+use tests::{Stage, Web, done};
+
+use super::{MARKUP, open, paste};
+use crate::browser::Browser;
+
+const GATES: &str = "gate = [
+    { name = 'holidays', closed = ['2020-01-01..TOMORROW'], zone = 'Europe/Berlin' },
+    { name = 'review', at = 'wave', approvals = 1, self_approval = true },
+    { name = 'sign-off', at = 'done', approvals = 2 },
+]";
+
+/// Runs the first command that a section offers.
+async fn follow(stage: &Stage, browser: &Browser, section: &str, options: &str) -> Result<()> {
+    let command = browser.eval(&format!("$('{section} .command code').textContent")).await?;
+    paste(stage, &format!("{} {options}", command.as_str().context("a command")?.replace("WHY", "urgent")))
+        .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_pages_commands_take_a_rollout_through_its_gates_until_an_alarm_fires() -> Result<()> {
+    let alarm = Web::start().await?;
+    let url = alarm.url();
+    alarm.say("ok");
+    let mut stage = Stage::headless(3, &format!("[alarms]\nallow = ['{url}']\npoll = '200ms'\n"))?;
+    stage.fleet.start_all()?;
+    stage.fleet.formed().await?;
+    stage.serve(&Recipe::good("first")).await?;
+    let tomorrow = humantime::format_rfc3339(SystemTime::now() + Duration::from_hours(24)).to_string();
+    let gates = GATES.replace("TOMORROW", tomorrow.split_once('T').context("a date")?.0);
+    stage
+        .set_policy(&format!(
+            "{gates}\n[[alarm]]\nname = 'errors'\nurl = '{url}'\nlasting = '1s'\nthen = 'rollback'"
+        ))
+        .await?;
+    let (page, browser) = open(&stage, "").await?;
+
+    let reason = format!("incident 4711 {MARKUP} `deployinator stop web`");
+    assert!(stage.fleet.cli().args(["freeze", "--reason", &reason]).output()?.status.success());
+    browser.shows("#freeze", &reason).await?;
+    browser.until("!$('main img') && $$('#freeze .command').length == 1").await?;
+    browser.inspect("frozen").await?;
+    browser.visit(&format!("{}services/web", page.url)).await?;
+    done(&stage, &[0], &format!("push {} web", stage.release(&Recipe::good("second"))?)).await?;
+    browser.shows("#attention-web", "frozen by").await?;
+    follow(&stage, &browser, "#freeze", "").await?;
+
+    browser.shows("h1", "web is waiting for its time window").await?;
+    browser.shows("[data-gate=holidays]", "00:00 Europe/Berlin").await?;
+    browser.inspect("window").await?;
+    follow(&stage, &browser, "#waits", "--yes").await?;
+    browser.shows("#attention-web", "review has 0 of 1").await?;
+    browser.shows("[data-gate=holidays]", "Overridden").await?;
+    browser.shows("[data-gate=errors]", "Quiet").await?;
+    browser.shows(".step.warn", "Other hosts").await?;
+    browser.inspect("approval").await?;
+    follow(&stage, &browser, "#attention-web", "").await?;
+    browser.shows(".step.warn", "Finish").await?;
+
+    alarm.fail(true);
+    browser.shows("#rollout", "Rolled back").await?;
+    browser.shows("[data-gate=errors]", "Fired").await?;
+    browser.shows("#gates", "Approved").await?;
+    browser.inspect("alarm").await
+}

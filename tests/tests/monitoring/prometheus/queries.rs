@@ -1,0 +1,50 @@
+//! Alarms' queries and placeholders, as a real Prometheus evaluates them.
+
+use anyhow::Result;
+use demo::releases::Recipe;
+use tests::{OneDaemon, Stage, alarm_is_unknown, enable_metrics, push_with_policy};
+
+use super::server::Prometheus;
+
+const GUIDE: &str = include_str!("../../../../docs/guide/alarms.md");
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_query_without_one_number_is_unknown_with_its_reason() -> Result<()> {
+    let mut stage = Stage::headless(3, "[alarms]\npoll = '500ms'\n")?;
+    let targets = enable_metrics(&stage)?;
+    let url = format!("http://{}:7190", targets[0].ip());
+    for agent in &stage.fleet.agents {
+        OneDaemon::new(stage.agent_program(), &agent.config)
+            .replace("[alarms]", &format!("[alarms]\nallow = ['{url}']"))?;
+    }
+    stage.fleet.start_all()?;
+    stage.fleet.formed().await?;
+    stage.serve(&Recipe::good("release-1")).await?;
+    let _prometheus = Prometheus::start(&stage, &targets).await?;
+
+    // All use `$changed`, so they are first read after the canary.
+    let mut cases = vec![
+        (r#"up{instance=~"$changed"} > 1"#, "has no result"),
+        (r#"up{instance=~"$unchanged", instance!~`$changed`}"#, "has 2 results"),
+        (r#"up{instance=~"$changed"} * 0 / 0"#, "is NaN"),
+        (r#"scalar(missing{instance=~"$changed"})"#, "is NaN"),
+        (r#"up{instance=~"$changed"}[1m]"#, "returns a range"),
+        (r#"sum(up{instance=~"$changed"}"#, "is invalid"),
+    ];
+    // The guide's queries are valid, and not quiet without data.
+    cases.extend(GUIDE.split("'''").skip(1).step_by(2).map(|query| (query, "has no result")));
+    let alarms = cases.iter().enumerate().map(|(number, (query, _))| {
+        format!("[[alarm]]\nname = 'query{number}'\nprometheus = '{url}'\nquery = '''{query}'''\n")
+    });
+    push_with_policy(&stage, "release-2", &alarms.collect::<String>()).await?;
+    alarm_is_unknown(&stage, "query0").await?;
+    for (number, (query, cause)) in cases.into_iter().enumerate() {
+        let name = format!("query{number}");
+        let is_shown = |status: &api::v1::StatusResponse| {
+            let mut holds = status.services.iter().flat_map(|service| &service.holds);
+            holds.any(|hold| hold.text.contains(&name) && hold.text.contains(cause))
+        };
+        stage.wait_at(0, query, is_shown).await?;
+    }
+    Ok(())
+}
