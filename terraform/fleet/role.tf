@@ -59,6 +59,11 @@ locals {
       ]
       Resource = ["*"]
     }
+    ReadAlarms = {
+      Action = ["cloudwatch:DescribeAlarms"]
+      # CloudWatch returns composite alarms only with this scope.
+      Resource = anytrue(var.alarms[*].cloudwatch) ? ["*"] : []
+    }
     DelayTermination = {
       Action = [
         "autoscaling:RecordLifecycleActionHeartbeat",

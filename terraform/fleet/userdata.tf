@@ -54,7 +54,7 @@ locals {
     [store]
     ${join("\n", local.store)}
     EOT
-  ], local.access, local.metrics, [for lines in concat(local.people, local.system) : "${join("\n", lines)}\n"], [for service in var.services : "${trimspace(service.config)}\n"]))
+  ], local.access, local.metrics, local.alarms, [for lines in concat(local.people, local.system) : "${join("\n", lines)}\n"], [for service in var.services : "${trimspace(service.config)}\n"]))
 
   files = { for file, text in {
     (local.admin_ca_file)       = var.admin_ca

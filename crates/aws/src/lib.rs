@@ -1,4 +1,4 @@
-//! AWS behind our ports: the fleet's hosts by EC2 tags, the targets of target groups, channels in S3, the identity of
+//! AWS behind our ports: the fleet's hosts by EC2 tags, the targets of target groups, channels in S3, alarms, the identity of
 //! the instance that a host runs on, and the Auto Scaling group that takes it away. With `sdk` also who somebody is, by a
 //! question to STS that he signed (`proof`).
 //!
@@ -48,7 +48,7 @@ mod sdk;
 
 #[cfg(feature = "sdk")]
 pub use sdk::{
-    Ec2Inventory, Identity, IdentityError, Object, ScalingGroup, Secrets, Session, Standings, Swept,
+    Alarms, Ec2Inventory, Identity, IdentityError, Object, ScalingGroup, Secrets, Session, Standings, Swept,
     TargetGroups, identity, proof,
 };
 

@@ -33,6 +33,8 @@ pub enum Action {
     GetParameter,
     /// The same in Secrets Manager.
     GetSecretValue,
+    /// The state of an alarm in CloudWatch.
+    DescribeAlarms,
 }
 
 /// What a role needs beside [`Action::GetObject`], and for secrets, where they are encrypted with a key of your own in KMS.
@@ -45,6 +47,7 @@ enum Statement {
     LookAtTargetGroups,
     AdmitAndDrain,
     LookAtTheScalingGroup,
+    ReadAlarms,
     DelayTermination,
     ReadTheChannel,
     ReadParameters,
@@ -52,11 +55,12 @@ enum Statement {
 }
 
 impl Statement {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::FindTheFleet,
         Self::LookAtTargetGroups,
         Self::AdmitAndDrain,
         Self::LookAtTheScalingGroup,
+        Self::ReadAlarms,
         Self::DelayTermination,
         Self::ReadTheChannel,
         Self::ReadParameters,
@@ -67,6 +71,8 @@ impl Statement {
     fn resource(self) -> &'static str {
         match self {
             Self::FindTheFleet | Self::LookAtTargetGroups | Self::LookAtTheScalingGroup => "*",
+            // CloudWatch returns composite alarms only with this scope.
+            Self::ReadAlarms => "*",
             Self::AdmitAndDrain => "arn:*:elasticloadbalancing:REGION:ACCOUNT:targetgroup/NAME/*",
             Self::DelayTermination => {
                 "arn:*:autoscaling:REGION:ACCOUNT:autoScalingGroup:*:autoScalingGroupName/NAME"
@@ -81,7 +87,7 @@ impl Statement {
 
 impl Action {
     /// All of them.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::DescribeInstances,
         Self::DescribeTargetGroups,
         Self::DescribeTargetGroupAttributes,
@@ -96,6 +102,7 @@ impl Action {
         Self::GetObject,
         Self::GetParameter,
         Self::GetSecretValue,
+        Self::DescribeAlarms,
     ];
 
     /// Its name in a policy.
@@ -116,6 +123,7 @@ impl Action {
             Self::GetObject => "s3:GetObject",
             Self::GetParameter => "ssm:GetParameter",
             Self::GetSecretValue => "secretsmanager:GetSecretValue",
+            Self::DescribeAlarms => "cloudwatch:DescribeAlarms",
         }
     }
 
@@ -142,6 +150,7 @@ impl Action {
             Self::GetObject => Statement::ReadTheChannel,
             Self::GetParameter => Statement::ReadParameters,
             Self::GetSecretValue => Statement::ReadSecrets,
+            Self::DescribeAlarms => Statement::ReadAlarms,
         }
     }
 }
@@ -180,8 +189,15 @@ mod tests {
             let name = format!("\"{}\"", action.permission());
             assert_eq!(policy.matches(&name).count(), 1, "{name}");
         }
-        let services =
-            ["elasticloadbalancing:", "autoscaling:", "ec2:", "s3:Get", "ssm:Get", "secretsmanager:Get"];
+        let services = [
+            "elasticloadbalancing:",
+            "autoscaling:",
+            "ec2:",
+            "s3:Get",
+            "ssm:Get",
+            "secretsmanager:Get",
+            "cloudwatch:",
+        ];
         let named: usize = services.into_iter().map(|of| policy.matches(of).count()).sum();
         // Two resources have one more each.
         assert_eq!(named, Action::ALL.len() + 2);

@@ -1,5 +1,6 @@
 //! The clients of AWS, and the one way that every call goes.
 
+mod alarms;
 mod credentials;
 mod identity;
 mod inventory;
@@ -17,6 +18,7 @@ mod sweep;
 mod targets;
 mod user;
 
+pub use alarms::Alarms;
 pub use identity::{Identity, IdentityError, identity};
 pub use inventory::Ec2Inventory;
 pub use object::Object;

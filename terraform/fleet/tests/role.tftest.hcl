@@ -15,6 +15,7 @@ run "allows_what_the_guide_says" {
   variables {
     package      = { url = "https://releases.example.org/deployinator.deb", sha256 = sha256("") }
     kms_key_arns = ["arn:*:kms:REGION:ACCOUNT:key/ID"]
+    alarms       = { cloudwatch = true }
     services = {
       web = {
         config            = ""

@@ -35,6 +35,7 @@ const BEFORE_EXPIRY: Duration = Duration::from_secs(120);
 pub(super) enum Service {
     S3,
     AutoScaling,
+    CloudWatch,
     ParameterStore,
     SecretsManager,
     Sts,
@@ -46,6 +47,7 @@ impl Service {
         match self {
             Self::S3 => "s3",
             Self::AutoScaling => "autoscaling",
+            Self::CloudWatch => "monitoring",
             Self::ParameterStore => "ssm",
             Self::SecretsManager => "secretsmanager",
             Self::Sts => "sts",
@@ -57,6 +59,7 @@ impl Service {
         match self {
             Self::S3 => "AWS_ENDPOINT_URL_S3",
             Self::AutoScaling => "AWS_ENDPOINT_URL_AUTO_SCALING",
+            Self::CloudWatch => "AWS_ENDPOINT_URL_CLOUDWATCH",
             Self::ParameterStore => "AWS_ENDPOINT_URL_SSM",
             Self::SecretsManager => "AWS_ENDPOINT_URL_SECRETS_MANAGER",
             Self::Sts => "AWS_ENDPOINT_URL_STS",
@@ -104,6 +107,10 @@ async fn regional_endpoint(
         if fips {
             url = url.replacen("elasticloadbalancing.", "elasticloadbalancing-fips.", 1);
         }
+    }
+    // Its standard names in GovCloud are FIPS endpoints, also with dual stack.
+    if service == Service::CloudWatch && region.starts_with("us-gov-") {
+        url = url.replacen("-fips.", ".", 1);
     }
     Ok(url.replacen("elasticloadbalancing", service.name(), 1))
 }
@@ -237,8 +244,8 @@ mod tests {
 
     /// The expected names are those that botocore 1.43 resolves. Nothing is sent.
     #[tokio::test]
-    async fn secrets_manager_has_its_own_rules_for_fips_and_dual_stack() {
-        use Service::{ParameterStore, SecretsManager};
+    async fn services_have_their_own_rules_for_fips_and_dual_stack() {
+        use Service::{CloudWatch, ParameterStore, SecretsManager};
         for (service, region, fips, dual_stack, host) in [
             (SecretsManager, "eu-central-1", false, false, "secretsmanager.eu-central-1.amazonaws.com"),
             (SecretsManager, "eu-central-1", false, true, "secretsmanager.eu-central-1.amazonaws.com"),
@@ -252,6 +259,8 @@ mod tests {
             (SecretsManager, "us-iso-east-1", false, true, "secretsmanager.us-iso-east-1.api.aws.ic.gov"),
             (ParameterStore, "eu-central-1", true, true, "ssm-fips.eu-central-1.api.aws"),
             (ParameterStore, "us-gov-west-1", true, false, "ssm.us-gov-west-1.amazonaws.com"),
+            (CloudWatch, "eu-central-1", true, true, "monitoring-fips.eu-central-1.api.aws"),
+            (CloudWatch, "us-gov-west-1", true, true, "monitoring.us-gov-west-1.api.aws"),
         ] {
             let url = regional_endpoint(service, region, fips, dual_stack).await;
             assert_eq!(url, Ok(format!("https://{host}")), "FIPS: {fips}, dual stack: {dual_stack}");

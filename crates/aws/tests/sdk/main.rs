@@ -1,5 +1,6 @@
 //! The clients against a stand-in for AWS on loopback: no test here reaches a network.
 
+mod alarms;
 mod balancer;
 mod faults;
 mod identity;

@@ -2,7 +2,7 @@
 //!
 //! - **The APIs** as the SDKs speak them, over plain HTTP: EC2 (`DescribeInstances`), ELBv2 (load balancers, listeners,
 //!   target groups and their targets), Auto Scaling (termination hooks), S3 (`GetObject`, `HeadObject`, `PutObject`), STS
-//!   (`GetCallerIdentity`), and the metadata service of instances (IMDSv2).
+//!   (`GetCallerIdentity`), CloudWatch (`DescribeAlarms`), and the metadata service of instances (IMDSv2).
 //! - **The data plane**: each listener of a load balancer forwards HTTP/1.1 to healthy targets, as an ALB does, with
 //!   health checks of its own, and counts what becomes of every request. One of an NLB carries connections.
 //! - **The control door**: makes instances, groups and load balancers, and makes things go wrong ([`Control`]; what it

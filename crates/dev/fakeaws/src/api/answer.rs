@@ -63,7 +63,9 @@ impl Reply {
             xml.leaf("Message", &refusal.message);
         };
         let document = match service {
-            Service::Ssm | Service::SecretsManager => return super::secrets::refusal(refusal),
+            Service::Ssm | Service::SecretsManager | Service::CloudWatch => {
+                return super::secrets::refusal(refusal);
+            }
             Service::Ec2 => Xml::document("Response", "", |xml| {
                 xml.node("Errors", |xml| xml.node("Error", words));
                 xml.leaf("RequestID", REQUEST_ID);
@@ -167,7 +169,9 @@ fn throttled(service: Service) -> Refusal {
             "Request limit exceeded.",
         ),
         Service::Elb | Service::Scaling | Service::Sts => Refusal::new("Throttling", "Rate exceeded"),
-        Service::Ssm | Service::SecretsManager => Refusal::new("ThrottlingException", "Rate exceeded"),
+        Service::Ssm | Service::SecretsManager | Service::CloudWatch => {
+            Refusal::new("ThrottlingException", "Rate exceeded")
+        }
         Service::S3 => Refusal::with_status(
             StatusCode::SERVICE_UNAVAILABLE,
             "SlowDown",
@@ -184,7 +188,9 @@ pub(super) fn expired(service: Service) -> Refusal {
             Refusal::with_status(StatusCode::FORBIDDEN, "ExpiredToken", text)
         }
         Service::S3 => Refusal::new("ExpiredToken", "The provided token has expired."),
-        Service::Ssm | Service::SecretsManager => Refusal::new("ExpiredTokenException", text),
+        Service::Ssm | Service::SecretsManager | Service::CloudWatch => {
+            Refusal::new("ExpiredTokenException", text)
+        }
     }
 }
 
@@ -197,7 +203,7 @@ pub(super) fn invalid(service: Service) -> Refusal {
         Service::S3 => {
             ("InvalidAccessKeyId", "The AWS Access Key Id you provided does not exist in our records.")
         }
-        Service::Ssm | Service::SecretsManager => {
+        Service::Ssm | Service::SecretsManager | Service::CloudWatch => {
             ("UnrecognizedClientException", "The security token included in the request is invalid.")
         }
     };
@@ -223,7 +229,7 @@ pub(super) fn denied(call: &Call, caller: &Caller) -> Refusal {
             ),
         ),
         Service::S3 => ("AccessDenied", "Access Denied".to_owned()),
-        Service::Ssm | Service::SecretsManager => (
+        Service::Ssm | Service::SecretsManager | Service::CloudWatch => (
             "AccessDeniedException",
             format!(
                 "User: {who} is not authorized to perform: {action} because no identity-based policy allows it"

@@ -88,7 +88,12 @@ impl Caller {
             }
             (
                 State::Anonymous,
-                Service::Elb | Service::Scaling | Service::Sts | Service::Ssm | Service::SecretsManager,
+                Service::Elb
+                | Service::Scaling
+                | Service::Sts
+                | Service::Ssm
+                | Service::SecretsManager
+                | Service::CloudWatch,
             ) => {
                 let text = "Request is missing Authentication Token";
                 return Err(Refusal::with_status(StatusCode::FORBIDDEN, "MissingAuthenticationToken", text));

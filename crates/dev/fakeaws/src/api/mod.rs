@@ -1,4 +1,4 @@
-//! The APIs as the SDKs speak them: EC2, ELBv2, Auto Scaling and STS by the Query protocol, S3 by paths, secrets by JSON.
+//! The APIs as the SDKs speak them: EC2, ELBv2, Auto Scaling and STS by the Query protocol, S3 by paths, secrets and alarms by JSON.
 //!
 //! Promise: every answer comes from the one state, as it is or, on demand, as it was.
 //!
@@ -7,6 +7,7 @@
 
 mod answer;
 mod caller;
+mod cloudwatch;
 mod ec2;
 mod elb;
 mod elb_views;
@@ -45,6 +46,7 @@ pub(crate) enum Service {
     S3,
     Ssm,
     SecretsManager,
+    CloudWatch,
 }
 
 impl Service {
@@ -58,6 +60,7 @@ impl Service {
             Self::S3 => "s3",
             Self::Ssm => "ssm",
             Self::SecretsManager => "secretsmanager",
+            Self::CloudWatch => "cloudwatch",
         }
     }
 }
@@ -188,6 +191,7 @@ fn execute(shared: &Arc<Shared>, call: &Call, caller: &Caller, ago: Duration) ->
         Service::Sts => sts::execute(&cloud, call, caller),
         Service::S3 => s3::execute(shared, &cloud, call),
         Service::Ssm | Service::SecretsManager => secrets::execute(&cloud, call),
+        Service::CloudWatch => cloudwatch::execute(&cloud, call),
     }
 }
 

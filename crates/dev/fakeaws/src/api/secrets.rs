@@ -14,6 +14,7 @@ pub(super) fn action(target: &str) -> Option<(Service, String)> {
     let service = match service {
         "AmazonSSM" => Service::Ssm,
         "secretsmanager" => Service::SecretsManager,
+        "GraniteServiceVersion20100801" => Service::CloudWatch,
         _ => return None,
     };
     Some((service, action.to_owned()))
@@ -42,7 +43,7 @@ pub(super) fn execute(cloud: &Cloud, call: &Call) -> Result<Reply, Refusal> {
     }))
 }
 
-fn reply(body: &Value) -> Reply {
+pub(super) fn reply(body: &Value) -> Reply {
     Reply {
         status: StatusCode::OK,
         content_type: "application/x-amz-json-1.1",

@@ -1,0 +1,51 @@
+//! Readings of CloudWatch alarms.
+
+use fakeaws::{Fault, FaultKind, Settings};
+use model::planner::AlarmReading;
+
+use crate::stage::{REGION, Stage};
+
+async fn read(stage: &Stage, account: &str, name: &str) -> AlarmReading {
+    let arn = format!("arn:aws:cloudwatch:{REGION}:{account}:alarm:{name}").parse().expect("an ARN");
+    stage.session().alarms().read(&arn).await
+}
+
+#[track_caller]
+fn assert_unknown(reading: &AlarmReading, cause: &str) {
+    assert!(matches!(reading, AlarmReading::Unknown { reason } if reason.contains(cause)), "{reading:?}");
+}
+
+#[tokio::test]
+async fn metric_and_composite_alarms_have_three_states() {
+    let (stage, account) = (Stage::new().await, Settings::default().account);
+    for (kind, name) in [("MetricAlarm", "web:p99"), ("CompositeAlarm", "all")] {
+        let read_in = async |state: &str| {
+            stage.control.put_object(kind, name, state.into()).await.expect("set the state");
+            read(&stage, &account, name).await
+        };
+        assert_eq!(read_in("OK").await, AlarmReading::Quiet);
+        assert_eq!(read_in("ALARM").await, AlarmReading::Firing);
+        assert_unknown(&read_in("INSUFFICIENT_DATA").await, "insufficient data");
+    }
+    assert_eq!(stage.calls("cloudwatch:DescribeAlarms").await, 6);
+}
+
+#[tokio::test]
+async fn an_alarm_that_is_missing_or_cannot_be_read_is_unknown() {
+    let (stage, account) = (Stage::new().await, Settings::default().account);
+    stage.control.put_object("MetricAlarm", "p99", "OK".into()).await.expect("set the state");
+    assert_unknown(&read(&stage, &account, "p98").await, "does not exist");
+    assert_unknown(&read(&stage, "999999999999", "p99").await, "does not exist");
+    for (fault, cause) in [
+        (FaultKind::Denied, "may not cloudwatch:DescribeAlarms"),
+        (FaultKind::Throttle, "Rate exceeded"),
+        (FaultKind::Slow { ms: 60_000 }, "no answer in time"),
+    ] {
+        stage
+            .control
+            .add_fault(&Fault::of("cloudwatch:DescribeAlarms", fault).calls(1))
+            .await
+            .expect("add a fault");
+        assert_unknown(&read(&stage, &account, "p99").await, cause);
+    }
+}
