@@ -1,4 +1,4 @@
-//! One call of a balancer or inventory program, and the errors that both share.
+//! One call of a balancer, inventory or alarm program, and the errors that they share.
 
 use std::{env, io, path::Path, process::Command, time::Duration};
 
@@ -32,6 +32,8 @@ pub(crate) struct Failure {
     /// The cause and the fix.
     pub(crate) text: String,
     pub(crate) timed_out: bool,
+    /// Set if the program exited with a code other than 0.
+    pub(crate) exit_code: Option<i32>,
 }
 
 impl Program {
@@ -64,7 +66,8 @@ impl Program {
             let data = finished.data.ok_or_else(|| self.invalid("printed more than 4 MiB"))?;
             return Ok(String::from_utf8_lossy(&data).into_owned());
         };
-        let kind = match finished.status.and_then(|status| status.code()) {
+        let exit_code = finished.status.and_then(|status| status.code());
+        let kind = match exit_code {
             Some(EXIT_THROTTLED) => FaultKind::Throttled,
             Some(EXIT_PERMANENT) => FaultKind::Permanent,
             _ => FaultKind::Transient,
@@ -79,14 +82,14 @@ impl Program {
                 format!("{name} {how}{message}; find out where it hangs, or raise {table}.timeout")
             }
         };
-        Err(Failure { kind, text, timed_out })
+        Err(Failure { kind, text, timed_out, exit_code })
     }
 
     /// The failure of a program that succeeded with unusable output. `problem` follows the program's name.
     pub(crate) fn invalid(&self, problem: &str) -> Failure {
         let (name, problem) = (self.name(), model::output::redact(problem));
         let text = format!("{name} {problem}; correct the program, or {}.command", self.table);
-        Failure { kind: FaultKind::Permanent, text, timed_out: false }
+        Failure { kind: FaultKind::Permanent, text, timed_out: false, exit_code: None }
     }
 
     fn not_started(&self, error: &io::Error) -> Failure {
@@ -99,7 +102,7 @@ impl Program {
         };
         let (name, reason) = (self.name(), process::reason(error));
         let text = format!("run {name}: {reason}; {fix}, or correct {}.command", self.table);
-        Failure { kind, text, timed_out: false }
+        Failure { kind, text, timed_out: false, exit_code: None }
     }
 
     fn name(&self) -> &str {

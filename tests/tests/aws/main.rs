@@ -1,5 +1,6 @@
 //! Agents that have AWS in them, against a stand-in for it: found by tags, rolled behind an ALB that carries requests.
 
+mod alarms;
 mod at_rest;
 mod buckets;
 mod keys;

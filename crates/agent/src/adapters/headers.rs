@@ -1,4 +1,4 @@
-//! Credentials for web servers, from the files that `store.headers` names.
+//! Credentials for web servers, from the files that `store.headers` and `alarms.headers` name.
 
 use std::fs;
 
@@ -9,24 +9,21 @@ use ports::{
 };
 use tonic::codegen::http::{HeaderName, HeaderValue};
 
-/// The entry of `store.headers` that applies to this address.
+/// The entry that applies to this address.
 pub(super) fn entry_for<'a>(files: &'a [HeaderFile], address: &str) -> Option<&'a HeaderFile> {
     files.iter().filter(|entry| is_below(address, &entry.url)).max_by_key(|entry| entry.url.len())
 }
 
 /// The headers for a request to this address. The file is read each time, so that a token can be rotated.
-pub(crate) fn headers_for(files: &[HeaderFile], address: &str) -> Result<Headers, Fault> {
+/// Errors name `key` as the origin of `files`.
+pub(crate) fn headers_for(key: &str, files: &[HeaderFile], address: &str) -> Result<Headers, Fault> {
     let Some(HeaderFile { file, .. }) = entry_for(files, address) else {
         return Ok(Headers::default());
     };
     let text = fs::read(file).map_err(|error| error.to_string());
     let text = text.and_then(|bytes| model::text::decode(&bytes).map_err(|error| format!("it {error}")));
     text.and_then(|text| parse(&text)).map_err(|why| {
-        Fault::new(
-            FaultKind::Permanent,
-            "read headers",
-            format!("{} of store.headers: {why}", file.display()),
-        )
+        Fault::new(FaultKind::Permanent, "read headers", format!("{} of {key}: {why}", file.display()))
     })
 }
 
@@ -60,11 +57,12 @@ mod tests {
             entry("https://h/", "all", "bare-token\n"),
         ];
         assert_eq!(
-            headers_for(&files, "https://h/web/1").unwrap().0,
+            headers_for("store.headers", &files, "https://h/web/1").unwrap().0,
             [("PRIVATE-TOKEN".into(), "a:b".into())]
         );
-        assert!(headers_for(&files, "https://other/web/1").unwrap().0.is_empty());
-        let error = ports::fault::Chain(&headers_for(&files, "https://h/api").unwrap_err()).to_string();
+        assert!(headers_for("store.headers", &files, "https://other/web/1").unwrap().0.is_empty());
+        let error = ports::fault::Chain(&headers_for("store.headers", &files, "https://h/api").unwrap_err())
+            .to_string();
         assert!(error.contains("line 1") && !error.contains("bare-token"), "{error}");
     }
 }

@@ -3,6 +3,7 @@
 //! The rest of the agent holds trait objects, and is vendor-neutral. A new balancer is one file that implements [`ports::Balancer`], and one
 //! arm in [`Adapters::balancer`].
 
+mod alarms;
 #[cfg(feature = "aws")]
 mod aws;
 mod balancer;
@@ -29,6 +30,7 @@ use self::aws::Aws;
 #[cfg(not(feature = "aws"))]
 use self::no_aws::Aws;
 pub(crate) use self::{
+    alarms::alarm_warnings,
     balancer::{declared, target_groups_in},
     headers::headers_for,
     instance::{CHECK_TIMEOUT, STARTUP_TIMEOUT, SettingsError, resolve_settings},
@@ -64,6 +66,7 @@ pub(crate) struct Adapters {
     /// Present if the configuration needs AWS.
     aws: Option<Aws>,
     call_queues: programs::CallQueues,
+    alarm_client: ::web::Client,
 }
 
 impl Adapters {
@@ -147,6 +150,7 @@ fn keys_needing_aws(settings: &Settings) -> impl Iterator<Item = &'static str> {
         ),
         (channel::S3_KEY, in_bucket),
         ("service.NAME.secrets", any(|service| !service.secrets.is_empty())),
+        ("alarms.cloudwatch", settings.alarms.cloudwatch),
     ]
     .into_iter()
     .filter_map(|(key, is_used)| is_used.then_some(key))

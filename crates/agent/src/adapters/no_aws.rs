@@ -3,8 +3,10 @@
 use std::{path::Path, sync::Arc};
 
 use config::{Partial, Settings, TargetGroup};
+use model::planner::AlarmReading;
 use ports::{
     Balancer, BalancerGroups, Channel, Fault, Inventory, Lifecycle, SecretSource,
+    alarm::AlarmArn,
     channel::Address,
     origin::{Opened, Resume},
 };
@@ -42,6 +44,10 @@ impl Aws {
     }
 
     pub(super) fn secrets(&self) -> Arc<dyn SecretSource> {
+        match *self {}
+    }
+
+    pub(super) async fn read_alarm(&self, _: &AlarmArn) -> AlarmReading {
         match *self {}
     }
 

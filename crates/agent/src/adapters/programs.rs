@@ -56,6 +56,6 @@ fn balancer_program(service: &ServiceName, program: &config::Program) -> Program
     in_table(format!("service.{service}.balancer"), program)
 }
 
-fn in_table(table: String, program: &config::Program) -> Program {
+pub(super) fn in_table(table: String, program: &config::Program) -> Program {
     Program { command: program.command.clone(), timeout: program.timeout, table }
 }

@@ -16,5 +16,5 @@ pub(super) fn configure(
 ) -> Result<Http, Fault> {
     let headers_url = entry_for(&settings.headers, address).map(|entry| entry.url.clone());
     let redirects = Redirects { allows_plaintext: settings.transport.insecure, sources, headers_url };
-    Ok(http.with_headers(headers_for(&settings.headers, address)?).with_redirects(redirects))
+    Ok(http.with_headers(headers_for("store.headers", &settings.headers, address)?).with_redirects(redirects))
 }

@@ -17,7 +17,8 @@ use tracing::{error, info};
 use crate::adapters;
 
 /// Prefixes of the keys that a reload applies. All others need a restart of the agent.
-const RELOADABLE_PREFIXES: [&str; 5] = ["service.", "people.", "access.", "notify.", "inventory.hosts"];
+const RELOADABLE_PREFIXES: [&str; 6] =
+    ["service.", "people.", "access.", "notify.", "alarms.", "inventory.hosts"];
 
 /// Values by dotted key name.
 pub(crate) type Keys = BTreeMap<String, String>;
@@ -122,6 +123,7 @@ impl Configuration {
             people: new.people,
             access: new.access,
             notify: new.notify,
+            alarms: new.alarms,
             services: new.services,
             inventory,
             ..started.clone()
@@ -129,7 +131,7 @@ impl Configuration {
         Ok(Version { settings: Arc::new(settings), keys: files.keys() })
     }
 
-    /// Applies changes to services, people, access, notifications and the list of hosts.
+    /// Applies changes to services, people, access, notifications, alarms and the list of hosts.
     pub(crate) fn reload(&self) {
         match self.on_disk() {
             (_, Some(problem)) => error!("keeping the old settings: the configuration {problem}"),

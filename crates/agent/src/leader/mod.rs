@@ -1,9 +1,10 @@
-//! The leader's tasks: planning, managing the voters, polling release channels, and sending notifications.
+//! The leader's tasks: planning, managing the voters, polling release channels and alarms, and sending notifications.
 //!
 //! No task assumes that it is the only leader: the fleet machine validates every step again, and each plan names the
 //! revision it is based on.
 
 mod bans;
+pub(crate) mod gates;
 mod host_drift;
 mod release_channels;
 mod target_sweep;
@@ -196,6 +197,8 @@ pub(crate) async fn run(context: Arc<Context>, link: Link, distribution: Arc<Dis
             () = tasks.repeat(voters::Voters::new(link.clone(), inventory.clone(), leadership.clone())) => (),
             Some(()) = OptionFuture::from(sweep) => (),
             () = tasks.repeat(Announcement { context: context.clone(), link: link.clone() }) => (),
+            () = tasks.repeat(gates::WindowRefresh { link: link.clone(), leadership: leadership.clone() }) => (),
+            () = tasks.run("alarms".into(), |_| gates::alarms::run(&context, &link)) => (),
             () = notifications::run(&context, &link) => (),
             () = tasks.run("channels".into(), |_| release_channels::run(&link, leadership, &context, &distribution)) => (),
         }
@@ -259,11 +262,17 @@ async fn wait<A>(
 }
 
 fn decide(link: &Link, leadership: &Leadership, fleet: &Fleet) -> Plan {
+    // Before the lock is taken, because looking up a zone may read a file.
+    let windows: Vec<_> =
+        planner::wanted_windows(fleet).into_iter().map(|it| (it, gates::sight_window(it))).collect();
     let now = clock::now();
     let mut inner = leadership.lock();
     let Some(LeaderState { sightings, holds, .. }) = inner.as_mut() else { return Plan::default() };
     sightings.set_voters(link.host().clone(), link.voter_hosts());
     sightings.observe(fleet, now);
+    for (window, reading) in windows {
+        sightings.see_window(window, reading, now);
+    }
     let mut plan = planner::plan(fleet, sightings, now);
     sightings.time(&plan.holds, now);
     *holds = std::mem::take(&mut plan.holds);

@@ -9,8 +9,10 @@ use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use aws::{AddressKind, Before, Fleet, Group, Session, Standings, TargetGroups};
 use config::{Partial, Settings, TargetGroup};
+use model::planner::AlarmReading;
 use ports::{
     Balancer, BalancerGroups, Channel, Fault, FaultKind, Inventory, Lifecycle, Secret, SecretSource,
+    alarm::AlarmArn,
     channel::Address,
     origin::{Opened, Resume},
 };
@@ -28,11 +30,12 @@ pub(super) struct Aws {
     session: Session,
     /// Cached health of whole target groups.
     standings: Standings,
+    alarms: Arc<aws::Alarms>,
 }
 
 impl Aws {
     fn new(session: Session) -> Self {
-        Self { standings: session.standings(), session }
+        Self { standings: session.standings(), alarms: Arc::new(session.alarms()), session }
     }
 
     pub(super) async fn open(settings: &Settings, _: &'static str) -> Result<Self, AdapterError> {
@@ -87,6 +90,10 @@ impl Aws {
 
     pub(super) fn secrets(&self) -> Arc<dyn SecretSource> {
         Arc::new(Secrets(self.session.secrets()))
+    }
+
+    pub(super) async fn read_alarm(&self, alarm: &AlarmArn) -> AlarmReading {
+        self.alarms.read(alarm).await
     }
 
     pub(super) fn lifecycle(&self) -> Arc<dyn Lifecycle> {

@@ -45,6 +45,7 @@ pub(crate) fn warnings(settings: &Settings, cgroups: &Result<Delegation, NoCgrou
         .chain(service::directory_warnings(settings))
         .chain(service::warnings(settings, cgroups.as_ref()))
         .chain(adapters::balancer_program_warnings(settings))
+        .chain(adapters::alarm_warnings(&settings.alarms))
         .chain(crate::monitoring::notifications::warnings(settings))
         .chain(likely_mistakes::warnings(settings))
         .chain(unsafe_defaults::warnings(settings, rustix::process::geteuid().is_root()))

@@ -21,7 +21,7 @@ pub(super) fn warnings(settings: &Settings, is_root: bool) -> Vec<String> {
     let headers = settings
         .headers
         .iter()
-        .filter_map(|entry| headers_for(std::slice::from_ref(entry), &entry.url).err());
+        .filter_map(|entry| headers_for("store.headers", std::slice::from_ref(entry), &entry.url).err());
     found.extend(headers.map(|fault| fault.source.to_string()));
     for (name, service) in &settings.services {
         found.extend(

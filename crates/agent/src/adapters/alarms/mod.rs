@@ -1,0 +1,98 @@
+//! Reads an alarm from its source.
+//!
+//! Promise: only sources that this host's `[alarms]` allows are contacted, and each reading has a time limit. Redirects
+//! are not followed. No reason quotes a web server's response, because every viewer can read it.
+
+mod prometheus;
+
+use config::{Alarms, AllowedSource};
+use model::{
+    fleet::Fleet,
+    planner::{AlarmQuery, AlarmReading},
+};
+use ports::fault::Chain;
+use program::Program;
+use web::{Client, Limits, Request, Response, StatusCode};
+
+use super::{Adapters, headers::headers_for, programs::in_table};
+
+const HEADERS_KEY: &str = "alarms.headers";
+
+impl Adapters {
+    /// Takes one reading. It is unknown after any failure.
+    pub(crate) async fn read_alarm(
+        &self,
+        query: &AlarmQuery,
+        fleet: &Fleet,
+        settings: &Alarms,
+    ) -> AlarmReading {
+        let http = Http { client: &self.alarm_client, settings };
+        let reading = match settings.allowed(&query.alarm.source) {
+            Ok(AllowedSource::Prometheus { endpoint, query: text }) => {
+                prometheus::read(&http, &endpoint, &prometheus::expand(text, query, fleet)).await
+            }
+            Ok(AllowedSource::Url(url)) => read_url(&http, url).await,
+            Ok(AllowedSource::CloudWatch(arn)) => Ok(self.aws().read_alarm(&arn).await),
+            Ok(AllowedSource::Program(name, it)) => {
+                Ok(program::read_alarm(&alarm_program(name, it), query).await)
+            }
+            Err(refusal) => Err(refusal),
+        };
+        reading.unwrap_or_else(|reason| AlarmReading::Unknown { reason })
+    }
+}
+
+/// Warnings about programs that cannot be started, and header files that cannot be read.
+pub(crate) fn alarm_warnings(settings: &Alarms) -> impl Iterator<Item = String> {
+    let programs = settings.programs.iter().filter_map(|(name, it)| alarm_program(name, it).obstacle());
+    let headers =
+        settings.headers.iter().filter_map(|it| headers_for(HEADERS_KEY, &settings.headers, &it.url).err());
+    let problems = programs.chain(headers.map(|fault| Chain(&fault).to_string()));
+    problems.map(|problem| format!("an alarm will be unknown: {problem}"))
+}
+
+fn alarm_program(name: &str, program: &config::Program) -> Program {
+    in_table(format!("alarms.program.{name}"), program)
+}
+
+async fn read_url(http: &Http<'_>, url: &str) -> Result<AlarmReading, String> {
+    match http.get(url).await?.status() {
+        status if status.is_success() => Ok(AlarmReading::Quiet),
+        StatusCode::SERVICE_UNAVAILABLE => Ok(AlarmReading::Firing),
+        status => Err(unexpected(status, "it must answer 2xx for quiet, or 503 for firing")),
+    }
+}
+
+struct Http<'a> {
+    client: &'a Client,
+    settings: &'a Alarms,
+}
+
+impl Http<'_> {
+    async fn get(&self, url: &str) -> Result<Response, String> {
+        let headers =
+            headers_for(HEADERS_KEY, &self.settings.headers, url).map_err(|it| Chain(&it).to_string())?;
+        let headers = headers.0.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        // A proxy's cached response could be older than the wave.
+        let request = Request::get(url).header("cache-control", "no-cache").headers(headers);
+        let limits = Limits { total: Some(self.settings.timeout), ..Limits::default() };
+        self.client.send(request, limits).await.map_err(|error| failed(&error))
+    }
+}
+
+fn failed(error: &web::Error) -> String {
+    match error {
+        web::Error::Timeout { .. } => format!("{error}; check the server, or raise alarms.timeout"),
+        _ => error.to_string(),
+    }
+}
+
+/// `fix` applies unless the status means the same for every source.
+fn unexpected(status: StatusCode, fix: &str) -> String {
+    let fix = match status.as_u16() {
+        300..=399 => "redirects are not followed, so use the final URL",
+        401 | 403 => "check the credentials in alarms.headers",
+        _ => fix,
+    };
+    format!("the server answered {}; {fix}", status.as_u16())
+}

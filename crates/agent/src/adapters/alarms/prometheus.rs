@@ -1,0 +1,112 @@
+//! Instant queries to Prometheus, and their placeholders for hosts.
+
+use std::{collections::BTreeMap, net::IpAddr};
+
+use model::{
+    HostId,
+    fleet::Fleet,
+    planner::{AlarmQuery, AlarmReading},
+    policy::{CHANGED, UNCHANGED},
+};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::Value;
+
+use super::{Http, failed, unexpected};
+
+/// The HTTP library takes URLs below 64 KiB.
+const URL_LIMIT_BYTES: usize = 65_000;
+const RESPONSE_LIMIT_BYTES: usize = 64 << 10;
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
+
+const TOO_LONG: &str = "the query is too long with this many hosts; use $changed and $unchanged less often";
+const AGGREGATE: &str = "reduce it to one number with sum() or max()";
+const NOT_PROMETHEUS: &str = "the response is not a query result; set `prometheus` to the server's base URL";
+
+pub(super) async fn read(http: &Http<'_>, endpoint: &str, query: &str) -> Result<AlarmReading, String> {
+    let url = format!("{endpoint}?query={}", utf8_percent_encode(query, ENCODED));
+    if URL_LIMIT_BYTES < url.len() {
+        return Err(TOO_LONG.into());
+    }
+    let mut response = http.get(&url).await?;
+    if !response.status().is_success() {
+        let fix = match response.status().as_u16() {
+            400 | 422 => "the query is invalid; run it in Prometheus to see why",
+            404 => "set `prometheus` to the server's base URL",
+            414 | 431 => TOO_LONG,
+            _ => "check Prometheus",
+        };
+        return Err(unexpected(response.status(), fix));
+    }
+    let body = response.prefix(RESPONSE_LIMIT_BYTES + 1).await.map_err(|error| failed(&error))?;
+    if RESPONSE_LIMIT_BYTES < body.len() {
+        return Err(format!("the query's result is too large; {AGGREGATE}"));
+    }
+    Ok(if number(&body)? == 0.0 { AlarmReading::Quiet } else { AlarmReading::Firing })
+}
+
+fn number(body: &[u8]) -> Result<f64, String> {
+    let response: Value = serde_json::from_slice(body).map_err(|_| NOT_PROMETHEUS)?;
+    let data = &response["data"];
+    let result =
+        data["result"].as_array().filter(|_| response["status"] == "success").ok_or(NOT_PROMETHEUS)?;
+    let value = match (data["resultType"].as_str(), &result[..]) {
+        (Some("scalar"), [_time, value]) => value,
+        (Some("vector"), [sample]) => &sample["value"][1],
+        (Some("vector"), []) => {
+            return Err(
+                "the query has no result; check that its series have data, and compare with `> bool`".into(),
+            );
+        }
+        (Some("vector"), all) => return Err(format!("the query has {} results; {AGGREGATE}", all.len())),
+        _ => &Value::Null,
+    };
+    match value.as_str().and_then(|text| text.parse::<f64>().ok()) {
+        Some(number) if number.is_nan() => {
+            Err("the query's result is NaN; check whether it divides 0 by 0".into())
+        }
+        Some(number) => Ok(number),
+        None => Err("the query returns a range, a histogram or text; it must return one number".into()),
+    }
+}
+
+/// Replaces `$changed` and `$unchanged` in `text`.
+pub(super) fn expand(text: &str, query: &AlarmQuery, fleet: &Fleet) -> String {
+    let of = |hosts: &[HostId]| {
+        let addresses = hosts.iter().filter_map(|host| fleet.hosts.get(host)).map(|host| host.address.ip());
+        pattern(hosts, addresses)
+    };
+    text.replace(CHANGED, &of(&query.changed)).replace(UNCHANGED, &of(&query.unchanged))
+}
+
+/// A regular expression for these names and addresses, with any port or none. It has no backslashes, whose meaning
+/// depends on the quotes around it.
+fn pattern(names: &[HostId], addresses: impl Iterator<Item = IpAddr>) -> String {
+    let mut choices: Vec<String> = names.iter().map(ToString::to_string).collect();
+    // Grouped by their first three bytes, so that a large fleet fits into a URL.
+    let mut networks: BTreeMap<[u8; 3], Vec<String>> = BTreeMap::new();
+    for address in addresses {
+        match address {
+            IpAddr::V4(ip) => {
+                let [network @ .., last] = ip.octets();
+                networks.entry(network).or_default().push(last.to_string());
+            }
+            IpAddr::V6(ip) => choices.push(format!("[[]{ip}[]]")),
+        }
+    }
+    choices.extend(networks.iter().map(|([a, b, c], last)| format!("{a}.{b}.{c}.({})", last.join("|"))));
+    format!("({})(:[0-9]+)?", choices.join("|").replace('.', "[.]"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_has_names_and_addresses_as_literal_text() {
+        let addresses = ["10.0.0.1", "fd00::1", "10.0.0.12", "10.0.1.1"].map(|it| it.parse().unwrap());
+        assert_eq!(
+            pattern(&["web.1".parse().unwrap()], addresses.into_iter()),
+            "(web[.]1|[[]fd00::1[]]|10[.]0[.]0[.](1|12)|10[.]0[.]1[.](1))(:[0-9]+)?"
+        );
+    }
+}

@@ -1,0 +1,30 @@
+//! Steps that the tests of all alarm sources share.
+
+use anyhow::Result;
+use api::v1;
+use demo::releases::Recipe;
+
+use crate::{Stage, done};
+
+/// Pushes a good release, with a policy of short waits and these tables.
+///
+/// # Errors
+/// The push is refused.
+pub async fn push_with_policy(stage: &Stage, release: &str, tables: &str) -> Result<v1::PushResponse> {
+    let (file, source) = (stage.dir().join("policy.toml"), stage.release(&Recipe::good(release))?);
+    std::fs::write(&file, format!("soak = '200ms'\nwave_soak = '0s'\n{tables}"))?;
+    done(stage, &[0], &format!("policy set {} --service web", file.display())).await?;
+    Ok(stage.push_at(0, &source, None).await??)
+}
+
+/// Waits until an unknown alarm holds the rollout for this cause. Returns the whole status as text.
+///
+/// # Errors
+/// There is no such hold in time.
+pub async fn alarm_is_unknown(stage: &Stage, cause: &str) -> Result<String> {
+    let is_held = |status: &v1::StatusResponse| {
+        let mut holds = status.services.iter().flat_map(|service| &service.holds);
+        holds.any(|hold| hold.name == "alarm_unknown" && hold.text.contains(cause))
+    };
+    Ok(format!("{:?}", stage.wait_at(0, cause, is_held).await?))
+}

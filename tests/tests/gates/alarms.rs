@@ -1,0 +1,163 @@
+//! The sources of alarms, the hosts' allow list, and policies that the agent refuses.
+
+mod server;
+
+use std::fs;
+
+use anyhow::Result;
+use demo::releases::Recipe;
+use rustix::process::Signal;
+use tests::{OneDaemon, Stage, alarm_is_unknown, done, push_with_policy, says, typed, within};
+
+use self::server::Server;
+
+/// A fleet with these lines in `[alarms]`. `DIR` stands for the test's directory.
+async fn serving(hosts: usize, alarms: &str) -> Result<Stage> {
+    let mut stage = Stage::headless(hosts, "[alarms]\n")?;
+    let alarms = alarms.replace("DIR", &stage.dir().to_string_lossy());
+    for number in 0..hosts {
+        daemon(&stage, number)
+            .replace("[alarms]", &format!("[alarms]\npoll = '100ms'\ntimeout = '1s'\n{alarms}"))?;
+    }
+    stage.fleet.start_all()?;
+    stage.fleet.formed().await?;
+    stage.serve(&Recipe::good("release-1")).await?;
+    Ok(stage)
+}
+
+fn daemon(stage: &Stage, number: usize) -> OneDaemon {
+    OneDaemon::new(stage.agent_program(), &stage.fleet.agents[number].config)
+}
+
+fn alarm(source: &str) -> String {
+    format!("[[alarm]]\nname = 'errors'\nlasting = '300ms'\nthen = 'rollback'\n{source}\n")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_policy_that_cannot_work_is_refused_and_nothing_is_contacted() -> Result<()> {
+    let (server, stage) = (Server::start().await?, serving(1, "").await?);
+    let (file, release) = (stage.dir().join("policy.toml"), stage.release(&Recipe::good("release-2"))?);
+    for (policy, cause) in [
+        ("[[gate]]\nname = 'hours'\nopen = ['Mon']\nzone = 'Europe/Berlim'".into(), "unknown time zone"),
+        ("[[gate]]\nname = 'hours'\nclosed = ['2000-01-01..2999-01-01']".into(), "never opens"),
+        (alarm(&format!("url = '{}'", server.url)), "alarms.allow"),
+        (alarm(&format!("prometheus = '{}'\nquery = 'up'", server.url)), "alarms.allow"),
+        (alarm("program = 'true'"), "there is no program"),
+        (alarm("cloudwatch = 'arn:aws:cloudwatch:eu-west-1:1:alarm:a'"), "alarms.cloudwatch"),
+    ] {
+        fs::write(&file, policy)?;
+        for verb in [
+            "policy set".into(),
+            format!("push {release} --policy"),
+            format!("push {release} --dry-run --policy"),
+        ] {
+            let (code, said) =
+                typed(&stage, &[0], &format!("{verb} {} --service web", file.display())).await?;
+            assert!(code != 0 && said.contains(cause), "{verb}: {code}: {said}");
+        }
+    }
+    assert_eq!((stage.history_at(0).await?.len(), server.requests.lock().await.len()), (1, 0));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_url_holds_the_start_until_it_is_allowed_and_answers_2xx() -> Result<()> {
+    let (server, elsewhere) = (Server::start().await?, Server::start().await?);
+    let url = &server.url;
+    let stage =
+        serving(1, &format!("allow = ['{url}/web']\nheaders = [{{ url = '{url}/', file = 'DIR/token' }}]"))
+            .await?;
+    let before = stage.answers().await?;
+    let push = push_with_policy(&stage, "release-2", &alarm(&format!("url = '{url}/web/ok'"))).await?;
+    alarm_is_unknown(&stage, "token of alarms.headers").await?;
+    assert!(daemon(&stage, 0).checks().await?.said.contains("an alarm will be unknown"));
+    fs::write(stage.dir().join("token"), "Authorization: Bearer private")?;
+    alarm_is_unknown(&stage, "no answer within 1 s").await?;
+    let redirect = format!("302 Found\r\nlocation: {}", elsewhere.url);
+    for (status, cause) in
+        [("404", "answered 404"), ("401", "credentials"), (&redirect, "redirects"), ("500", "answered 500")]
+    {
+        server.respond(status, "private").await;
+        assert!(!alarm_is_unknown(&stage, cause).await?.contains("private"));
+    }
+    server.respond("503", "").await;
+    stage.wait_at(0, "the alarm fires", |it| tests::hold(it, "alarm_firing").is_some()).await?;
+
+    daemon(&stage, 0).replace("/web']", "/other']")?;
+    stage.fleet.signal(0, Signal::HUP)?;
+    alarm_is_unknown(&stage, "is not in alarms.allow").await?;
+    server.respond("204", "").await;
+    assert_eq!(stage.answers().await?, before);
+    daemon(&stage, 0).replace("/other']", "/web']")?;
+    stage.fleet.signal(0, Signal::HUP)?;
+    assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
+
+    let request = server.requests.lock().await.remove(0);
+    assert!(request.starts_with("GET /web/ok ") && request.contains("Bearer private"), "{request}");
+    assert!(elsewhere.requests.lock().await.is_empty());
+    assert!(!fs::read_to_string(&stage.fleet.agents[0].log)?.contains("Bearer"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_query_without_one_number_holds_the_canary_and_never_rolls_back() -> Result<()> {
+    let server = Server::start().await?;
+    let stage = serving(2, &format!("allow = ['{}']", server.url)).await?;
+    let source = format!("prometheus = '{}/'\nquery = 'errors{{instance=~\"$changed\"}}'", server.url);
+    let before = stage.answers().await?;
+    let push = push_with_policy(&stage, "release-2", &alarm(&source)).await?;
+    let vector = |values: &[&str]| {
+        let result: Vec<_> = values.iter().map(|it| serde_json::json!({ "value": [1, it] })).collect();
+        serde_json::json!({ "status": "success", "data": { "resultType": "vector", "result": result } })
+            .to_string()
+    };
+    for (body, cause) in [
+        (vector(&[]), "has no result"),
+        (vector(&["1", "1"]), "has 2 results"),
+        (vector(&["NaN"]), "is NaN"),
+        (vector(&["1"; 5000]), "too large"),
+        ("<html>private".into(), "not a query result"),
+    ] {
+        server.respond("200", &body).await;
+        assert!(!alarm_is_unknown(&stage, cause).await?.contains("private"));
+    }
+    server.stall().await;
+    alarm_is_unknown(&stage, "no answer within 1 s").await?;
+    let now = stage.answers().await?;
+    assert!(now[0] != before[0] && now[1] == before[1], "only the canary has changed: {now:?}");
+    server.respond("200", &vector(&["0"])).await;
+    assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
+    assert!(server.requests.lock().await[0].starts_with("GET /api/v1/query?query=errors%7B"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_program_is_read_by_each_leader_and_rolls_back_only_with_exit_code_1() -> Result<()> {
+    let mut stage = serving(3, "program.smoke.command = ['sh', 'DIR/smoke']").await?;
+    let (new, script) = (stage.dir().join("new"), stage.dir().join("smoke"));
+    let after_the_canary = |line: &str| {
+        fs::write(&new, format!("[ -n \"$DEPLOYINATOR_CHANGED\" ] || exit 0\n{line}\n"))?;
+        fs::rename(&new, &script)
+    };
+    after_the_canary("sleep 600")?;
+    let before = stage.answers().await?;
+    let push = push_with_policy(&stage, "release-2", &alarm("program = 'smoke'")).await?;
+    alarm_is_unknown(&stage, "raise alarms.program.smoke.timeout").await?;
+    after_the_canary(
+        "echo $DEPLOYINATOR_SERVICE/$DEPLOYINATOR_ALARM/$DEPLOYINATOR_CHANGED/$DEPLOYINATOR_UNCHANGED >&2; exit 2",
+    )?;
+    alarm_is_unknown(&stage, "exited with code 2: web/errors/h1/h2 h3").await?;
+
+    within("all hosts vote", async || tests::show(&stage, 0).await.ok().filter(|it| it.voters.len() == 3))
+        .await?;
+    let leader = stage.leader().await?;
+    stage.fleet.kill(leader)?;
+    stage.another_leads(leader).await?;
+    stage.fleet.start(leader)?;
+    says(&stage, "status", "exited with code 2").await?;
+    after_the_canary("exit 1")?;
+    assert_eq!(stage.watch(&push).ended().await?.exit_code, 1);
+    assert_eq!(stage.answers().await?, before);
+    assert!(done(&stage, &[0], "events").await?.contains("alarm errors"));
+    Ok(())
+}
