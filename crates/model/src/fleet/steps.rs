@@ -104,6 +104,7 @@ impl ServiceContext<'_> {
             });
         self.set_phase(id, if migrates { RolloutPhase::Migrating } else { RolloutPhase::Rolling });
         self.halt_on_unknown_migration(id);
+        self.start_after_earlier_canary(id);
         Ok(())
     }
 

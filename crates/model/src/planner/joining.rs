@@ -26,8 +26,10 @@ impl ServicePlanner<'_> {
         let is_restored = self.service.active.is_some()
             && self.service.last_completed().is_some_and(|it| self.service.is_forgotten(it));
         let is_held = self.service.active().is_some_and(|active| self.is_held(active));
-        let adopts =
-            active.filter(|_| !(stalled || is_held) || is_down || self.service.last_completed().is_none());
+        // A rollout without hosts never reaches its gate, so it would not show what holds it.
+        let adopts = active.filter(|it| {
+            !(stalled || is_held) || it.is_deserted() || is_down || self.service.last_completed().is_none()
+        });
         for (host, here) in self.fleet.declaring(self.name) {
             let free = here.change.is_none() && here.excluded.is_none() && here.parked.is_none();
             let cannot_wait = is_held && !is_down && self.waits_without_release(host, here);

@@ -24,7 +24,7 @@ use crate::{
 /// A rollout's record of its gates and alarms.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Gating {
-    /// It has passed its start without a wave of its own: by a migration, a stop, or a step of a companion.
+    /// It has passed its start without a wave of its own: by a migration, a stop, a companion, or an earlier canary.
     pub started: bool,
     /// The approvals, oldest first.
     pub approvals: Vec<Approval>,

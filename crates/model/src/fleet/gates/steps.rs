@@ -7,7 +7,7 @@ use crate::{
         EventKind, Halt, Halting, LEVEL_3, Operator, Outcome, Refusal, Rollout, RolloutKind, RolloutPhase,
         context::ServiceContext,
     },
-    policy::AlarmAction,
+    policy::{AlarmAction, GatePoint},
 };
 
 impl ServiceContext<'_> {
@@ -48,6 +48,17 @@ impl ServiceContext<'_> {
                 rollout.gating.started = true;
             }
         });
+    }
+
+    /// Called at the end of staging. After the canary of an earlier push, the first wave may meet the wave gates. The start
+    /// then counts as passed, because the windows of the two points may never be open together.
+    pub(in crate::fleet) fn start_after_earlier_canary(&mut self, id: RolloutId) {
+        if self.service.policy.gates.iter().any(|gate| gate.at == GatePoint::Wave)
+            && self.rollout(id).is_ok_and(|it| it.phase == RolloutPhase::Rolling && it.joint.is_empty())
+            && self.members().any(|(_, here)| self.service.is_exposed(here))
+        {
+            self.mark_started(id);
+        }
     }
 
     /// Called when a wave begins. The planner has then seen no alarm firing, unless it did not need to look.

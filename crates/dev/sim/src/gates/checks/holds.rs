@@ -100,7 +100,9 @@ impl Gates {
             return Ok(());
         }
         let adopts = steps(plan, name).any(|it| matches!(it, Step::Adopt { .. }));
-        require(!adopts, "P7", || format!("a new host joins the held rollout of {name}"))?;
+        require(!adopts || service.active().is_some_and(Rollout::is_deserted), "P7", || {
+            format!("a new host joins the held rollout of {name}")
+        })?;
         let starts_host = |plan| {
             steps(plan, name).any(|it| matches!(it, Step::Converge { host } if fleet.hosts[host].services[name].current.is_none()))
         };

@@ -21,6 +21,11 @@ impl Gates {
                 EventKind::RolloutMoved { phase: RolloutPhase::Staging } => {
                     (record.has_started, record.is_watched) = (false, false)
                 }
+                EventKind::RolloutMoved { phase: RolloutPhase::Rolling }
+                    if rollout.phase == RolloutPhase::Staging && follows_canary(applied.after, rollout) =>
+                {
+                    self.starts(fleet, rollout, moment)?
+                }
                 EventKind::WaveSoaked { .. } => record.soaked = at,
                 EventKind::WaveStarted { wave, hosts } => {
                     record.is_watched |=
@@ -140,6 +145,17 @@ impl Gates {
         }
         Ok(())
     }
+}
+
+/// Whether an earlier push has left a canary behind wave gates. The start is then passed at the end of staging.
+fn follows_canary(fleet: &Fleet, rollout: &Rollout) -> bool {
+    let service = &fleet.services[&rollout.service];
+    let mut releases = fleet
+        .declaring(&rollout.service)
+        .flat_map(|(_, here)| here.current.iter().chain(here.change.iter().flat_map(|it| &it.to)));
+    rollout.joint.is_empty()
+        && service.policy.gates.iter().any(|gate| gate.at == GatePoint::Wave)
+        && releases.any(|it| !service.completed.contains(it))
 }
 
 /// Whether a first wave, with the canaries of earlier pushes, puts more than `canary` hosts on releases that never completed.

@@ -28,6 +28,34 @@ fn a_window_holds_only_the_start_and_stops_the_staging_deadline() {
 }
 
 #[test]
+fn a_first_wave_that_is_held_as_a_later_one_no_longer_needs_the_start_window() {
+    let mut rig = office_hours();
+    rig.set_policy(|it| it.gates.push(approval(GatePoint::Wave)));
+    rig.push("b");
+    assert_eq!(rig.wait(60), "baa");
+    rig.push("c");
+    let rollout = rig.push("b");
+    rig.wait(30);
+    rig.window = Some(closed());
+    rig.wait(1);
+    assert_eq!(rig.holds(), [("gate_approval", true)]);
+    rig.approve("bob", rollout);
+    assert_eq!(rig.wait(60), "bbb");
+}
+
+#[test]
+fn a_rollout_that_has_lost_its_hosts_still_shows_the_freeze() {
+    let mut rig = Rig::new(1, |_| ());
+    rig.push("b");
+    rig.wait(8);
+    rig.operate(Request::Exclude { host: "h1".parse().unwrap() });
+    rig.play.apply(Act::Freeze { by: person("olga") });
+    rig.join("h2");
+    assert!(rig.wait(60).ends_with('a'));
+    assert_eq!(rig.holds(), [("frozen", true)]);
+}
+
+#[test]
 fn a_stale_reading_opens_nothing() {
     for (closes_in, age) in [(None, 120), (Some(5 * SECOND), 5)] {
         let mut rig = office_hours();
