@@ -253,6 +253,8 @@ async fn the_calls_that_are_made_are_those_of_the_policy() {
         assert_eq!(session.secrets().read(&secret).await.expect("read it"), "secret");
     }
     call_its_group(&stage, &id, &session).await;
+    let alarm = "arn:aws:cloudwatch:eu-central-1:123456789012:alarm:p99".parse().expect("an ARN");
+    stage.session().alarms().read(&alarm).await;
     let called: std::collections::BTreeSet<String> =
         stage.control.calls().await.unwrap().into_iter().map(|count| count.action).collect();
     let called: std::collections::BTreeSet<String> =
