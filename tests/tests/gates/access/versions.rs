@@ -45,8 +45,8 @@ async fn an_old_command_line_drops_no_key_and_waits_at_gates(release: Released) 
 }
 
 async fn a_fleet_with_an_old_agent_refuses_what_it_would_ignore(release: Released) -> Result<()> {
-    let mut stage = Stage::plaintext(2).await?;
-    stage.fleet.agents[1].program = Some(release.agent()?);
+    let mut stage = Stage::plaintext(3).await?;
+    stage.fleet.agents[0].program = Some(release.agent()?);
     start(&mut stage).await?;
     let gated = policy_file(&stage, "gated", REVIEW)?;
     for arguments in [
@@ -62,12 +62,12 @@ async fn a_fleet_with_an_old_agent_refuses_what_it_would_ignore(release: Release
     }
     // The old agent can read the rights that a new one adds to a push.
     let options = format!("--wait --policy {}", policy_file(&stage, "plain", "")?);
-    done(&stage, &[0], &push(&stage, "second", &options)?).await?;
+    done(&stage, &[1], &push(&stage, "second", &options)?).await?;
 
-    stage.fleet.stop(1).await?;
-    stage.fleet.agents[1].program = None;
-    stage.fleet.start(1)?;
-    stage.wait_at(0, "the level is raised", |status| 3 <= status.fleet_level).await?;
+    stage.fleet.stop(0).await?;
+    stage.fleet.agents[0].program = None;
+    stage.fleet.start(0)?;
+    stage.wait_at(0, "the level is raised", |status| !status.stale && 3 <= status.fleet_level).await?;
     stage.set_policy(REVIEW).await?;
     says(&stage, "policy show", "review").await.map(drop)
 }
