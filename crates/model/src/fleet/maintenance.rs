@@ -118,6 +118,7 @@ impl ServiceContext<'_> {
 
     /// The planner then gives every host a grant to leave, whatever the budget: an exception to P1.
     pub(super) fn stop(&mut self, by: &Operator) -> Result<Reply, Refusal> {
+        self.abort_before_gates();
         self.check_idle()?;
         if self.service.stopped.is_none() {
             self.service.stopped = Some(by.clone());

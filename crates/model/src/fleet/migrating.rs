@@ -54,9 +54,11 @@ impl ServiceContext<'_> {
             MigrationState::Never => (),
             known => return Err(refuse(format!("it is {known}"))),
         }
-        rollout.map_or(Ok(()), |id| self.check_gates(id, Advance::Start))?;
+        // A new host's migration for the completed release does not start a restart.
+        let starting = rollout.filter(|_| !self.is_good(&release.id) || self.service.is_forgotten(&release));
+        starting.map_or(Ok(()), |id| self.check_gates(id, Advance::Start))?;
         let is_granted = self.lock_for(Task::Migrate, host, &release, backed_up)?;
-        if let Some(id) = rollout {
+        if let Some(id) = starting {
             self.mark_started(id);
         }
         if !is_granted {

@@ -43,7 +43,11 @@ impl ServiceContext<'_> {
         let is_returning = self.service.active().is_none_or(|active| active.kind == RolloutKind::Rollback);
         let reply = self.go_back(by)?;
         if let Some(rollout) = under_way.filter(|_| !is_returning) {
-            let Some(target) = rollout.target.as_ref().filter(|target| !self.is_good(&target.id)) else {
+            let Some(target) = rollout
+                .target
+                .as_ref()
+                .filter(|target| !self.is_good(&target.id) && !self.service.is_exempt(&rollout))
+            else {
                 return Err(Refusal::NotNow(format!(
                     "{} deploys no new release; abort it, and then roll back",
                     rollout.id

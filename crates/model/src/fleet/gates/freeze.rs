@@ -1,11 +1,14 @@
 //! The freeze of the whole fleet.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use super::Advance;
 use crate::{
     ServiceName,
     fleet::{EventKind, Fleet, Operator, Refusal, Reply, context::EventWriter},
+    policy::FREEZE,
     time::WallTime,
 };
 
@@ -57,7 +60,15 @@ impl Fleet {
     pub(in crate::fleet) fn thaw(&mut self, by: &Operator, writer: &mut EventWriter) -> Reply {
         if self.freeze.take().is_some() {
             writer.note(None, None, None, EventKind::Asked { what: "thaw".into(), by: self.recorded(by) });
-            self.services.values_mut().for_each(|service| service.changed = writer.revision);
+            for service in self.services.values_mut() {
+                service.changed = writer.revision;
+                // An override does not cover the next freeze.
+                for rollout in
+                    service.rollouts.values_mut().filter(|it| it.outcome().is_none() && it.has_opened(FREEZE))
+                {
+                    Arc::make_mut(rollout).gating.opened.remove(FREEZE);
+                }
+            }
         }
         Reply::Done
     }

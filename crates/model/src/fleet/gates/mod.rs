@@ -144,7 +144,9 @@ impl<'a> View<'a> {
             .filter(|gate| (is_due(gate) || is_overdue(gate)) && rollout.lacks_approvals(gate))
             .collect();
         match advance {
-            Advance::Start if self.has_outage(rollout) => Conditions { unapproved, ..Conditions::default() },
+            Advance::Start if self.has_outage(rollout) && !self.follows_ended_outage(service, rollout) => {
+                Conditions { unapproved, ..Conditions::default() }
+            }
             Advance::Turn | Advance::Wave if self.has_outage(rollout) => Conditions::default(),
             _ => Conditions {
                 freeze: self.freeze.filter(|_| !rollout.has_opened(FREEZE)),
@@ -167,6 +169,20 @@ impl<'a> View<'a> {
             self.named(&it.service)
                 .is_some_and(|(name, service)| service.is_down() && self.members(name).any(is_stopped))
         })
+    }
+
+    /// Whether `rollout` waits behind a push whose stopped hosts have all had their turn, and serve again or have failed. A
+    /// new host that runs nothing is then no reason to skip gates.
+    fn follows_ended_outage(&self, service: &Service, rollout: &Rollout) -> bool {
+        let Some(active) = service.active().filter(|it| it.id != rollout.id) else { return false };
+        let has_failed =
+            |host: &HostId| active.parts.get(host).is_some_and(|it| it.state == PartState::Failed);
+        let counted = || {
+            self.members(&rollout.service)
+                .filter(|(_, it)| it.counts_toward_capacity() && it.parked.is_none())
+        };
+        counted().any(|(_, here)| here.availability == Availability::In)
+            && counted().all(|(host, here)| here.current.is_some() || has_failed(host))
     }
 
     /// The rollouts of other services that take this step together with `rollout`, so that their gates hold it too.

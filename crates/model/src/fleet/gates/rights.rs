@@ -65,6 +65,22 @@ impl Service {
 }
 
 impl ServiceContext<'_> {
+    /// A joint push with a migration makes its services share a database, even if it never passes a gate.
+    fn check_new_partners(&self, also: &[ServiceName], rights: Rights) -> Result<(), Refusal> {
+        if also.iter().all(|name| self.service.database.partners.contains(name)) {
+            return Ok(());
+        }
+        let view = self.view();
+        let pushed = also.iter().chain([self.name]).filter_map(|name| view.named(name));
+        let mut sharing = pushed.flat_map(|(name, it)| it.database.partners.iter().chain([name]));
+        match sharing.find(|name| view.named(name).is_some_and(|(_, it)| it.policy.is_gated())) {
+            Some(gated) => {
+                rights.check_operator(&format!("share the database of {gated}, which has gates or alarms"))
+            }
+            None => Ok(()),
+        }
+    }
+
     pub(in crate::fleet) fn check_rights(&self, request: &Request, rights: Rights) -> Result<(), Refusal> {
         let view = self.view();
         let is_gated = |name: &ServiceName| view.named(name).is_some_and(|(_, it)| it.policy.is_gated());
@@ -73,7 +89,10 @@ impl ServiceContext<'_> {
             Request::SetPolicy { policy } => {
                 self.service.check_policy_change(policy, Rights { is_operator: true, ..rights })
             }
-            Request::Push { policy, options, .. } => {
+            Request::Push { release, policy, options, .. } => {
+                if release.migrates || 0 < release.generation() {
+                    self.check_new_partners(&options.also, rights)?;
+                }
                 for (_, service) in options.also.iter().chain([self.name]).filter_map(|name| view.named(name))
                 {
                     let policy = policy.as_ref().unwrap_or(&service.policy);
@@ -82,6 +101,15 @@ impl ServiceContext<'_> {
                         rights.check_operator(
                             "push with --downtime, because alarms cannot stop such a rollout",
                         )?;
+                    }
+                    let mut partners = service.database.partners.iter().filter_map(|name| view.named(name));
+                    if policy.downtime
+                        && !service.policy.downtime
+                        && let Some((name, _)) = partners.find(|(_, it)| !it.policy.alarms.is_empty())
+                    {
+                        rights.check_operator(&format!(
+                            "turn on downtime, because it also applies to {name}, which has alarms"
+                        ))?;
                     }
                     let joined =
                         policy.schema_of.as_ref().filter(|_| policy.schema_of != service.policy.schema_of);

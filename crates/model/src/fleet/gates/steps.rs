@@ -108,6 +108,15 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
+    /// Ends the rollouts that have yet to pass their start gates, so that a gate does not hold `stop`.
+    pub(in crate::fleet) fn abort_before_gates(&mut self) {
+        if self.service.active().is_some_and(|it| self.is_before_gates(it) && !self.has_touched(it.id)) {
+            for id in [self.service.next, self.service.active].into_iter().flatten() {
+                self.finish(id, &Outcome::Aborted);
+            }
+        }
+    }
+
     /// Whether the rollout has yet to pass start gates. A newer push replaces it at once, or both would run when they open.
     pub(in crate::fleet) fn is_before_gates(&self, rollout: &Rollout) -> bool {
         let view = self.view();

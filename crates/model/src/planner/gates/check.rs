@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::readings::{AlarmQuery, AlarmReading, Readings, Streak, WINDOW_FRESH, WindowReading};
+use super::readings::{AlarmQuery, AlarmReading, Readings, Streak, WINDOW_FRESH, WindowReading, is_baseline};
 use crate::{
     Timestamp,
     fleet::{Advance, Fleet, Freeze, Rollout, Service, View},
@@ -122,6 +122,10 @@ impl<'a> GateCheck<'a> {
         let wait = match &streak.reading {
             _ if streak.expires <= self.now => {
                 GateWait::Unknown { alarm, reason: "its last reading is too old".into(), is_lasting: true }
+            }
+            // The old release may not have the metric.
+            AlarmReading::Unknown { .. } if is_baseline(self.rollout, definition) && !streak.has_fired => {
+                return None;
             }
             AlarmReading::Unknown { reason } => {
                 GateWait::Unknown { alarm, reason: reason.clone(), is_lasting }

@@ -60,7 +60,7 @@ pub struct AlarmQuery {
     pub rollout: RolloutId,
     /// The alarm.
     pub alarm: Alarm,
-    /// The hosts that have soaked on the release.
+    /// The hosts that have soaked on the release. Before the first wave, `$changed` stands for all that serve.
     pub changed: Vec<HostId>,
     /// The hosts that serve and wait for their turn.
     pub unchanged: Vec<HostId>,
@@ -77,6 +77,9 @@ impl AlarmQuery {
                 _ => (),
             }
         }
+        if is_baseline(rollout, alarm) {
+            changed = std::mem::take(&mut unchanged);
+        }
         let lacks_hosts = changed.is_empty() && alarm.source.mentions(CHANGED)
             || unchanged.is_empty() && alarm.source.mentions(UNCHANGED);
         (!lacks_hosts).then(|| Self {
@@ -91,6 +94,11 @@ impl AlarmQuery {
     fn is_same_alarm(&self, other: &Self) -> bool {
         (&self.service, self.rollout, &self.alarm) == (&other.service, other.rollout, &other.alarm)
     }
+}
+
+/// Whether a query on changed hosts is asked of the old release instead, to find an alarm that is already firing.
+pub(super) fn is_baseline(rollout: &Rollout, alarm: &Alarm) -> bool {
+    rollout.waves == 0 && !rollout.is_proven() && alarm.source.mentions(CHANGED)
 }
 
 /// The windows to evaluate before each plan.

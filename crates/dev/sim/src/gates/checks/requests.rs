@@ -3,6 +3,7 @@
 use model::{
     ReleaseId, RolloutId, ServiceName,
     fleet::{Act, EventKind, Operator, Outcome, Refusal, Reply, Request, Rights, RolloutKind, Service},
+    policy::FREEZE,
 };
 
 use super::{Applied, Gates, Verdict, new_events, require};
@@ -26,6 +27,9 @@ impl Gates {
         }
         let Act::Ask { service: name, by, request } = act else {
             self.record.is_frozen = matches!(act, Act::Freeze { .. });
+            if !self.record.is_frozen {
+                self.record.rollouts.values_mut().for_each(|it| it.overridden.retain(|name| name != FREEZE));
+            }
             return Ok(());
         };
         let (before, after) = (&applied.before.services[name], &applied.after.services[name]);

@@ -7,8 +7,9 @@ use crate::{
 };
 
 fn gated(service: &str, at: GatePoint) -> Rig {
-    let mut rig = Rig::new();
-    rig.ask(service, set_policy(|it| it.gates = vec![approval(at)]));
+    let mut rig = Rig::partners();
+    let policy = Policy { gates: vec![approval(at)], ..rig.service(service).policy.clone() };
+    rig.ask(service, Request::SetPolicy { policy });
     rig
 }
 

@@ -91,3 +91,18 @@ fn each_preview_has_its_own_waves_and_the_shared_migration() {
         }
     }
 }
+
+#[test]
+fn a_deployer_cannot_get_round_alarms_through_a_partner() {
+    let alarms = vec![crate::planner::tests::gates::alarm("up", crate::policy::AlarmAction::Halt)];
+    let policy = Some(Policy { downtime: true, schema_of: Some(name(WEB)), ..Policy::default() });
+    let (provenance, options) = Default::default();
+    for (mut rig, request) in [
+        (Rig::new(), push_with(plain("m"), &[WEB], false)),
+        (Rig::partners(), Request::Push { release: plain("b"), policy, provenance, options }),
+    ] {
+        rig.ask(WEB, set_policy(|it| it.alarms.clone_from(&alarms)));
+        let reply = rig.play.apply(Act::Ask { service: name(WORKER), by: Operator::default(), request });
+        assert!(matches!(reply, Reply::Refused(Refusal::NotAllowed(_))), "{reply:?}");
+    }
+}

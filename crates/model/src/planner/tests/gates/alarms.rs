@@ -89,3 +89,16 @@ fn an_alarm_with_a_new_source_is_not_armed() {
     assert_eq!(rig.wait(120), "baa");
     rig.assert_step_refused(Step::AlarmFired { rollout, alarm: "errors".into() });
 }
+
+#[test]
+fn a_query_on_changed_hosts_holds_the_start_if_it_fires_for_the_old_release() {
+    for (reading, releases) in
+        [(AlarmReading::Firing, "aa"), (AlarmReading::Unknown { reason: "no data".into() }, "ba")]
+    {
+        let mut rig = Rig::new(2, |it| it.alarms = vec![alarm("$changed", AlarmAction::Rollback)]);
+        rig.alarm = Some(reading);
+        let rollout = rig.push("b");
+        assert_eq!(rig.wait(120), releases);
+        assert_eq!(rig.service().active, Some(rollout));
+    }
+}

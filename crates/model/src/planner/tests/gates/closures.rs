@@ -126,3 +126,13 @@ fn nothing_holds_a_rollback() {
         assert_eq!(rig.service().active, None);
     }
 }
+
+#[test]
+fn stop_aborts_a_push_that_waits_for_its_start() {
+    let mut rig = office_hours();
+    rig.window = Some(closed());
+    let rollout = rig.push("b");
+    rig.wait(10);
+    assert_eq!(rig.operate(Request::Stop), Reply::Done);
+    assert_eq!(rig.phase(rollout), "aborted");
+}
