@@ -19,12 +19,12 @@ impl Gates {
             let Some(rollout) = fleet.services[name].rollouts.get(&id) else { continue };
             match &event.kind {
                 EventKind::RolloutMoved { phase: RolloutPhase::Staging } => {
-                    (record.has_started, record.is_watched) = (false, false)
+                    (record.has_started, record.is_watched) = (false, false);
                 }
                 EventKind::RolloutMoved { phase: RolloutPhase::Rolling }
                     if rollout.phase == RolloutPhase::Staging && follows_canary(applied.after, rollout) =>
                 {
-                    self.starts(fleet, rollout, moment)?
+                    self.starts(fleet, rollout, moment)?;
                 }
                 EventKind::WaveSoaked { .. } => record.soaked = at,
                 EventKind::WaveStarted { wave, hosts } => {
@@ -35,7 +35,7 @@ impl Gates {
                     self.passes(fleet, rollout, is_later.then_some(GatePoint::Wave), moment)?;
                 }
                 EventKind::RolloutEnded { outcome: Outcome::Completed } => {
-                    self.passes(fleet, rollout, Some(GatePoint::Done), moment)?
+                    self.passes(fleet, rollout, Some(GatePoint::Done), moment)?;
                 }
                 EventKind::AlarmFired { alarm } => self.check_fired(applied, rollout, alarm, moment)?,
                 _ => (),

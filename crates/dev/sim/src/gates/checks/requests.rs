@@ -52,7 +52,7 @@ impl Gates {
             }
             Request::Quarantine { release } => is_quarantined(release)?,
             Request::RollbackAndQuarantine if let Some(release) = pushed_release(before) => {
-                is_quarantined(release)?
+                is_quarantined(release)?;
             }
             Request::RollbackAndQuarantine if let Some(id) = after.active => {
                 self.record.entry(name, id).quarantines = before.last_completed().map(|it| it.id.clone());
