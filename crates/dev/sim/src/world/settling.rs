@@ -39,6 +39,7 @@ impl World {
         if self.scenario.database.is_some() {
             self.tend_database();
         }
+        self.tend_gates();
         self.later(ROUND, Happening::Tidy);
     }
 

@@ -67,15 +67,42 @@ fn a_push_to_one_service_queues_behind_it() {
 }
 
 #[test]
+fn a_rollback_does_not_queue_behind_it_during_a_freeze() {
+    let mut rig = Rig::new();
+    rig.hangs = "h3 b";
+    rig.ask(WEB, push_with(plain("b"), &[WORKER], false));
+    assert_eq!(rig.ask(WEB, push(plain("a"))), "");
+    rig.play.apply(Act::Freeze { by: Operator::new("olga", "an incident") });
+    assert_eq!(rig.run(), "h1 a, h2 a");
+    assert_eq!(rig.phase(WEB), "completed");
+    assert!(rig.service(WORKER).active().unwrap().is_rollback());
+}
+
+#[test]
 fn each_preview_has_its_own_waves_and_the_shared_migration() {
     let mut rig = Rig::new();
     rig.enrol(3, WORKER, true);
     for downtime in [false, true] {
         let previews = rig.preview(&plain("m"), &[WORKER], downtime).unwrap();
         assert_eq!(previews.iter().map(|it| it.ahead.waves.len()).collect::<Vec<_>>(), [2, 1]);
-        for Preview { ahead, holds } in previews {
+        for Preview { ahead, holds, .. } in previews {
             assert_eq!((ahead.downtime, ahead.end, holds), (downtime, End::Over(Outcome::Completed), vec![]));
             assert!(matches!(ahead.migration, MigrationAhead::Runs { hosts, .. } if hosts == [h(3)]));
         }
+    }
+}
+
+#[test]
+fn a_deployer_cannot_get_round_alarms_through_a_partner() {
+    let alarms = vec![crate::planner::tests::gates::alarm("up", crate::policy::AlarmAction::Halt)];
+    let policy = Some(Policy { downtime: true, schema_of: Some(name(WEB)), ..Policy::default() });
+    let (provenance, options) = Default::default();
+    for (mut rig, request) in [
+        (Rig::new(), push_with(plain("m"), &[WEB], false)),
+        (Rig::partners(), Request::Push { release: plain("b"), policy, provenance, options }),
+    ] {
+        rig.ask(WEB, set_policy(|it| it.alarms.clone_from(&alarms)));
+        let reply = rig.play.apply(Act::Ask { service: name(WORKER), by: Operator::default(), request });
+        assert!(matches!(reply, Reply::Refused(Refusal::NotAllowed(_))), "{reply:?}");
     }
 }
