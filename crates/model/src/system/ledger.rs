@@ -63,7 +63,10 @@ impl Ledger {
 
     pub(super) fn system_under(&self, release: Option<&Release>) -> Option<&String> {
         let id = release.map(|release| &release.id);
-        self.history.iter().find(|(other, _)| other.as_ref() == id).map(|(_, system)| system)
+        let recorded = self.history.iter().find(|(other, _)| other.as_ref() == id);
+        // A host that joined after `release` has no entry for it, and goes back to the system that it joined with.
+        let initial = self.history.last().filter(|(other, _)| other.is_none() && self.system.is_some());
+        recorded.or(initial).map(|(_, system)| system)
     }
 
     /// Records that the host has gone from the system `old` to `new`, for `release`.

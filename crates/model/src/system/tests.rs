@@ -16,6 +16,10 @@ use crate::{Fence, Incarnation, Release, Revision, Timestamp};
 
 const FENCE: Fence = Fence { incarnation: Incarnation(2), revision: Revision(40) };
 
+fn release(id: &str) -> Release {
+    Release { id: id.parse().unwrap(), source: id.into(), migrates: false, schema: None }
+}
+
 #[track_caller]
 fn assert_golden<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T, golden: &str) {
     assert_eq!(serde_json::to_string(value).unwrap(), golden.trim_end());
@@ -45,8 +49,6 @@ fn the_signal_keeps_its_format() {
 
 #[test]
 fn the_ledger_keeps_its_format() {
-    let release =
-        |id: &str| Release { id: id.parse().unwrap(), source: id.into(), migrates: false, schema: None };
     let ledger = Ledger {
         current: Some(release("b")),
         system: Some("system-b".into()),
@@ -65,4 +67,14 @@ fn the_ledger_keeps_its_format() {
         ended: Some((Fence { revision: Revision(30), ..FENCE }, End::Changed)),
     };
     assert_golden(&ledger, include_str!("golden/ledger.json"));
+}
+
+#[test]
+fn a_host_that_joined_after_an_index_goes_back_to_its_initial_system() {
+    let mut ledger = Ledger::default();
+    ledger.keep(Some(release("b")), Some("image".into()), Some("system-b".into()));
+    assert_eq!(ledger.system_under(Some(&release("a"))).unwrap(), "image");
+    ledger.keep(Some(release("c")), Some("system-b".into()), Some("system-c".into()));
+    assert_eq!(ledger.system_under(Some(&release("b"))).unwrap(), "system-b");
+    assert_eq!(ledger.system_under(Some(&release("a"))), None);
 }
