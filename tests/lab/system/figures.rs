@@ -1,15 +1,15 @@
 //! Times in seconds, from the fleet's events and the hosts' timelines. All use this machine's clock.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::{Fleet, Host};
+use super::{Fleet, Host, wait};
 
 /// The mean time from a host's last grant to the end of that change, without its switches and reboots.
 pub(crate) async fn change_overhead(fleet: &Fleet, service: &str) -> Result<f64> {
-    let (events, mut total) = (fleet.events(service).await?, 0.0);
+    let mut total = 0.0;
     for host in &fleet.hosts {
-        let (granted, settled) = (last(&events, host, "granted")?, last(&events, host, "host_settled")?);
+        let (granted, settled) = last_change(fleet, service, host).await?;
         let marks = timeline(host).into_iter().filter(|(at, _)| (granted..settled).contains(at));
         let own: f64 = marks.map(|(at, what)| if what.starts_with("end") { at } else { -at }).sum();
         total += settled - granted - own;
@@ -19,12 +19,22 @@ pub(crate) async fn change_overhead(fleet: &Fleet, service: &str) -> Result<f64>
 
 /// The time from the grant of a failed trial until its host is back in service, and the part of it since the way back began.
 pub(crate) async fn time_to_go_back(fleet: &Fleet, host: &Host) -> Result<(f64, f64)> {
-    let events = fleet.events("@system").await?;
-    let (granted, settled) = (last(&events, host, "granted")?, last(&events, host, "host_settled")?);
+    let (granted, settled) = last_change(fleet, "@system", host).await?;
     let old = host.trial().and_then(|trial| trial.plan.old).context("the old system")?;
     let is_way_back = |what: &str| what == format!("begin test {old}") || what == "begin reboot";
     let began = timeline(host).into_iter().find(|(at, what)| granted < *at && is_way_back(what));
     Ok((settled - granted, settled - began.context("the host did not go back")?.0))
+}
+
+/// The start and end of a host's last change. An agent that has just rebooted may not have the newest events yet.
+async fn last_change(fleet: &Fleet, service: &str, host: &Host) -> Result<(f64, f64)> {
+    wait("the events show the end of the change", async || {
+        let events = fleet.events(service).await?;
+        let (granted, settled) = (last(&events, host, "granted")?, last(&events, host, "host_settled")?);
+        ensure!(granted < settled, "{} has not settled", host.name);
+        Ok((granted, settled))
+    })
+    .await
 }
 
 fn last(events: &[Value], host: &Host, kind: &str) -> Result<f64> {
