@@ -4,16 +4,15 @@ use anyhow::Result;
 use api::v1;
 use demo::releases::Recipe;
 
-use crate::{Stage, done};
+use crate::Stage;
 
 /// Pushes a good release, with a policy of short waits and these tables.
 ///
 /// # Errors
 /// The push is refused.
 pub async fn push_with_policy(stage: &Stage, release: &str, tables: &str) -> Result<v1::PushResponse> {
-    let (file, source) = (stage.dir().join("policy.toml"), stage.release(&Recipe::good(release))?);
-    std::fs::write(&file, format!("soak = '200ms'\nwave_soak = '0s'\n{tables}"))?;
-    done(stage, &[0], &format!("policy set {} --service web", file.display())).await?;
+    let source = stage.release(&Recipe::good(release))?;
+    stage.set_policy(&format!("wave_soak = '0s'\n{tables}")).await?;
     Ok(stage.push_at(0, &source, None).await??)
 }
 

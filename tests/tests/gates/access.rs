@@ -155,10 +155,12 @@ async fn a_service_without_gates_gives_no_rights_over_one_with_gates() -> Result
     let push = format!("push {} --service api", stage.release(&demo::releases::Recipe::good("second"))?);
     let (plain, shared) =
         (policy_file(&stage, "plain", "")?, policy_file(&stage, "shared", "schema_of = 'web'")?);
-    for options in [format!("--service web --policy {plain}"), format!("--policy {shared}")] {
+    for options in
+        ["--service web".to_owned(), format!("--service web --policy {plain}"), format!("--policy {shared}")]
+    {
         run_as(&stage, "ci", 0, &format!("{push} {options}"), NEEDS_OPERATOR).await?;
     }
-    run_as(&stage, "ci", 0, &format!("{push} --service web --until held"), (3, "review")).await?;
+    run_as(&stage, "ops", 0, &format!("{push} --service web --until held"), (3, "review")).await?;
     assert_eq!(stage.migrations_of("second"), 0);
     Ok(())
 }

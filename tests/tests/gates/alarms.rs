@@ -29,6 +29,13 @@ fn daemon(stage: &Stage, number: usize) -> OneDaemon {
     OneDaemon::new(stage.agent_program(), &stage.fleet.agents[number].config)
 }
 
+/// A response of Prometheus with these results.
+fn vector(values: &[&str]) -> String {
+    let result: Vec<_> = values.iter().map(|it| serde_json::json!({ "value": [1, it] })).collect();
+    serde_json::json!({ "status": "success", "data": { "resultType": "vector", "result": result } })
+        .to_string()
+}
+
 fn alarm(source: &str) -> String {
     format!("[[alarm]]\nname = 'errors'\nlasting = '300ms'\nthen = 'rollback'\n{source}\n")
 }
@@ -106,11 +113,6 @@ async fn a_query_without_one_number_holds_the_canary_and_never_rolls_back() -> R
     let source = format!("prometheus = '{}/'\nquery = 'errors{{instance=~\"$changed\"}}'", server.url);
     let before = stage.answers().await?;
     let push = push_with_policy(&stage, "release-2", &alarm(&source)).await?;
-    let vector = |values: &[&str]| {
-        let result: Vec<_> = values.iter().map(|it| serde_json::json!({ "value": [1, it] })).collect();
-        serde_json::json!({ "status": "success", "data": { "resultType": "vector", "result": result } })
-            .to_string()
-    };
     for (body, cause) in [
         (vector(&[]), "has no result"),
         (vector(&["1", "1"]), "has 2 results"),
@@ -128,6 +130,35 @@ async fn a_query_without_one_number_holds_the_canary_and_never_rolls_back() -> R
     server.respond("200", &vector(&["0"])).await;
     assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
     assert!(server.requests.lock().await[0].starts_with("GET /api/v1/query?query=errors%7B"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_query_on_changed_hosts_that_already_fires_holds_the_start() -> Result<()> {
+    let server = Server::start().await?;
+    let mut stage = serving(2, &format!("allow = ['{}']", server.url)).await?;
+    let source = format!("prometheus = '{}'\nquery = '$changed'", server.url);
+    let before = stage.answers().await?;
+    server.respond("200", &vector(&["1"])).await;
+    let push = push_with_policy(&stage, "release-2", &alarm(&source)).await?;
+    stage.held_by("alarm_firing").await?;
+    assert_eq!((stage.migrations_of("release-2"), stage.answers().await?), (0, before));
+    assert!(server.requests.lock().await.iter().any(|request| request.contains("h1%7Ch2")));
+    server.respond("200", &vector(&["0"])).await;
+    assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_comparison_that_was_never_asked_holds_a_single_host_until_it_is_opened() -> Result<()> {
+    let server = Server::start().await?;
+    let mut stage = serving(1, &format!("allow = ['{}']", server.url)).await?;
+    let source = format!("prometheus = '{}'\nquery = '$changed > bool $unchanged'", server.url);
+    server.respond("200", &vector(&["0"])).await;
+    let push = push_with_policy(&stage, "release-2", &alarm(&source)).await?;
+    stage.held_by("alarm_unknown").await?;
+    done(&stage, &[0], "gate open errors --reason one-host --yes").await?;
+    assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
     Ok(())
 }
 

@@ -1,8 +1,8 @@
 //! The agents' metrics, with the packaged alert rules and dashboard.
 
 mod alerts;
-mod queries;
 mod error_rate;
+mod queries;
 mod rules;
 mod series;
 mod server;

@@ -22,6 +22,7 @@ fn nix_paths_to_secrets_are_refused_before_they_are_copied_to_the_store() -> Res
         ("transport.tls", "transport.tls = @;"),
         ("transport.tls", "transport.tls = [ \"aws\" @ ];"),
         ("store.headers", "store.headers = [ { url = \"https://example.com/\"; file = @; } ];"),
+        ("alarms.headers", "alarms.headers = [ { url = \"https://example.com/\"; file = @; } ];"),
         ("notify.team.url_file", "notify.team.url_file = @;"),
         ("notify.team.secret_file", "notify.team.secret_file = @;"),
     ] {

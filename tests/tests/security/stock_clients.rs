@@ -4,6 +4,7 @@ use std::{path::Path, process::Command};
 
 use anyhow::{Result, ensure};
 use demo::{releases::Recipe, trust};
+use serde_json::Value;
 use tests::{Stage, done, skipped, typed_with, within};
 
 /// Debian's packages are installed for this one.
@@ -41,7 +42,16 @@ async fn python_verifies_each_agent_and_pushes_at_it() -> Result<()> {
     let admin = [("DEPLOYINATOR_TLS".into(), folder.clone())];
     std::fs::write(format!("{dir}/policy.toml"), "soak = '100ms'")?;
     let policy = format!("policy set {dir}/policy.toml --service web");
-    within("the fleet answers", async || {
+    // `Fleet::formed` does not trust this CA. A rollout does not wait for a host that has not enrolled.
+    for number in [0, 1] {
+        within("both hosts have enrolled", async || {
+            let (code, text) = typed_with(&stage, &admin, &[number], "status --output json").await.ok()?;
+            let status: Value = serde_json::from_str(text.lines().next()?).ok()?;
+            (code == 0 && status["services"][0]["hosts"].as_array()?.len() == 2).then_some(())
+        })
+        .await?;
+    }
+    within("the policy is set", async || {
         typed_with(&stage, &admin, &[0], &policy).await.ok().filter(|(code, _)| *code == 0)
     })
     .await?;

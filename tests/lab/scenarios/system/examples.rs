@@ -1,5 +1,7 @@
 //! Runs the settings and commands of the example pages. `nixos-rebuild` and `doctl` are stand-ins.
 
+use std::time::UNIX_EPOCH;
+
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use tests::code_block;
@@ -105,7 +107,7 @@ async fn follow_both_schedules(fleet: &Fleet) -> Result<String> {
         (code_block(CHANNEL, "Update every night")?, code_block(CHANNEL, "Update every second week")?);
     let held = async |label, gate| {
         let path = publish_from_ci(fleet, label, &fleet.system()).await?;
-        fleet.shows("history @system --output json", &format!("nixos-system-{label}")).await?;
+        fleet.shows("system history --output json", &format!("nixos-system-{label}")).await?;
         fleet.shows("system status --output json", "\"gate_closed\"").await?;
         fleet.shows("system status", &format!("gate {gate} is closed until")).await?;
         anyhow::Ok(path)
@@ -117,6 +119,7 @@ async fn follow_both_schedules(fleet: &Fleet) -> Result<String> {
 
     set_schedule(fleet, nightly, 6, 0).await?;
     let (noon, evening) = (held("noon", "nightly").await?, held("evening", "nightly").await?);
+    fleet.shows("system history", "superseded").await?;
     set_schedule(fleet, nightly, -2, 0).await?;
     completes(&evening).await?;
     ensure!(!fleet.hosts.iter().any(|host| host.has_tried(&noon)), "a host did not wait for the window");
@@ -130,17 +133,19 @@ async fn follow_both_schedules(fleet: &Fleet) -> Result<String> {
 }
 
 /// Containers share the machine's clock, so this moves the page's window instead. The cluster tests move the clock.
-async fn set_schedule(fleet: &Fleet, policy: &str, opens_in_hours: i32, started_days_ago: u32) -> Result<()> {
-    let date = async |offset: String, format: &str| {
-        let text = fleet.user.output(&format!("date --utc --date '{offset}' '+{format}'")).await?;
-        anyhow::Ok(text.trim().to_owned())
+async fn set_schedule(fleet: &Fleet, policy: &str, opens_in_hours: i64, started_days_ago: i64) -> Result<()> {
+    // One reading of the clock, so that the weekday and the hours agree at midnight.
+    let opening = UNIX_EPOCH.elapsed()?.as_secs().cast_signed() + opens_in_hours * 3600;
+    let date = async |hours_later: i64, pattern: &str| {
+        let command = format!("date --utc --date @{} +{pattern}", opening + hours_later * 3600);
+        anyhow::Ok(fleet.user.output(&command).await?.trim().to_owned())
     };
+    let hours = format!("{}-{}", date(0, "%R").await?, date(3, "%R").await?);
     let policy = policy
         .replace("America/New_York", "UTC")
-        .replace("Tue", &date(format!("{opens_in_hours} hours"), "%a").await?)
-        .replace("02:00-", &date(format!("{opens_in_hours} hours"), "%R-").await?)
-        .replace("-05:00", &date(format!("{} hours", opens_in_hours + 3), "-%R").await?)
-        .replace("2027-01-04", &date(format!("{started_days_ago} days ago"), "%F").await?);
+        .replace("Tue", &date(0, "%a").await?)
+        .replace("02:00-05:00", &hours)
+        .replace("2027-01-04", &date(-24 * started_days_ago, "%F").await?);
     fleet.user.write("policy.toml", &format!("soak = '1s'\n{policy}"))?;
     fleet.user.shell(code_block(CHANNEL, "Set the policy")?, 0).await.map(drop)
 }

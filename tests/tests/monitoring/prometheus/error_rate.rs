@@ -13,13 +13,13 @@ use super::server::Prometheus;
 const GATES: &str = include_str!("../../../../docs/guide/gates.md");
 const ALARMS: &str = include_str!("../../../../docs/guide/alarms.md");
 
-/// Forwarded calls need the real clock, so the window is widened. The cluster tests use it unchanged.
+/// Forwarded calls need the real clock, so the window is always open. The cluster tests use it unchanged.
 fn adapt(stage: &Stage, example: &str) -> String {
     example
         .replace("prometheus:9090", &Prometheus::address(stage).to_string())
         .replace("[alarms]", "[alarms]\npoll = '200ms'")
-        .replace("Mon-Thu 09:00-16:00", "Mon-Sun")
-        .replace("2026-12-21..2027-01-03", "2020-12-21..2021-01-03")
+        .replace("open = [", "open = ['Mon-Sun', ")
+        .replace("closed = [", "# closed = [")
         .replace("[1m]", "[5s]")
         .replace("\"1m\"", "\"4s\"")
 }

@@ -12,7 +12,7 @@ const GUIDE: &str = include_str!("../../../../docs/guide/alarms.md");
 async fn each_query_without_one_number_is_unknown_with_its_reason() -> Result<()> {
     let mut stage = Stage::headless(3, "[alarms]\npoll = '500ms'\n")?;
     let targets = enable_metrics(&stage)?;
-    let url = format!("http://{}:7190", targets[0].ip());
+    let url = format!("http://{}", Prometheus::address(&stage));
     for agent in &stage.fleet.agents {
         OneDaemon::new(stage.agent_program(), &agent.config)
             .replace("[alarms]", &format!("[alarms]\nallow = ['{url}']"))?;
@@ -22,7 +22,7 @@ async fn each_query_without_one_number_is_unknown_with_its_reason() -> Result<()
     stage.serve(&Recipe::good("release-1")).await?;
     let _prometheus = Prometheus::start(&stage, &targets).await?;
 
-    // All use `$changed`, so they are first read after the canary.
+    // All use `$changed`, so an unknown reading holds only after the canary.
     let mut cases = vec![
         (r#"up{instance=~"$changed"} > 1"#, "has no result"),
         (r#"up{instance=~"$unchanged", instance!~`$changed`}"#, "has 2 results"),
