@@ -42,3 +42,20 @@ async fn an_override_lets_one_fix_through_and_a_waiting_push_does_not_block_the_
     assert_eq!((stage.migrations_of("feature"), hosts_on(&stage, &first).await?), (0, 1));
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_plain_rollback_drops_a_frozen_push_and_goes_back() -> Result<()> {
+    let mut stage = Stage::headless(1, "")?;
+    let first = start(&mut stage).await?;
+    done(&stage, &[0], &push(&stage, "second", "--wait")?).await?;
+    let second = stage.answers().await?.remove(0);
+    done(&stage, &[0], "freeze --reason incident").await?;
+    ends_with(&stage, &[], 0, &push(&stage, "third", "--until held")?, (3, "frozen")).await?;
+    let waiting = stage.held_by("frozen").await?.rollout();
+
+    let dropping = format!("dropping r{waiting}");
+    ends_with(&stage, &[], 0, &format!("rollback --from {second} --dry-run"), (0, &dropping)).await?;
+    ends_with(&stage, &[], 0, "rollback --wait", (0, &dropping)).await?;
+    assert_eq!((stage.migrations_of("third"), hosts_on(&stage, &first).await?), (0, 1));
+    ends_with(&stage, &[], 0, &format!("watch r{waiting}"), (4, "")).await.map(drop)
+}

@@ -1,6 +1,6 @@
 //! Releases that a person has found bad.
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use tests::{Stage, done, ends_with};
 
 use super::fixture::{hosts_on, push, start};
@@ -34,4 +34,27 @@ async fn a_rejected_canary_is_rolled_back_and_quarantined() -> Result<()> {
     done(&stage, &[0], "rollback --quarantine --reason wrong-prices").await?;
     stage.all_on(&first).await?;
     ends_with(&stage, &[], 0, &push_second, (5, "wrong-prices")).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_serving_release_is_quarantined_unless_the_waiting_one_is_named() -> Result<()> {
+    let mut stage = Stage::headless(1, "")?;
+    let first = start(&mut stage).await?;
+    let push_second = push(&stage, "second", "--wait")?;
+    done(&stage, &[0], &push_second).await?;
+    stage.set_policy("[[gate]]\nname = 'review'\napprovals = 1").await?;
+    let push_third = push(&stage, "third", "--until held")?;
+    ends_with(&stage, &[], 0, &push_third, (3, "review")).await?;
+    let approve = format!("approve r{}", stage.held_by("gate_approval").await?.rollout());
+    ends_with(&stage, &[], 0, &approve, (5, "ask another deployer")).await?;
+
+    ends_with(&stage, &[], 0, "rollback --quarantine --reason wrong-prices", (0, "dropping")).await?;
+    assert_eq!(hosts_on(&stage, &first).await?, 1);
+    ends_with(&stage, &[], 0, &push_second, (5, "wrong-prices")).await?;
+
+    ends_with(&stage, &[], 0, &push_third, (3, "review")).await?;
+    let newest = stage.history_at(0).await?.into_iter().max_by_key(|it| it.id);
+    let third = newest.and_then(|it| it.target).context("the waiting release")?.id;
+    done(&stage, &[0], &format!("rollback --from {third} --quarantine --reason same-defect")).await?;
+    ends_with(&stage, &[], 0, &push_third, (5, "same-defect")).await.map(drop)
 }

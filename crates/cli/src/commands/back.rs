@@ -7,6 +7,7 @@ mod joint;
 mod migrations;
 mod plan;
 mod quarantine;
+mod waiting;
 mod way;
 
 use api::{
@@ -150,7 +151,11 @@ fn show(seen: Seen, plan: &Plan) -> RollbackPlan {
         migrations: crossed.iter().map(|crossed| crossed.release.to_owned()).collect(),
         quarantine: None,
         text: seen.describe(plan),
-        warnings: crossed.iter().map(migrations::Crossed::describe).collect(),
+        warnings: seen
+            .dropped(plan)
+            .into_iter()
+            .chain(crossed.iter().map(migrations::Crossed::describe))
+            .collect(),
     }
 }
 

@@ -21,13 +21,16 @@ pub(super) async fn approve(context: &mut Context, args: Approve) -> Result<u8, 
     let service = context.service(which.name()).await?;
     let status = context.client.status(Some(&service)).await?;
     level::check(&status, "an approval")?;
+    let option = gate.as_ref().map(|gate| format!(" --gate {gate}")).unwrap_or_default();
+    let command = format!("deployinator approve {rollout} --service {service}") + &option;
     let request = ApproveRequest {
         service: service.to_string(),
         by: Some(operator(by).into()),
         rollout: rollout.0,
         gate,
     };
-    let revision = context.client.operate(Operation::Approve(request)).await?;
+    let answer = context.client.operate(Operation::Approve(request)).await;
+    let revision = answer.map_err(|error| with_approval_hint(error.into(), &command))?;
     let now = context.look(&service).await;
     let (before, after) = (find(status.service(service.as_str()), rollout), find(now.as_ref(), rollout));
     let named = describe(&service, rollout, before);
@@ -39,6 +42,17 @@ pub(super) async fn approve(context: &mut Context, args: Approve) -> Result<u8, 
     witness::remind(context, &service).await;
     context.printer.done(&with_outlook(Done::of("approve", service, revision).says(text), rollout, after));
     Ok(0)
+}
+
+/// The agent reports a self-approval like a missing role, so only its text tells them apart.
+fn with_approval_hint(failure: Failure, command: &str) -> Failure {
+    if !failure.text.contains("another deployer must approve") {
+        return failure;
+    }
+    let next = format!(
+        "ask another deployer to run `{command}`; a team of one can set self_approval = true for the gate"
+    );
+    Failure { next: Some(next), ..failure }
 }
 
 pub(super) async fn open(context: &mut Context, args: OpenGate) -> Result<u8, Failure> {

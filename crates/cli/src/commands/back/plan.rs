@@ -40,13 +40,18 @@ impl<'a> Seen<'a> {
             .any(|hold| hold.rollout == Some(rollout.id) && hold.gate.is_some() && hold.name != "alarm_watch")
     }
 
+    /// The active rollout, unless it only waits at its start.
+    pub(super) fn running(self) -> Option<&'a Rollout> {
+        self.active().filter(|_| self.waiting().is_none())
+    }
+
     /// The release that a plain `rollback` leaves.
     pub(super) fn present(self) -> Option<&'a Release> {
-        self.active().map_or(self.now?.completed.as_ref(), |active| active.target.as_ref())
+        self.running().map_or(self.now?.completed.as_ref(), |active| active.target.as_ref())
     }
 
     pub(super) fn plan(self, to: Option<&str>, from: Option<&str>) -> Result<Plan<'a>, Failure> {
-        match (from, to, self.active()) {
+        match (from, to, self.running()) {
             (Some(from), ..) => self.leave(from, to),
             // Asked again, the fleet would give up this one, and go to the release that it comes from.
             (None, None, Some(active)) if goes_back(active) => Ok(Plan::Join(active)),
@@ -86,8 +91,9 @@ impl<'a> Seen<'a> {
         };
         let still_runs = now.is_some_and(|now| now.hosts.iter().any(runs_it));
         let completed = now.and_then(|now| now.completed.as_ref());
+        let drops_waiting = is_it(completed) && self.waiting().is_some();
         match self.active() {
-            Some(active) if !is_it(active.target.as_ref()) => {
+            Some(active) if !is_it(active.target.as_ref()) && !drops_waiting => {
                 // If it fails, the service goes back to the release before it.
                 let may_return = !active.is_rollback() && is_it(active.before.as_ref());
                 match to {
@@ -108,12 +114,7 @@ impl<'a> Seen<'a> {
                             RolloutId(active.id),
                             short(&from.id)
                         );
-                        refuse(
-                            why,
-                            format!(
-                                "name a target with --to, or first abort it: `deployinator abort {service}`"
-                            ),
-                        )
+                        refuse(why, format!("add --to, or first abort it: `deployinator abort {service}`"))
                     }
                     None => Ok(Plan::Join(active)),
                 }
@@ -155,7 +156,7 @@ impl<'a> Seen<'a> {
             Plan::GiveUp(active) if active.reboot.is_some() => {
                 vec![format!("aborting the reboot {}; the hosts keep their system", RolloutId(active.id))]
             }
-            Plan::GiveUp(active) if active.waves == 0 && self.is_held_at_gate(active) => vec![format!(
+            Plan::GiveUp(active) if self.is_held_at_start(active) => vec![format!(
                 "aborting {}, which waits at a gate: {service} stays on {}. To leave that release too, roll back again",
                 RolloutId(active.id),
                 name(active.before.as_ref())
@@ -173,8 +174,7 @@ impl<'a> Seen<'a> {
                 )]
             }
             Plan::Go(Way { from, to, .. }) => {
-                // No host runs the release of a push that waits at its start.
-                let waiting = self.active().filter(|it| it.waves == 0 && self.is_held_at_gate(it));
+                let waiting = self.waiting();
                 let from =
                     waiting.map_or(from.clone(), |it| it.before.as_ref().map(|before| before.id.clone()));
                 let to = to.as_ref().filter(|to| from.as_ref() != Some(&to.id));
@@ -182,6 +182,14 @@ impl<'a> Seen<'a> {
                 to.map(|to| format!("{service} rolls back{from} to {}", to.id)).into_iter().collect()
             }
         }
+    }
+
+    /// The warning that the plan drops a held rollout.
+    pub(super) fn dropped(self, plan: &Plan) -> Option<String> {
+        let held = self.waiting().filter(|_| matches!(plan, Plan::Go(Way { to: Some(_), .. })))?;
+        let (id, release) = (RolloutId(held.id), name(held.target.as_ref()));
+        let services = if held.joint.is_empty() { self.service.to_string() } else { held.joint.join(", ") };
+        Some(format!("dropping {id} ({release}) of {services}, which is held and has changed no host"))
     }
 
     fn joins(self, active: &Rollout) -> String {
@@ -199,11 +207,13 @@ impl<'a> Seen<'a> {
 
     /// The notice for a plain `rollback` after a rollout that failed: it goes back one release further than its caller may expect.
     pub(super) fn already_back(self) -> Option<String> {
-        let mut rollouts = self.history.rollouts.iter().filter(|it| !it.is_rollback());
+        let waiting = self.waiting().map(|it| it.id);
+        let mut rollouts =
+            self.history.rollouts.iter().filter(|it| !it.is_rollback() && Some(it.id) != waiting);
         let last =
             rollouts.next().filter(|last| last.exit_code() == Some(1) && last.kind() == RolloutKind::Push)?;
         let (service, failed, present) = (self.service, name(last.target.as_ref()), name(self.present()));
-        self.now.filter(|now| now.active.is_none() && !now.mixed && now.completed.is_some())?;
+        self.now.filter(|now| self.running().is_none() && !now.mixed && now.completed.is_some())?;
         Some(format!(
             "already rolled back: {} to {failed} did not complete, and {service} is on {present}. A \
              plain rollback also leaves {present}. To leave only the failed release, which does nothing \
@@ -266,6 +276,32 @@ mod tests {
             Ok(plan) => format!("{} {}", plan.word(), name(plan.target())),
             Err(failure) => failure.text,
         }
+    }
+
+    #[test]
+    fn a_plain_rollback_passes_only_a_held_push_that_has_changed_nothing() {
+        let plain = |gate: Option<&str>, waves, running| {
+            let active =
+                Rollout { id: 9, target: release("r4"), before: release("r2"), waves, ..Rollout::default() };
+            let now = ServiceStatus {
+                completed: release("r2"),
+                active: Some(active),
+                hosts: vec![HostStatus { current: release(running), ..HostStatus::default() }],
+                holds: vec![api::v1::Hold {
+                    rollout: Some(9),
+                    gate: gate.map(Into::into),
+                    ..Default::default()
+                }],
+                ..ServiceStatus::default()
+            };
+            let seen = Seen { service: &"web".parse().unwrap(), now: Some(&now), history: &history("r1 r2") };
+            let plan = seen.plan(None, None).unwrap();
+            format!("{} {}", plan.word(), name(plan.target()))
+        };
+        assert_eq!(plain(Some("night"), 0, "r2"), "roll_back r1");
+        assert_eq!(plain(None, 0, "r2"), "abort r2");
+        assert_eq!(plain(Some("night"), 1, "r2"), "abort r2");
+        assert_eq!(plain(Some("night"), 0, "r3"), "abort r2", "an earlier canary is left");
     }
 
     #[test]

@@ -38,7 +38,7 @@ pub(super) fn choose(
         );
         Failure::new(Exit::Rejected, format!("roll back {service} with --quarantine: {why}"), Some(&next))
     };
-    let bad = match (from, seen.active()) {
+    let bad = match (from, seen.running()) {
         (Some(typed), _) => Some(seen.named(typed)?),
         (None, Some(active)) if goes_back(active) => return Err(refused("it is already rolling back")),
         (None, Some(active)) if active.waves == 0 => {
@@ -68,7 +68,8 @@ pub(super) fn choose(
 /// Whether the fleet's own rollback carries out the plan, and quarantines the chosen release.
 pub(super) fn is_atomic(seen: Seen, plan: &Plan, shown: &RollbackPlan) -> bool {
     seen.present().is_some_and(|present| shown.quarantine.as_ref() == Some(&present.id))
-        && (matches!(plan, Plan::GiveUp(_)) || matches!(plan, Plan::Go(way) if way.plain))
+        && (matches!(plan, Plan::GiveUp(active) if 0 < active.waves)
+            || matches!(plan, Plan::Go(way) if way.plain))
 }
 
 /// Quarantines the chosen releases, which their services have left.
@@ -82,7 +83,7 @@ pub(super) async fn add(context: &mut Context, plans: &[RollbackPlan], by: &Oper
     Ok(())
 }
 
-/// Follows the rollback to its end, and then quarantines. Returns 0 only if both have succeeded.
+/// Quarantines once the fleet allows it: at once after an abort, otherwise when the rollback has ended. Returns 0 only if both have succeeded.
 pub(super) async fn after_rollback(
     context: &mut Context,
     services: &[ServiceName],
@@ -97,6 +98,12 @@ pub(super) async fn after_rollback(
     };
     let commands = plans.iter().filter_map(command).collect::<Vec<_>>().join(" and ");
     let next = format!("the quarantine is still missing; add it after the rollback: {commands}");
+    if plans.iter().all(|plan| plan.action == "abort") {
+        add(context, plans, by)
+            .await
+            .map_err(|failure| Failure::new(Exit::Failed, failure.text, Some(&next)))?;
+        return begun(context, services, pushed, &wait).await;
+    }
     let ended = begun(context, services, pushed, &Wait { wait: true, ..wait }).await;
     let code = ended.inspect_err(|_| render::warn(&next))?;
     // `Rejected` would claim that nothing was changed.

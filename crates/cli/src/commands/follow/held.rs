@@ -48,3 +48,28 @@ pub(super) fn needs_person(holds: &[(&str, &Hold)]) -> bool {
     holds.iter().any(|(_, hold)| hold.waits_for_person())
         && holds.iter().all(|(_, hold)| hold.waits_for_person() || !IN_PROGRESS.contains(&hold.name.as_str()))
 }
+
+#[cfg(test)]
+mod tests {
+    use api::v1::ServiceStatus;
+
+    use super::*;
+
+    #[test]
+    fn a_joint_push_is_held_if_any_of_its_services_needs_a_person() {
+        let service = |name: &str, person| ServiceStatus {
+            holds: vec![Hold {
+                name: name.into(),
+                rollout: Some(1),
+                needs_person: Some(person),
+                ..Hold::default()
+            }],
+            ..ServiceStatus::default()
+        };
+        for (name, person) in [("gate_approval", true), ("gate_closed", false)] {
+            let services = vec![service("other_service", false), service(name, person)];
+            let status = StatusResponse { services, ..StatusResponse::default() };
+            assert_eq!(needs_person(&holds_of(&status, Some(RolloutId(1)))), person, "{name}");
+        }
+    }
+}
