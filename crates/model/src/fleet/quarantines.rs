@@ -2,7 +2,7 @@
 //!
 //! The last completed release is never quarantined, because new hosts and failed changes depend on it.
 
-use super::{EventKind, Operator, Refusal, Reply, RolloutKind, context::ServiceContext};
+use super::{EventKind, Operator, Refusal, Reply, Rollout, RolloutKind, context::ServiceContext};
 use crate::{ReleaseId, RolloutId};
 
 fn reason(by: &Operator) -> String {
@@ -41,6 +41,7 @@ impl ServiceContext<'_> {
             .and_then(|id| self.service.rollouts.get(&id))
             .cloned();
         let is_returning = self.service.active().is_none_or(|active| active.kind == RolloutKind::Rollback);
+        let is_waiting = under_way.as_ref().is_some_and(|it| self.is_gated_and_untried(it));
         let reply = self.go_back(by)?;
         if let Some(rollout) = under_way.filter(|_| !is_returning) {
             let Some(target) = rollout
@@ -53,12 +54,27 @@ impl ServiceContext<'_> {
                     rollout.id
                 )));
             };
+            if is_waiting {
+                return Err(Refusal::NotNow(format!(
+                    "{} has not deployed {} to any host; abort it, and then roll back or quarantine the bad release",
+                    rollout.id, target.id
+                )));
+            }
             self.quarantine(&target.id, Some(rollout.id), &reason(by));
         } else if let Some(id) = self.service.active {
             self.rollout_mut(id)?.quarantines = Some(reason(by));
             self.touch();
         }
         Ok(reply)
+    }
+
+    /// Such a push can wait for days, so the caller may well mean the release that serves.
+    fn is_gated_and_untried(&self, rollout: &Rollout) -> bool {
+        let view = self.view();
+        let members = || view.joint_members(rollout).chain([rollout]);
+        members().any(|it| view.is_gated(it))
+            && members().all(|it| it.waves == 0 && !it.downtime.stopped)
+            && self.members().all(|(_, here)| here.current != rollout.target)
     }
 
     /// Called when a rollout has completed, so that its predecessor is no longer needed.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use super::{GateWait, ServicePlanner, Why, budget::CapacityBudget, hold::SystemWait};
+use super::{ServicePlanner, Why, budget::CapacityBudget, hold::SystemWait};
 use crate::{
     HostId, Release, ServiceName,
     fleet::{Availability, Halt, HostService, PartState, PhaseKind, Rollout, RolloutPhase, Step},
@@ -69,7 +69,7 @@ impl ServicePlanner<'_> {
         self.check_host_slot(host).map_err(|wait| self.hold(rollout, Why::System { wait })).is_ok()
     }
 
-    fn check_host_slot(&self, host: &HostId) -> Result<(), SystemWait> {
+    pub(super) fn check_host_slot(&self, host: &HostId) -> Result<(), SystemWait> {
         let declared = self.fleet.hosts.get(host).into_iter().flat_map(|record| &record.services);
         for (name, here) in declared.filter(|(name, _)| !name.is_system()) {
             let Some(service) = self.fleet.services.get(name) else { continue };
@@ -78,7 +78,7 @@ impl ServicePlanner<'_> {
                     && it.paused.is_none()
                     && matches!(it.phase, RolloutPhase::Migrating | RolloutPhase::Rolling)
                     // A gate can hold it for days, which must not hold a rollback of the system.
-                    && self.gates(it).current_waits().iter().all(|wait| matches!(wait, GateWait::Watching { .. }))
+                    && !self.may_wait_long(it)
             });
             let stops = service.stopped.is_some() && here.awaits_stop();
             if rolls || stops || here.is_busy(host, service) || here.awaits_drain(service) {

@@ -58,9 +58,15 @@ pub(super) fn carry_out(remedy: &Remedy) -> Vec<Act> {
     }
 }
 
-/// The first remedy of each gate that needs a person. Alarms are left alone, as they must stop holding when they are quiet.
+fn lacks_comparison(wait: &GateWait) -> bool {
+    matches!(wait, GateWait::Unknown { reason, .. } if reason.contains("no unchanged host"))
+}
+
+/// The first remedy of each gate that needs a person. Alarms that can be read are left alone, as they must stop holding when
+/// they are quiet.
 fn remedies(holds: &[Hold]) -> Vec<Act> {
     let is_due = |hold: &&Hold| match &hold.why {
+        Why::Gate { wait } if lacks_comparison(wait) => hold.needs_person,
         Why::Gate { wait } => {
             hold.needs_person && !matches!(wait, GateWait::Firing { .. } | GateWait::Unknown { .. })
         }

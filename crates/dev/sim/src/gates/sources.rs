@@ -122,6 +122,15 @@ impl Sources {
         own.map(|call| if call.is_delivered { call.asked + POLL_INTERVAL } else { call.answered }).min()
     }
 
+    /// Whether any leader has found the alarm's source quiet for this rollout.
+    pub(super) fn was_quiet(&self, rollout: &Rollout, alarm: &Alarm) -> bool {
+        self.answered.iter().any(|Call { query, reading, .. }| {
+            (query.rollout, &query.service, &query.alarm.source)
+                == (rollout.id, &rollout.service, &alarm.source)
+                && *reading == AlarmReading::Quiet
+        })
+    }
+
     /// All leaders' readings of a rollout's alarm, in the order of their arrival.
     pub(super) fn readings(&self, rollout: &Rollout, alarm: &Alarm) -> impl Iterator<Item = &Call> {
         self.answered.iter().filter(|Call { query, .. }| {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::readings::{AlarmQuery, AlarmReading, Readings, Streak, WINDOW_FRESH, WindowReading, is_baseline};
 use crate::{
     Timestamp,
-    fleet::{Advance, Fleet, Freeze, Rollout, Service, View},
+    fleet::{Advance, Fleet, Freeze, PartState, Rollout, Service, View},
     planner::{GateWait, Sightings},
     policy::{Alarm, Gate},
 };
@@ -111,10 +111,16 @@ impl<'a> GateCheck<'a> {
     }
 
     pub(super) fn alarm_wait(&self, definition: &Alarm, advance: Advance) -> Option<Wait> {
-        if self.readings.is_preview || self.rollout.has_opened(&definition.name) {
+        if self.rollout.has_opened(&definition.name) {
             return None;
         }
-        let (query, alarm) = (AlarmQuery::of(self.fleet, self.rollout, definition)?, definition.name.clone());
+        let Some(query) = AlarmQuery::of(self.fleet, self.rollout, definition) else {
+            return self.comparison_wait(definition, advance).map(|wait| (wait, None));
+        };
+        if self.readings.is_preview {
+            return None;
+        }
+        let alarm = definition.name.clone();
         let Some(streak) = self.readings.streak(&query) else {
             return Some((GateWait::Watching { alarm }, None));
         };
@@ -126,6 +132,11 @@ impl<'a> GateCheck<'a> {
             // The old release may not have the metric.
             AlarmReading::Unknown { .. } if is_baseline(self.rollout, definition) && !streak.has_fired => {
                 return None;
+            }
+            AlarmReading::Quiet if self.watch_left(&query, streak, advance).is_none() => return None,
+            // One hold for all states, so that it needs a person without interruption.
+            _ if !is_lasting && streak.is_flapping() => {
+                GateWait::Unknown { alarm, reason: "its state keeps changing".into(), is_lasting: true }
             }
             AlarmReading::Unknown { reason } => {
                 GateWait::Unknown { alarm, reason: reason.clone(), is_lasting }
@@ -140,6 +151,25 @@ impl<'a> GateCheck<'a> {
             }
         };
         Some((wait, None))
+    }
+
+    /// For a query that lacks hosts: holds after the canary, unless the alarm has already let a later wave begin.
+    pub(super) fn comparison_wait(&self, alarm: &Alarm, advance: Advance) -> Option<GateWait> {
+        let rollout = self.rollout;
+        let last_wave = rollout.waves.checked_sub(1);
+        let was_read = rollout.gating.armed.contains(&alarm.name)
+            && rollout.parts.values().any(|part| part.state == PartState::Changed && part.wave < last_wave);
+        if was_read || !rollout.is_proven() || matches!(advance, Advance::Start | Advance::Turn) {
+            return None;
+        }
+        let may_serve_soon = self.fleet.declaring(&rollout.service).any(|(host, here)| {
+            here.change.is_some() && rollout.parts.get(host).is_some_and(|it| it.state == PartState::Pending)
+        });
+        Some(GateWait::Unknown {
+            alarm: alarm.name.clone(),
+            reason: "there is no unchanged host to compare with".into(),
+            is_lasting: !may_serve_soon,
+        })
     }
 
     /// The time for which a quiet alarm must still be watched; zero if only the next reading is missing. Metrics lag

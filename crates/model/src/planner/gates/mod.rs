@@ -10,7 +10,7 @@ pub use self::{
     status::{GateState, GateStatus, gate_statuses},
 };
 use super::{GateWait, ServicePlanner, Why};
-use crate::fleet::{Advance, Obstacle, Rollout, Step};
+use crate::fleet::{Advance, Obstacle, Rollout, RolloutPhase, Step};
 
 impl ServicePlanner<'_> {
     pub(super) fn gates<'r>(&'r self, rollout: &'r Rollout) -> GateCheck<'r> {
@@ -53,6 +53,29 @@ impl ServicePlanner<'_> {
                 .holds
                 .iter()
                 .any(|(hold, _)| hold.rollout == Some(rollout.id) && matches!(hold.why, Why::Gate { .. }))
+    }
+
+    /// Whether more than the watch of a quiet alarm holds a rollout of another service.
+    pub(super) fn may_wait_long(&self, rollout: &Rollout) -> bool {
+        let is_long = |wait: &GateWait| !matches!(wait, GateWait::Watching { .. });
+        let gates = self.gates(rollout);
+        if gates.current_waits().iter().any(is_long) {
+            return true;
+        }
+        if 0 < rollout.waves || rollout.phase != RolloutPhase::Rolling || !gates.service.policy.is_gated() {
+            return false;
+        }
+        // Whether a first wave meets the wave gates depends on the hosts that its planner chooses.
+        let mut planner = ServicePlanner::new(
+            self.fleet,
+            &rollout.service,
+            gates.service,
+            self.sightings,
+            self.silent,
+            self.now,
+        );
+        planner.roll(rollout);
+        planner.holds.iter().any(|(hold, _)| matches!(&hold.why, Why::Gate { wait } if is_long(wait)))
     }
 
     /// Stops the rollout if an armed alarm has fired for long enough. Returns whether it did.

@@ -15,6 +15,9 @@ use crate::{
 /// How long the reading of a window counts. The wall clock may be set meanwhile.
 pub const WINDOW_FRESH: Duration = Duration::from_secs(120);
 
+/// An alarm flaps if its streak breaks this often, over this many times `lasting`, without being quiet for `lasting`.
+const FLAPPING: u32 = 3;
+
 /// The state of a time window by the leader's clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WindowReading {
@@ -62,7 +65,7 @@ pub struct AlarmQuery {
     pub alarm: Alarm,
     /// The hosts that have soaked on the release. Before the first wave, `$changed` stands for all that serve.
     pub changed: Vec<HostId>,
-    /// The hosts that serve and wait for their turn.
+    /// The hosts that serve a completed release and wait for their turn.
     pub unchanged: Vec<HostId>,
 }
 
@@ -70,15 +73,16 @@ impl AlarmQuery {
     /// `None` if the query needs a group of hosts that is empty.
     pub(super) fn of(fleet: &Fleet, rollout: &Rollout, alarm: &Alarm) -> Option<Self> {
         let (mut changed, mut unchanged) = (Vec::new(), Vec::new());
+        let (service, is_baseline) = (&fleet.services[&rollout.service], is_baseline(rollout, alarm));
         for (host, here) in fleet.declaring(&rollout.service) {
             match rollout.parts.get(host).map(|part| part.state) {
                 Some(PartState::Changed) => changed.push(host.clone()),
-                Some(PartState::Pending) if !here.is_out() => unchanged.push(host.clone()),
+                Some(PartState::Pending) if here.is_out() => (),
+                Some(PartState::Pending) if is_baseline => changed.push(host.clone()),
+                // A superseded release may have the same defect, and would hide it in a comparison.
+                Some(PartState::Pending) if !service.is_exposed(here) => unchanged.push(host.clone()),
                 _ => (),
             }
-        }
-        if is_baseline(rollout, alarm) {
-            changed = std::mem::take(&mut unchanged);
         }
         let lacks_hosts = changed.is_empty() && alarm.source.mentions(CHANGED)
             || unchanged.is_empty() && alarm.source.mentions(UNCHANGED);
@@ -137,6 +141,15 @@ pub(super) struct Streak {
     pub(super) expires: Timestamp,
     /// Whether any reading for this rollout was firing.
     pub(super) has_fired: bool,
+    /// The time of the first break between streaks, and their number, since the alarm was last quiet for `lasting`.
+    breaks: Option<(Timestamp, u32)>,
+}
+
+impl Streak {
+    pub(super) fn is_flapping(&self) -> bool {
+        let limit = self.query.alarm.lasting.saturating_mul(FLAPPING);
+        self.breaks.is_some_and(|(since, count)| FLAPPING <= count && limit <= self.last.since(since))
+    }
 }
 
 /// The part of [`Sightings`] that gates depend on.
@@ -197,6 +210,11 @@ impl Sightings {
         };
         let first = before.filter(continues).map_or(asked_at, |before| before.first);
         let has_fired = reading == AlarmReading::Firing || before.is_some_and(|before| before.has_fired);
+        let has_settled = reading == AlarmReading::Quiet && query.alarm.lasting <= asked_at.since(first);
+        let breaks = before.filter(|_| !has_settled).and_then(|before| {
+            let (since, count) = before.breaks.unwrap_or((asked_at, 0));
+            if continues(&before) { before.breaks } else { Some((since, count.saturating_add(1))) }
+        });
         let alarms = &mut self.readings.alarms;
         alarms.retain(|streak| !streak.query.is_same_alarm(query));
         alarms.push(Streak {
@@ -206,6 +224,7 @@ impl Sightings {
             last: asked_at,
             expires: asked_at + valid_for,
             has_fired,
+            breaks,
         });
     }
 }

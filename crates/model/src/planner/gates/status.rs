@@ -108,7 +108,10 @@ impl GateCheck<'_> {
     fn alarm_state(&self, alarm: &Alarm) -> (GateState, String) {
         let (state, text) = match AlarmQuery::of(self.fleet, self.rollout, alarm) {
             _ if self.readings.is_preview => (GateState::NotAsked, "is read only during a rollout"),
-            None => (GateState::NotAsked, "is not read while its query lacks changed or unchanged hosts"),
+            None => match self.comparison_wait(alarm, self.rollout.next_advance()) {
+                Some(wait) => return (GateState::Unknown, wait.to_string()),
+                None => (GateState::NotAsked, "is not read while its query lacks changed or unchanged hosts"),
+            },
             Some(query) if self.readings.streak(&query).is_none() => {
                 (GateState::NotAsked, "has not been read yet")
             }

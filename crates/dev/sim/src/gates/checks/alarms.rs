@@ -50,7 +50,8 @@ impl Gates {
         span.filter(|(_, last)| moment.at <= last + max_gap)
     }
 
-    /// Whether the alarm is quiet, and has been for `lasting` since the time `after`. A comparison needs both groups of hosts.
+    /// Whether the alarm is quiet, and has been for `lasting` since the time `after`. A comparison that lacks a group of hosts
+    /// must have been read before the rollout goes beyond its canary.
     pub(super) fn lets_pass(
         &self,
         fleet: &Fleet,
@@ -59,14 +60,16 @@ impl Gates {
         after: Option<At>,
         moment: Moment,
     ) -> bool {
+        let completed = &fleet.services[&rollout.service].completed;
         let has = |state| {
             fleet.declaring(&rollout.service).any(|(host, here)| {
+                let is_old = here.current_id().is_none_or(|id| completed.iter().any(|it| it.id == *id));
                 rollout.parts.get(host).is_some_and(|it| it.state == state)
-                    && (state == PartState::Changed || !here.is_out())
+                    && (state == PartState::Changed || !here.is_out() && is_old)
             })
         };
         if compares_hosts(alarm) && !(has(PartState::Changed) && has(PartState::Pending)) {
-            return true;
+            return after.is_none() || !rollout.is_proven() || self.sources.was_quiet(rollout, alarm);
         }
         self.span(rollout, alarm, &AlarmReading::Quiet, at_most(VALID_FOR), moment).is_some_and(
             |(first, last)| after.is_none_or(|after| first.max(after) + at_least(ms(alarm.lasting)) <= last),

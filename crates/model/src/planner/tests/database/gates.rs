@@ -74,3 +74,30 @@ fn a_freeze_holds_the_contract() {
     rig.play.apply(Act::Thaw { by: person("olga") });
     assert_eq!(rig.run(), "h1 bin/contract");
 }
+
+#[test]
+fn a_new_host_lets_no_push_through_a_freeze_after_a_downtime() {
+    let mut rig = Rig::new();
+    rig.ask(WEB, set_policy(|it| it.gates = vec![approval(GatePoint::Done)]));
+    rig.ask(WEB, push_with(plain("m1"), &[], true));
+    rig.play.apply(Act::Freeze { by: person("olga") });
+    rig.hangs = "h4 m1";
+    rig.enrol(4, WEB, false);
+    assert_eq!(rig.ask(WEB, push(plain("m2"))), "");
+    assert!(rig.service(WEB).next.is_some());
+}
+
+#[test]
+fn a_held_restart_does_not_hold_the_migration_of_a_new_host() {
+    let mut rig = Rig::new();
+    rig.ask(WEB, set_policy(|it| it.migrate = crate::policy::MigratePer::Host));
+    rig.ask(WEB, push(plain("m1")));
+    rig.play.ask(&name(WEB), Request::Restart);
+    for act in plan(&rig.play.fleet, &rig.play.sightings, rig.play.now).acts {
+        rig.play.apply(act);
+    }
+    rig.play.apply(Act::Freeze { by: person("olga") });
+    assert_eq!(rig.enrol(4, WEB, false), "h4 bin/migrate, h4 m1");
+    let restart = rig.service(WEB).active().unwrap();
+    assert_eq!((restart.phase.word(), restart.waves, restart.gating.started), ("rolling", 0, false));
+}

@@ -70,6 +70,62 @@ fn a_flapping_alarm_only_holds() {
 }
 
 #[test]
+fn a_flapping_alarm_needs_a_person_until_one_state_lasts() {
+    let unknown = AlarmReading::Unknown { reason: "no data".into() };
+    for (other, last, releases) in
+        [(AlarmReading::Quiet, AlarmReading::Quiet, "bbb"), (unknown, AlarmReading::Firing, "aaa")]
+    {
+        let (mut rig, _) = after_canary("up", AlarmAction::Rollback);
+        for (round, reading) in [AlarmReading::Firing, other].into_iter().cycle().take(10).enumerate() {
+            rig.alarm = Some(reading);
+            assert_eq!(rig.wait(40), "baa");
+            assert_eq!(rig.holds() == [("alarm_unknown", true)], 4 <= round, "{round}");
+        }
+        rig.alarm = Some(last);
+        assert_eq!(rig.wait(120), releases);
+    }
+}
+
+#[test]
+fn a_comparison_that_was_never_read_holds_the_completion() {
+    let downtime = Request::Push {
+        release: release("b"),
+        policy: None,
+        provenance: Default::default(),
+        options: PushOptions { also: Default::default(), downtime: true },
+    };
+    for (hosts, request, releases) in
+        [(1, push("b", None), "b"), (1, Request::Restart, "a"), (3, downtime, "bbb")]
+    {
+        let mut rig =
+            Rig::new(hosts, |it| it.alarms = vec![alarm("$changed > $unchanged", AlarmAction::Rollback)]);
+        let Reply::Accepted(rollout) = rig.operate(request) else { panic!("not accepted") };
+        assert_eq!(rig.wait(200), releases);
+        assert_eq!(rig.holds(), [("alarm_unknown", true)]);
+        rig.operate(Request::OpenGate { rollout, gate: "errors".into() });
+        rig.wait(1);
+        assert_eq!(rig.phase(rollout), "completed");
+    }
+}
+
+#[test]
+fn hosts_on_a_superseded_release_are_not_compared_with() {
+    for (seconds, releases, unchanged, hold) in
+        [(25, "cba", vec![1], "alarm_watch"), (80, "cbb", vec![], "alarm_unknown")]
+    {
+        let mut rig = Rig::new(3, |it| it.gates = vec![approval(GatePoint::Done)]);
+        rig.push("b");
+        rig.wait(seconds);
+        rig.set_policy(|it| it.alarms = vec![alarm("$changed > $unchanged", AlarmAction::Halt)]);
+        rig.push("c");
+        assert_eq!(rig.wait(60), releases);
+        let queries = wanted_alarms(&rig.play.fleet);
+        assert_eq!(queries.iter().map(|it| it.unchanged.len()).collect::<Vec<_>>(), unchanged);
+        assert_eq!(rig.holds(), [(hold, unchanged.is_empty())]);
+    }
+}
+
+#[test]
 fn an_alarm_from_before_the_rollout_holds_its_start() {
     let mut rig = Rig::new(1, |it| it.alarms = vec![alarm("up", AlarmAction::Rollback)]);
     rig.alarm = Some(AlarmReading::Firing);

@@ -136,3 +136,42 @@ fn stop_aborts_a_push_that_waits_for_its_start() {
     assert_eq!(rig.operate(Request::Stop), Reply::Done);
     assert_eq!(rig.phase(rollout), "aborted");
 }
+
+#[test]
+fn a_rollback_does_not_quarantine_a_push_that_waits_for_its_start() {
+    let mut rig = office_hours();
+    rig.window = Some(closed());
+    let rollout = rig.push("b");
+    rig.wait(10);
+    assert_refused(&rig.operate(Request::RollbackAndQuarantine), "has not deployed b");
+    assert_eq!((rig.service().active, rig.service().quarantine.len()), (Some(rollout), 0));
+}
+
+#[test]
+fn the_system_does_not_wait_for_a_first_wave_that_is_held_as_a_later_one() {
+    let mut rig = Rig::new(3, |it| {
+        (it.gates, it.max_unavailable_percent) = (vec![approval(GatePoint::Wave)], Some(100))
+    });
+    rig.push("b");
+    assert_eq!(rig.wait(60), "baa");
+    // The freeze lets the canary stage the release before it falls silent.
+    rig.play.apply(Act::Freeze { by: person("olga") });
+    let rollout = rig.push("c");
+    rig.wait(10);
+    rig.play.silent.insert("h1".parse().unwrap());
+    rig.wait(30);
+    rig.play.apply(Act::Thaw { by: person("olga") });
+    rig.wait(5);
+    assert_eq!((rig.phase(rollout), rig.service().rollouts[&rollout].waves), ("rolling", 0));
+    assert!(rig.holds().contains(&("gate_approval", true)), "{:?}", rig.holds());
+    let is_free = |rig: &Rig| {
+        let (Play { fleet, sightings, now, .. }, name) = (&rig.play, web());
+        let silent = sightings.silent(fleet, *now);
+        let planner =
+            crate::planner::ServicePlanner::new(fleet, &name, rig.service(), sightings, &silent, *now);
+        planner.check_host_slot(&"h3".parse().unwrap()).is_ok()
+    };
+    assert!(is_free(&rig));
+    rig.approve("bob", rollout);
+    assert!(!is_free(&rig));
+}
