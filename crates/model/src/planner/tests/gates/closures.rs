@@ -150,7 +150,7 @@ fn a_rollback_does_not_quarantine_a_push_that_waits_for_its_start() {
 #[test]
 fn the_system_does_not_wait_for_a_first_wave_that_is_held_as_a_later_one() {
     let mut rig = Rig::new(3, |it| {
-        (it.gates, it.max_unavailable_percent) = (vec![approval(GatePoint::Wave)], Some(100))
+        (it.gates, it.max_unavailable_percent) = (vec![approval(GatePoint::Wave)], Some(100));
     });
     rig.push("b");
     assert_eq!(rig.wait(60), "baa");
