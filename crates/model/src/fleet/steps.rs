@@ -34,6 +34,7 @@ impl ServiceContext<'_> {
             Step::StopHost { rollout, host } => self.stop_host(*rollout, host),
             Step::SwapIn { rollout, host, replaces } => self.swap_in(*rollout, host, replaces),
             Step::EndMigrating { rollout } => self.end_migrating(*rollout),
+            Step::PassStart { rollout } => self.pass_start(*rollout),
             Step::StartWave { rollout, hosts } => self.start_wave(*rollout, hosts),
             Step::EndWave { rollout } => self.end_wave(*rollout),
             Step::Grant { rollout, host } => self.grant(*rollout, host),
@@ -104,7 +105,6 @@ impl ServiceContext<'_> {
             });
         self.set_phase(id, if migrates { RolloutPhase::Migrating } else { RolloutPhase::Rolling });
         self.halt_on_unknown_migration(id);
-        self.start_after_earlier_canary(id);
         Ok(())
     }
 

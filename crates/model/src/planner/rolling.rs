@@ -156,9 +156,12 @@ impl ServicePlanner<'_> {
         }
         let hosts: Vec<&HostId> = there.into_iter().take(size).collect();
         let wave: Vec<HostId> = hosts.iter().copied().cloned().collect();
-        if self.may_advance(rollout, self.view.wave_advance(rollout, &wave)) {
+        let advance = self.view.wave_advance(rollout, &wave);
+        if self.may_advance(rollout, advance) {
             self.steps.push(Step::StartWave { rollout: rollout.id, hosts: wave });
             self.grant_each(rollout, &hosts);
+        } else if advance == Advance::Wave && rollout.next_advance() == Advance::Start {
+            self.steps.push(Step::PassStart { rollout: rollout.id });
         }
     }
 

@@ -168,7 +168,7 @@ words! {
     Step::Complete { .. } => "complete",
     Step::GiveUp { .. } => "give up",
     Step::Elapsed { .. } => "elapsed",
-    Step::AlarmFired { .. } => "alarm fired",
+    Step::AlarmFired { .. } | Step::PassStart { .. } => "gates",
 }
 
 words! {
@@ -354,7 +354,7 @@ pub(crate) const UNMET: &[(Group, &str, &str)] = &[
     (Group::Command, "gates", NO_GATES),
     (Group::Request, "gates", NO_GATES),
     (Group::Request, "quarantine", NO_GATES),
-    (Group::Step, "alarm fired", NO_GATES),
+    (Group::Step, "gates", NO_GATES),
     (Group::Halt, "alarm", NO_GATES),
     (Group::Hold, "gates", NO_GATES),
     (Group::Item, "gates", NO_GATES),

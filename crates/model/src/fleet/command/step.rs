@@ -32,6 +32,11 @@ pub enum Step {
         /// The host.
         host: HostId,
     },
+    /// The start gates are open, but the first wave follows the canary of an earlier push and is held as a later wave.
+    PassStart {
+        /// The rollout.
+        rollout: RolloutId,
+    },
     /// Staging is over. Hosts that fell silent before are dropped from the rollout, visibly.
     EndStaging {
         /// The rollout.

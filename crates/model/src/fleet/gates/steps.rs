@@ -7,7 +7,7 @@ use crate::{
         EventKind, Halt, Halting, LEVEL_3, Operator, Outcome, Refusal, Rollout, RolloutKind, RolloutPhase,
         context::ServiceContext,
     },
-    policy::{AlarmAction, GatePoint},
+    policy::AlarmAction,
 };
 
 impl ServiceContext<'_> {
@@ -50,15 +50,21 @@ impl ServiceContext<'_> {
         });
     }
 
-    /// Called at the end of staging. After the canary of an earlier push, the first wave may meet the wave gates. The start
-    /// then counts as passed, because the windows of the two points may never be open together.
-    pub(in crate::fleet) fn start_after_earlier_canary(&mut self, id: RolloutId) {
-        if self.service.policy.gates.iter().any(|gate| gate.at == GatePoint::Wave)
-            && self.rollout(id).is_ok_and(|it| it.phase == RolloutPhase::Rolling && it.joint.is_empty())
-            && self.members().any(|(_, here)| self.service.is_exposed(here))
-        {
-            self.mark_started(id);
+    /// Passes the start gates without a wave. The windows of start and wave gates may never be open together.
+    pub(in crate::fleet) fn pass_start(&mut self, id: RolloutId) -> Result<(), Refusal> {
+        let rollout = self.rollout(id)?;
+        let is_due = LEVEL_3 <= self.level
+            && rollout.phase == RolloutPhase::Rolling
+            && rollout.paused.is_none()
+            && rollout.next_advance() == Advance::Start;
+        if !is_due {
+            return Err(Refusal::NotNow(format!("{id} is not at its start gates")));
         }
+        self.view().check_turn(rollout)?;
+        self.check_gates(id, Advance::Start)?;
+        self.mark_started(id);
+        self.touch();
+        Ok(())
     }
 
     /// Called when a wave begins. The planner has then seen no alarm firing, unless it did not need to look.

@@ -2,7 +2,9 @@
 
 use model::{
     HostId,
-    fleet::{EventKind, Fleet, Outcome, Purpose, Rollout, RolloutKind, RolloutPhase, Task},
+    fleet::{
+        Act, EventKind, Fleet, Outcome, PartState, Purpose, Rollout, RolloutKind, RolloutPhase, Step, Task,
+    },
     planner::WindowReading,
     policy::GatePoint,
 };
@@ -20,11 +22,6 @@ impl Gates {
             match &event.kind {
                 EventKind::RolloutMoved { phase: RolloutPhase::Staging } => {
                     (record.has_started, record.is_watched) = (false, false);
-                }
-                EventKind::RolloutMoved { phase: RolloutPhase::Rolling }
-                    if rollout.phase == RolloutPhase::Staging && follows_canary(applied.after, rollout) =>
-                {
-                    self.starts(fleet, rollout, moment)?;
                 }
                 EventKind::WaveSoaked { .. } => record.soaked = at,
                 EventKind::WaveStarted { wave, hosts } => {
@@ -54,6 +51,9 @@ impl Gates {
                 format!("{name} contracts during a freeze")
             })?;
             let Some(active) = service.active() else { continue };
+            if passes_start(applied, active) && follows_canary(fleet, active) {
+                self.starts(fleet, active, moment)?;
+            }
             // A new host may have to migrate for the completed release.
             let migrated =
                 lock.map(|it| &it.release).filter(|it| !contracts && Some(*it) != service.last_completed());
@@ -147,15 +147,22 @@ impl Gates {
     }
 }
 
-/// Whether an earlier push has left a canary behind wave gates. The start is then passed at the end of staging.
+/// Whether the entry lets the rollout pass its start gates without a wave.
+fn passes_start(applied: &Applied<'_>, rollout: &Rollout) -> bool {
+    let Act::Plan { service, steps, .. } = applied.act else { return false };
+    *service == rollout.service
+        && steps.contains(&Step::PassStart { rollout: rollout.id })
+        && applied.after.services[service].active().is_some_and(|it| it.gating.started)
+}
+
+/// Whether an earlier push has left a canary. Only then may the start be passed without a wave.
 fn follows_canary(fleet: &Fleet, rollout: &Rollout) -> bool {
     let service = &fleet.services[&rollout.service];
     let mut releases = fleet
         .declaring(&rollout.service)
         .flat_map(|(_, here)| here.current.iter().chain(here.change.iter().flat_map(|it| &it.to)));
-    rollout.joint.is_empty()
-        && service.policy.gates.iter().any(|gate| gate.at == GatePoint::Wave)
-        && releases.any(|it| !service.completed.contains(it))
+    rollout.parts.values().any(|it| it.state == PartState::Changed)
+        || releases.any(|it| !service.completed.contains(it))
 }
 
 /// Whether a first wave, with the canaries of earlier pushes, puts more than `canary` hosts on releases that never completed.

@@ -29,6 +29,19 @@ fn a_joint_push_starts_when_the_gates_of_all_services_are_open() {
 }
 
 #[test]
+fn a_joint_push_after_an_earlier_canary_passes_its_start_before_its_wave_gates() {
+    let mut rig = gated(WEB, GatePoint::Wave);
+    rig.ask(WEB, push(plain("b")));
+    let by = Operator { rights: Rights::ALL, ..person("olga") };
+    rig.play.apply(Act::Ask { service: name(WEB), by, request: Request::Abort { leave: true } });
+    assert_eq!(rig.ask(WEB, push_with(plain("b"), &[WORKER], false)), "");
+    rig.assert_held("gate_approval");
+    for service in [WEB, WORKER] {
+        assert!(rig.service(service).active().unwrap().gating.started, "{service}");
+    }
+}
+
+#[test]
 fn the_last_service_does_not_complete_the_first_past_its_gate() {
     let mut rig = gated(WEB, GatePoint::Done);
     rig.ask(WEB, push_with(plain("b"), &[WORKER], false));

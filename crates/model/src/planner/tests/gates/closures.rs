@@ -44,6 +44,23 @@ fn a_first_wave_that_is_held_as_a_later_one_no_longer_needs_the_start_window() {
 }
 
 #[test]
+fn a_first_wave_that_only_an_alarm_holds_as_a_later_one_no_longer_needs_the_start_window() {
+    let mut rig = office_hours();
+    rig.set_policy(|it| it.gates.push(approval(GatePoint::Wave)));
+    rig.push("b");
+    assert_eq!(rig.wait(60), "baa");
+    rig.push("c");
+    rig.push("b");
+    rig.set_policy(|it| {
+        it.gates.truncate(1);
+        it.alarms = vec![alarm("up", AlarmAction::Halt)];
+    });
+    assert_eq!(rig.wait(30), "baa");
+    rig.window = Some(closed());
+    assert_eq!(rig.wait(300), "bbb");
+}
+
+#[test]
 fn a_rollout_that_has_lost_its_hosts_still_shows_the_freeze() {
     let mut rig = Rig::new(1, |_| ());
     rig.push("b");
