@@ -2,9 +2,10 @@
 
 use model::{
     fleet::{
-        Availability, Halt, Halting, MigrationState, PhaseKind, Request, RolloutPhase, Service, Verdict,
+        Availability, Halt, Halting, MigrationState, Order, PhaseKind, Request, RolloutPhase, Service,
+        Verdict,
     },
-    host::{Phase, TargetHealth},
+    host::{Phase, Retirement, TargetHealth},
 };
 
 use super::{Happening, Spot, World};
@@ -166,8 +167,12 @@ impl World {
             ledger.serving.as_ref().is_some_and(|it| self.traits(number, &it.id).ill_on(host).is_some());
         let hopeless =
             wanted.is_none_or(|wanted| known.failed.as_ref().is_some_and(|(it, _)| *it == wanted.id));
+        // A service that cannot run twice starts a trial if its old process has just died. The new one then keeps serving.
+        let is_locked_out = self.scenario.service(number).singleton
+            && ledger.change.as_ref().is_some_and(|change| change.order == Order::Trial)
+            && ledger.other().is_some_and(|other| other.step == Retirement::Serving);
         let rests = ledger.change.is_none() && ledger.other().is_none()
-            || stuck && (ill || hopeless || self.awaits_newer_release(number));
+            || stuck && (ill || hopeless || is_locked_out || self.awaits_newer_release(number));
         if !agent.enrolled || !rests || !ledger.reports.is_empty() {
             return false;
         }
