@@ -75,10 +75,12 @@ impl Change {
         self.batches.as_ref().is_some_and(|batches| !batches.pending.is_empty())
     }
 
-    /// A drain that is given up after the first batch fails the change, because that batch has to be rolled back.
+    /// A drain that is given up after the new release was started fails the change, because that start has to be undone.
     pub(super) fn escalate(&self, outcome: Outcome) -> Outcome {
         match outcome {
-            Outcome::GaveUp(reason) if self.has_touched() => self.failed(Cause::Surroundings, reason),
+            Outcome::GaveUp(reason) if self.has_touched() || self.must_finish_drain() => {
+                self.failed(Cause::Surroundings, reason)
+            }
             outcome => outcome,
         }
     }

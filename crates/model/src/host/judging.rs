@@ -84,6 +84,9 @@ impl Host {
 
     /// The fleet asks to go back, and there is somewhere to go back to or nothing to keep.
     fn must_turn_back(&self, change: &Change) -> bool {
+        if change.must_finish_drain() {
+            return false;
+        }
         let asked = change.phase.is_going() && self.grant_of(change).is_some_and(|grant| grant.revert);
         let stops_nothing_yet = change.phase.step().is_some_and(|step| step < Step::Stopping);
         asked && (change.fallback || change.from.is_none() || stops_nothing_yet && !change.has_touched())

@@ -7,7 +7,12 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{batches::Batches, event::ReportId, phase::Phase, sides::Sides};
+use super::{
+    batches::Batches,
+    event::ReportId,
+    phase::{Phase, Step},
+    sides::Sides,
+};
 use crate::{
     Fence, Incarnation, Policy, Release, ReleaseId, Revision,
     fleet::{
@@ -196,6 +201,15 @@ impl Change {
     /// The fleet's word for a phase of it. To clear the empty side is part of starting there.
     pub(super) fn kind_of(&self, phase: &Phase) -> PhaseKind {
         phase.kind().max(self.order.first())
+    }
+
+    /// Whether it lost a new process after joining and drains again, with no old release to restart. An abort would then leave
+    /// the other new processes running.
+    pub(super) fn must_finish_drain(&self) -> bool {
+        matches!(self.phase, Phase::Going { step } if step < Step::Stopping)
+            && matches!(self.told, PhaseKind::Joining | PhaseKind::Soaking)
+            && self.order.replaces()
+            && (self.from.is_none() || !self.fallback)
     }
 }
 

@@ -103,6 +103,21 @@ fn a_reboot_in_the_middle_of_a_change_starts_what_the_step_is_about() {
 }
 
 #[test]
+fn a_first_release_that_drains_again_is_reverted_and_not_abandoned() {
+    let mut world = serving(HEADFUL, None);
+    world.change(None, Some("b"));
+    assert!(world.run_until(secs(60), |world| count(world, "join") == 1));
+    world.run(Duration::from_millis(50));
+    world.reboot();
+    let mut given = world.assignment.change.clone().unwrap();
+    given.revert = true;
+    world.grant(given);
+    assert!(world.run_until(secs(120), settled), "{:?}", world.acts);
+    assert_eq!((world.was_told("abandoned"), world.was_told("reverted")), (0, 1));
+    assert_eq!(count(&world, "start b"), 1);
+}
+
+#[test]
 fn a_reboot_while_it_gives_up_brings_the_old_release_back() {
     let mut world = serving(HEADFUL, Some("a"));
     world.drain = secs(3_600);
