@@ -109,8 +109,9 @@ fn truth(
             Ok(())
         }
         Outcome::RolledBack => {
-            // In a joint push, a failure may have been tolerated here before another service failed.
-            if !condemned && rollout.joint.is_empty() && !rollout.failures.is_empty() && !released {
+            // A failure may have been tolerated before an alarm fired, or another service of a joint push failed.
+            let has_other_cause = rollout.gating.fired.is_some() || !rollout.joint.is_empty();
+            if !condemned && !has_other_cause && !rollout.failures.is_empty() && !released {
                 let text =
                     format!("{} was rolled back after a failure, and its release may be used", rollout.id);
                 return Err(("P12", text));
