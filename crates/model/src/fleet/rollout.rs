@@ -146,6 +146,7 @@ impl Rollout {
             (self.parts, self.waves, self.wave_soaked) = (parts, 0, true);
             self.gating.started = false;
             self.gating.armed.clear();
+            self.gating.compared.clear();
         }
     }
 

@@ -32,6 +32,8 @@ pub struct Gating {
     pub opened: BTreeMap<String, Operator>,
     /// The alarms that were not firing when one of its waves began. Only these can halt it or roll it back.
     pub armed: BTreeSet<String>,
+    /// The alarms that let a wave begin while there were changed and unchanged hosts to compare.
+    pub compared: BTreeSet<String>,
     /// The alarm that has halted it or rolled it back.
     pub fired: Option<String>,
 }

@@ -4,8 +4,8 @@ use super::Advance;
 use crate::{
     HostId, Policy, RolloutId,
     fleet::{
-        EventKind, Halt, Halting, LEVEL_3, Operator, Outcome, Refusal, Rollout, RolloutKind, RolloutPhase,
-        context::ServiceContext,
+        EventKind, Halt, Halting, LEVEL_3, Operator, Outcome, PartState, Refusal, Rollout, RolloutKind,
+        RolloutPhase, context::ServiceContext,
     },
     policy::AlarmAction,
 };
@@ -71,7 +71,16 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn arm_alarms(&mut self, id: RolloutId) -> Result<(), Refusal> {
         if self.view().conditions(self.rollout(id)?, Advance::Turn).needs_quiet {
             let names = self.service.policy.alarms.iter().map(|alarm| alarm.name.clone()).collect();
-            self.rollout_mut(id)?.gating.armed = names;
+            let has_unchanged = self.members().any(|(host, here)| {
+                self.part(id, host) == Some(PartState::Pending)
+                    && !here.is_out()
+                    && !self.service.is_exposed(here)
+            });
+            let rollout = self.rollout_mut(id)?;
+            rollout.gating.armed = names;
+            if has_unchanged && rollout.is_proven() {
+                rollout.gating.compared.clone_from(&rollout.gating.armed);
+            }
         }
         Ok(())
     }
@@ -84,6 +93,7 @@ impl ServiceContext<'_> {
         let old = self.service.policy.clone();
         if let Some(rollout) = self.service.active.and_then(|id| self.rollout_mut(id).ok()) {
             rollout.gating.armed.retain(|name| source(&old, name) == source(new, name));
+            rollout.gating.compared.retain(|name| rollout.gating.armed.contains(name));
         }
     }
 

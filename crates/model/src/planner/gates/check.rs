@@ -156,9 +156,7 @@ impl<'a> GateCheck<'a> {
     /// For a query that lacks hosts: holds after the canary, unless the alarm has already let a later wave begin.
     pub(super) fn comparison_wait(&self, alarm: &Alarm, advance: Advance) -> Option<GateWait> {
         let rollout = self.rollout;
-        let last_wave = rollout.waves.checked_sub(1);
-        let was_read = rollout.gating.armed.contains(&alarm.name)
-            && rollout.parts.values().any(|part| part.state == PartState::Changed && part.wave < last_wave);
+        let was_read = rollout.gating.compared.contains(&alarm.name);
         if was_read || !rollout.is_proven() || matches!(advance, Advance::Start | Advance::Turn) {
             return None;
         }

@@ -109,6 +109,17 @@ fn a_comparison_that_was_never_read_holds_the_completion() {
 }
 
 #[test]
+fn a_second_canary_does_not_count_as_a_comparison() {
+    let mut rig = Rig::new(2, |it| it.alarms = vec![alarm("$changed > $unchanged", AlarmAction::Halt)]);
+    let rollout = rig.push("b");
+    rig.wait(14);
+    assert_eq!(rig.operate(Request::Exclude { host: "h1".parse().unwrap() }), Reply::Done);
+    assert_eq!(rig.wait(200), "bb");
+    assert_eq!((rig.phase(rollout), rig.service().rollouts[&rollout].waves), ("rolling", 2));
+    assert!(rig.holds().contains(&("alarm_unknown", true)), "{:?}", rig.holds());
+}
+
+#[test]
 fn hosts_on_a_superseded_release_are_not_compared_with() {
     for (seconds, releases, unchanged, hold) in
         [(25, "cba", vec![1], "alarm_watch"), (80, "cbb", vec![], "alarm_unknown")]
