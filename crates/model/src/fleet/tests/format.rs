@@ -150,7 +150,7 @@ fn gate_acts() -> Vec<Act> {
     ];
     let ask =
         |request| Act::Ask { service: web(), by: Operator { rights: Rights::ALL, ..by("because") }, request };
-    let steps = vec![Step::AlarmFired { rollout, alarm: "a0".into() }];
+    let steps = vec![Step::AlarmFired { rollout, alarm: "a0".into() }, Step::PassStart { rollout }];
     let others = [
         Act::Plan { service: web(), planned_at: Revision(39), steps },
         Act::Thaw { by: by("over") },
