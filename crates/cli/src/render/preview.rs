@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 
 use api::{
     v1::{
-        GoingAhead, Hold, HostBusy, HostReason, MigratePer, MigrationAhead, MigrationAheadWord, Outcome,
-        PreviewEnd, PreviewPushResponse, PreviewStart, TurnAhead, WaveAhead,
+        GatePoint, GateState, GoingAhead, Hold, HostBusy, HostReason, MigratePer, MigrationAhead,
+        MigrationAheadWord, Outcome, PreviewEnd, PreviewPushResponse, PreviewStart, TurnAhead, WaveAhead,
     },
     word,
 };
@@ -91,7 +91,11 @@ fn plan(ahead: &PreviewPushResponse, paint: Paint) -> String {
 fn begins(ahead: &PreviewPushResponse) -> String {
     let rollout = RolloutId(ahead.other.unwrap_or_default());
     let is_over = ahead.waves.is_empty() && ahead.end() == PreviewEnd::Over;
+    let is_held = ahead.gates.iter().any(|gate| {
+        gate.state() == GateState::Closed && matches!(gate.at(), GatePoint::Start | GatePoint::Unspecified)
+    });
     let mut text = match ahead.start() {
+        PreviewStart::Now if is_held => "would be staged now, and then wait".to_owned(),
         PreviewStart::Now => "would start immediately".to_owned(),
         PreviewStart::Joins if is_over => format!("already deployed by {rollout}"),
         PreviewStart::Joins => format!("would join {rollout}, which is already deploying it"),
@@ -229,6 +233,21 @@ mod tests {
         };
         preview.ends(end);
         preview
+    }
+
+    #[test]
+    fn only_a_start_gate_or_a_freeze_delays_the_start() {
+        for (at, waits) in
+            [(GatePoint::Start, true), (GatePoint::Unspecified, true), (GatePoint::Wave, false)]
+        {
+            let mut ahead = preview(3, &End::Held);
+            ahead.gates = vec![api::v1::GateStatus {
+                at: at.into(),
+                state: GateState::Closed.into(),
+                ..Default::default()
+            }];
+            assert_eq!(begins(&ahead).contains("then wait"), waits, "{at:?}");
+        }
     }
 
     #[test]

@@ -215,9 +215,9 @@ impl<'a> Seen<'a> {
         let (service, failed, present) = (self.service, name(last.target.as_ref()), name(self.present()));
         self.now.filter(|now| self.running().is_none() && !now.mixed && now.completed.is_some())?;
         Some(format!(
-            "already rolled back: {} to {failed} did not complete, and {service} is on {present}. A \
-             plain rollback also leaves {present}. To leave only the failed release, which does nothing \
-             now: `deployinator rollback {service} --from {failed}`",
+            "already rolled back: {} to {failed} did not complete, and {service} is on {present}. This \
+             command goes back one more release. To avoid that in scripts, name the failed \
+             release: `deployinator rollback {service} --from {failed}`",
             RolloutId(last.id)
         ))
     }
