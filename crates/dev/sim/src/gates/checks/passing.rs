@@ -76,9 +76,15 @@ impl Gates {
         if self.record.of(rollout).has_started {
             return Ok(());
         }
-        for rollout in together(fleet, rollout) {
-            if !std::mem::replace(&mut self.record.entry(&rollout.service, rollout.id).has_started, true) {
-                self.passes(fleet, rollout, Some(GatePoint::Start), moment)?;
+        for member in together(fleet, rollout) {
+            let has_started =
+                std::mem::replace(&mut self.record.entry(&member.service, member.id).has_started, true);
+            let has_nothing_to_start = member.service != rollout.service
+                && member.phase == RolloutPhase::Rolling
+                && member.is_proven()
+                && member.parts.values().all(|it| it.state != PartState::Pending);
+            if !has_started && !has_nothing_to_start {
+                self.passes(fleet, member, Some(GatePoint::Start), moment)?;
             }
         }
         Ok(())
