@@ -17,7 +17,7 @@ use raft::{ChangeError, NodeId, RaftStatus};
 use tracing::info;
 
 use super::Leadership;
-use crate::{cluster::link::Link, node_id, tasks::Periodic};
+use crate::{cluster::link::Link, host_of, node_id, tasks::Periodic};
 
 /// A host becomes a voter only if it has reported within this time.
 const MAX_REPORT_AGE: Duration = Duration::from_secs(3);
@@ -116,8 +116,7 @@ async fn adjust(
         .filter_map(|(host, record)| Some((node_id(host, &record.state).ok()?, (host, record.address))))
         .collect();
     let by_host: BTreeMap<&HostId, &NodeId> = nodes.iter().map(|(node, (host, _))| (*host, node)).collect();
-    let current: BTreeSet<HostId> =
-        status.voters.keys().filter_map(|voter| Some(nodes.get(voter)?.0.clone())).collect();
+    let current = voting_hosts(fleet, status.voters.keys());
     // A voter that the fleet does not know has not enrolled yet. That is no evidence that it is gone, so it stays.
     let unenrolled: BTreeSet<NodeId> = status
         .voters
@@ -184,12 +183,15 @@ fn is_drained(host: &Host) -> bool {
     services.peek().is_some() && services.all(|(_, here)| here.parked.is_some())
 }
 
+/// The hosts that hold a vote. Founders that have yet to enrol count too, or the cluster would get too many voters.
+fn voting_hosts<'a>(fleet: &Fleet, voters: impl Iterator<Item = &'a NodeId>) -> BTreeSet<HostId> {
+    voters.filter(|voter| !departed(fleet, voter)).filter_map(|voter| host_of(voter.as_str())).collect()
+}
+
 /// Whether this node's host has departed, or has come back as a new node.
 fn departed(fleet: &Fleet, node: &NodeId) -> bool {
-    fleet.hosts.iter().any(|(host, record)| {
-        let same_host = node.as_str().rsplit_once('.').is_some_and(|(name, _)| name == host.as_str());
-        let same_state = node_id(host, &record.state).ok().as_ref() == Some(node);
-        same_host && (record.departed.is_some() || !same_state)
+    host_of(node.as_str()).and_then(|host| fleet.hosts.get_key_value(&host)).is_some_and(|(host, record)| {
+        record.departed.is_some() || node_id(host, &record.state).ok().as_ref() != Some(node)
     })
 }
 
@@ -219,6 +221,16 @@ async fn remove_learners(link: &Link, status: &RaftStatus) -> Result<(), ChangeE
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_founder_that_has_not_enrolled_keeps_its_seat() {
+        let founders: [NodeId; 3] = ["h1.a", "h2.b", "h3.example.c"].map(|node| node.parse().unwrap());
+        let current = voting_hosts(&Fleet::default(), founders.iter());
+        let candidates =
+            ["h1", "h2", "h4"].map(|host| Candidate { host: host.parse().unwrap(), zone: None, launched: 0 });
+        let chosen = relieve_voters(&candidates, &current, &BTreeSet::new());
+        assert_eq!(chosen.iter().map(HostId::as_str).collect::<Vec<_>>(), ["h1", "h2", "h3.example"]);
+    }
 
     #[test]
     fn leaving_hosts_do_not_take_the_majority_with_them() {
