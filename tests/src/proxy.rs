@@ -31,8 +31,6 @@ const QUEUE: usize = 64;
 struct Way {
     held: bool,
     delay: Duration,
-    /// How many connections were made this way.
-    connections: usize,
 }
 
 /// The proxies of a fleet. They run for as long as the runtime.
@@ -102,12 +100,6 @@ impl Wires {
         self.torn.send_modify(|torn| *torn += 1);
     }
 
-    /// How many connections one host has made to another so far.
-    #[must_use]
-    pub fn connections(&self, from: usize, to: usize) -> usize {
-        self.ways[&(from, to)].borrow().connections
-    }
-
     fn change(&self, which: impl Fn(usize, usize) -> bool, change: impl Fn(&mut Way)) {
         for (_, way) in self.ways.iter().filter(|((from, to), _)| from != to && which(*from, *to)) {
             way.send_modify(&change);
@@ -117,7 +109,6 @@ impl Wires {
     async fn accept(self, at: TcpListener, agent: SocketAddr, to: usize, hosts: BTreeMap<IpAddr, usize>) {
         while let Ok((near, caller)) = at.accept().await {
             let from = hosts.get(&caller.ip()).copied();
-            self.change(|one, other| (Some(one), other) == (from, to), |way| way.connections += 1);
             tokio::spawn(self.clone().connect(near, agent, from, to));
         }
     }

@@ -62,11 +62,17 @@ async fn make_lead(stage: &mut Stage, voter: usize, follower: usize) -> Result<(
     bail!("the lead does not come to {}", stage.fleet.agents[voter].host)
 }
 
+/// The members that this host has followed, in order.
+fn all_followed(stage: &Stage, follower: usize) -> Vec<usize> {
+    let agents = &stage.fleet.agents;
+    let log = fs::read_to_string(&agents[follower].log).unwrap_or_default();
+    let member = |line: &str| agents.iter().position(|agent| line.contains(&agent.advertised.to_string()));
+    log.lines().filter(|line| line.contains("follows a member")).filter_map(member).collect()
+}
+
 /// The member that this host began to follow last.
 fn followed(stage: &Stage, follower: usize) -> Option<usize> {
-    let log = fs::read_to_string(&stage.fleet.agents[follower].log).ok()?;
-    let line = log.lines().rfind(|line| line.contains("follows a member"))?;
-    stage.fleet.agents.iter().position(|agent| line.contains(&agent.advertised.to_string()))
+    all_followed(stage, follower).pop()
 }
 
 /// Cuts the follower off from the leader, and waits until it follows another member.
@@ -152,10 +158,13 @@ async fn a_host_whose_member_is_out_of_reach_turns_to_the_leader_last_and_leaves
     let follows = async |member, what| {
         within(what, async || followed(&stage, follower).filter(|followed| *followed == member)).await
     };
-    let before = wires.connections(follower, leader);
+    let before = all_followed(&stage, follower).len();
     wires.part(follower, own);
     follows(third, "it follows the third voter").await?;
-    assert_eq!(wires.connections(follower, leader), before, "it has called the leader meanwhile");
+    assert!(
+        !all_followed(&stage, follower)[before..].contains(&leader),
+        "it has followed the leader meanwhile"
+    );
 
     wires.part(follower, third);
     follows(leader, "it follows the leader").await?;

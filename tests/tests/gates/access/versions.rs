@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use demo::programs::Released;
-use tests::{PATIENCE, Stage, done, ends_with, for_each_release, says};
+use tests::{PATIENCE, Stage, done, ends_with, for_each_release, says, within};
 
 use super::{REVIEW, policy_file, push, start};
 
@@ -68,7 +68,8 @@ async fn a_fleet_with_an_old_agent_refuses_what_it_would_ignore(release: Release
     stage.fleet.agents[0].program = None;
     stage.fleet.start(0)?;
     stage.wait_at(0, "the level is raised", |status| !status.stale && 3 <= status.fleet_level).await?;
-    stage.set_policy(REVIEW).await?;
+    // The status comes from the leader, and this agent's replica may still lack the new level.
+    within("the policy is accepted", async || stage.set_policy(REVIEW).await.ok()).await?;
     says(&stage, "policy show", "review").await.map(drop)
 }
 
