@@ -61,12 +61,20 @@ impl Ledger {
         self.history.iter().map(|(_, system)| system).chain(&self.system)
     }
 
-    pub(super) fn system_under(&self, release: Option<&Release>) -> Option<&String> {
+    /// The system that the host had under `release`. A host that never had that release, because it joined later or was
+    /// excluded, goes back to its last system before the `undone` releases.
+    pub(super) fn system_under(
+        &self,
+        release: Option<&Release>,
+        undone: &BTreeSet<ReleaseId>,
+    ) -> Option<&String> {
         let id = release.map(|release| &release.id);
         let recorded = self.history.iter().find(|(other, _)| other.as_ref() == id);
-        // A host that joined after `release` has no entry for it, and goes back to the system that it joined with.
-        let initial = self.history.last().filter(|(other, _)| other.is_none() && self.system.is_some());
-        recorded.or(initial).map(|(_, system)| system)
+        let earlier = || {
+            self.current.as_ref().filter(|current| undone.contains(&current.id))?;
+            self.history.iter().rfind(|(other, _)| other.as_ref().is_none_or(|other| !undone.contains(other)))
+        };
+        recorded.or_else(earlier).map(|(_, system)| system)
     }
 
     /// Records that the host has gone from the system `old` to `new`, for `release`.

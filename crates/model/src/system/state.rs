@@ -94,6 +94,9 @@ pub struct SystemAssignment {
     pub reboot: Option<Reboot>,
     /// The grant is for a rollback.
     pub rolls_back: bool,
+    /// The releases that the rollback undoes, if its index does not name this host.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub undone: BTreeSet<ReleaseId>,
     /// How long the host may be silent during this change before it counts as lost.
     pub silence_limit: Duration,
 }

@@ -70,11 +70,17 @@ fn the_ledger_keeps_its_format() {
 }
 
 #[test]
-fn a_host_that_joined_after_an_index_goes_back_to_its_initial_system() {
+fn a_host_that_never_had_an_index_undoes_only_the_newer_releases() {
     let mut ledger = Ledger::default();
     ledger.keep(Some(release("b")), Some("image".into()), Some("system-b".into()));
-    assert_eq!(ledger.system_under(Some(&release("a"))).unwrap(), "image");
     ledger.keep(Some(release("c")), Some("system-b".into()), Some("system-c".into()));
-    assert_eq!(ledger.system_under(Some(&release("b"))).unwrap(), "system-b");
-    assert_eq!(ledger.system_under(Some(&release("a"))), None);
+    for (target, undone, system) in [
+        ("b", "", Some("system-b")),
+        ("index", "b c", Some("image")),
+        ("index", "c", Some("system-b")),
+        ("index", "d", None),
+    ] {
+        let undone = undone.split_whitespace().map(|name| release(name).id).collect();
+        assert_eq!(ledger.system_under(Some(&release(target)), &undone).map(String::as_str), system);
+    }
 }

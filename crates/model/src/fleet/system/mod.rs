@@ -5,9 +5,11 @@ mod reports;
 mod requests;
 mod slot;
 
-use super::{Change, Fleet, Host, HostService};
+use std::collections::BTreeSet;
+
+use super::{Change, Fleet, Host, HostService, RolloutKind, Service};
 use crate::{
-    Release, ServiceName,
+    Release, ReleaseId, ServiceName,
     system::{SystemState, Verdict},
 };
 
@@ -52,6 +54,18 @@ impl HostService {
             Some(Verdict::Unnamed) => !rolls_back,
             _ => false,
         }
+    }
+}
+
+impl Service {
+    /// The releases in the history that are newer than `release`, by their first push.
+    pub(super) fn releases_after(&self, release: &Release) -> BTreeSet<ReleaseId> {
+        let pushes = self.rollouts.values().filter(|it| it.kind == RolloutKind::Push);
+        let targets: Vec<&ReleaseId> = pushes.filter_map(|it| Some(&it.target.as_ref()?.id)).collect();
+        // If its own push has left the history, all others are newer.
+        let end = targets.iter().position(|id| **id == release.id).map_or(0, |first| first + 1);
+        let (older, newer) = targets.split_at(end);
+        newer.iter().filter(|id| !older.contains(id)).map(|id| (*id).clone()).collect()
     }
 }
 

@@ -7,6 +7,7 @@ use crate::{
     fleet::{
         Availability, Change, HostService, PhaseKind, Purpose, Refusal, Service, context::ServiceContext,
     },
+    system::Verdict,
 };
 
 impl HostService {
@@ -49,8 +50,12 @@ impl ServiceContext<'_> {
             self.for_services(host, |service| service.check_joins_host_slot(host))?;
             self.for_services(host, |service| service.join_host_slot(host))?;
         }
+        let here = self.host(host)?;
+        let index = to.as_ref().filter(|to| rolls_back && here.verdict(to) == Some(&Verdict::Unnamed));
+        let undone = index.map(|index| self.service.releases_after(index)).unwrap_or_default();
         let here = self.host_mut(host)?;
         let system = here.system.get_or_insert_default();
+        system.undone = undone;
         (system.has_services, system.reboot, system.rolls_back) = (has_services, reboot, rolls_back);
         let to = if reboot.is_some() { here.current.clone() } else { to };
         self.record_slot(host, purpose, to)

@@ -279,3 +279,13 @@ fn assert_halted(lab: &Lab) {
     let phase = &lab.fleet.services[&ServiceName::system()].active().unwrap().phase;
     assert!(matches!(phase, crate::fleet::RolloutPhase::Halted { why: Halt::Trial { .. }, .. }), "{phase}");
 }
+
+#[test]
+fn releases_are_ordered_by_their_first_push() {
+    let mut lab = Lab::newest(1);
+    for name in ["b", "c", "a", "d"] {
+        lab.completes(name);
+    }
+    assert_eq!(lab.service().releases_after(&release("b")), ["c", "d"].map(id).into());
+    assert_eq!(lab.service().releases_after(&release("forgotten")), ["a", "b", "c", "d"].map(id).into());
+}

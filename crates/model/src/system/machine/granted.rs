@@ -50,7 +50,11 @@ impl Machine {
     }
 
     fn prepare(&mut self, grant: &ChangeGrant, assigned: &SystemAssignment, facts: &Facts<'_>) {
-        let earlier = self.ledger.system_under(grant.to.as_ref()).filter(|_| assigned.rolls_back).cloned();
+        let earlier = self
+            .ledger
+            .system_under(grant.to.as_ref(), &assigned.undone)
+            .filter(|_| assigned.rolls_back)
+            .cloned();
         let verdict = grant.to.as_ref().map(|to| facts.verdicts.get(&to.id));
         let goal = match (assigned.reboot, verdict, earlier) {
             (Some(reboot), ..) => Goal::Reboot(reboot),
