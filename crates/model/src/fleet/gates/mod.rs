@@ -115,6 +115,12 @@ impl Service {
         let next = here.change.as_ref().and_then(|change| change.to.as_ref());
         here.current.iter().chain(next).any(|release| !self.has_completed(release))
     }
+
+    /// Whether a host that waits for its turn counts as unchanged in an alarm's comparison. A superseded release may have the
+    /// same defect as the new one, and would hide it.
+    pub(crate) fn is_comparable(&self, here: &HostService) -> bool {
+        !here.is_out() && !self.is_exposed(here)
+    }
 }
 
 impl<'a> View<'a> {

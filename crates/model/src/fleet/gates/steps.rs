@@ -72,9 +72,7 @@ impl ServiceContext<'_> {
         if self.view().conditions(self.rollout(id)?, Advance::Turn).needs_quiet {
             let names = self.service.policy.alarms.iter().map(|alarm| alarm.name.clone()).collect();
             let has_unchanged = self.members().any(|(host, here)| {
-                self.part(id, host) == Some(PartState::Pending)
-                    && !here.is_out()
-                    && !self.service.is_exposed(here)
+                self.part(id, host) == Some(PartState::Pending) && self.service.is_comparable(here)
             });
             let rollout = self.rollout_mut(id)?;
             rollout.gating.armed = names;

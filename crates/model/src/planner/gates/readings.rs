@@ -77,10 +77,8 @@ impl AlarmQuery {
         for (host, here) in fleet.declaring(&rollout.service) {
             match rollout.parts.get(host).map(|part| part.state) {
                 Some(PartState::Changed) => changed.push(host.clone()),
-                Some(PartState::Pending) if here.is_out() => (),
-                Some(PartState::Pending) if is_baseline => changed.push(host.clone()),
-                // A superseded release may have the same defect, and would hide it in a comparison.
-                Some(PartState::Pending) if !service.is_exposed(here) => unchanged.push(host.clone()),
+                Some(PartState::Pending) if is_baseline && !here.is_out() => changed.push(host.clone()),
+                Some(PartState::Pending) if service.is_comparable(here) => unchanged.push(host.clone()),
                 _ => (),
             }
         }
