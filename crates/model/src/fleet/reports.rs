@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{
+    LEVEL_3,
     command::{Cause, Failure, Refusal, Reply, Report},
     context::ServiceContext,
     event::{EventKind, Settled},
@@ -68,6 +69,13 @@ impl ServiceContext<'_> {
     /// A host that turns out not to run what it was thought to run has its part still to do.
     pub(super) fn review_part(&mut self, host: &HostId, release: Option<&Release>) {
         self.touch();
+        self.reopen_part(host, release);
+        self.goes_back_too(host);
+        self.already_there(host);
+    }
+
+    /// Gives a changed host another turn if `release` is not the active rollout's target.
+    fn reopen_part(&mut self, host: &HostId, release: Option<&Release>) {
         if let Some(active) = self.service.active
             && self.part(active, host) == Some(PartState::Changed)
             && self
@@ -77,8 +85,6 @@ impl ServiceContext<'_> {
             self.set_part(active, host, PartState::Changing);
             self.turn_again(active, host);
         }
-        self.goes_back_too(host);
-        self.already_there(host);
     }
 
     pub(super) fn change_of(&mut self, host: &HostId, fence: Fence) -> Result<&mut Change, Refusal> {
@@ -166,6 +172,10 @@ impl ServiceContext<'_> {
         // has nothing to come back to after its maintenance is out all the same, and so is one that ends when another release has
         // completed meanwhile.
         here.counted &= here.current.is_some() || change.purpose.rollout().is_none() || has_completed;
+        if LEVEL_3 <= self.level && change.purpose == Purpose::Converge {
+            // A host that is admitted while its release is quarantined comes back without it.
+            self.reopen_part(host, change.to.as_ref());
+        }
         let release = change.to.map(|release| release.id);
         let availability = if release.is_some() { Availability::In } else { Availability::Out };
         self.set_availability(host, availability);

@@ -155,3 +155,20 @@ fn who_is_admitted_during_a_push_is_not_put_into_it() {
         "the planner adopts it when the canary wave has soaked"
     );
 }
+
+#[test]
+fn a_host_that_is_admitted_without_its_quarantined_release_gets_another_turn() {
+    let mut lab = Lab::serving_with(2, Policy { on_failure: OnFailure::Pause, ..policy(2) });
+    lab.apply(Act::RaiseLevel { level: SUPPORTED_LEVEL });
+    let rollout = lab.staged("b");
+    lab.wave(&[1, 2]);
+    lab.grant(1).unwrap();
+    lab.changes(1);
+    lab.parks(1);
+    lab.grant(2).unwrap();
+    lab.begins(2);
+    lab.fails(2);
+    lab.ask(Request::Admit { host: h(1) });
+    lab.changes(1);
+    assert_eq!((lab.here(1).current_id(), lab.part(rollout, 1)), (None, PartState::Pending));
+}
