@@ -118,6 +118,18 @@ fn a_first_release_that_drains_again_is_reverted_and_not_abandoned() {
 }
 
 #[test]
+fn a_first_release_whose_second_drain_times_out_is_not_abandoned() {
+    let mut world = serving(HEADFUL, None);
+    world.change(None, Some("b"));
+    assert!(world.run_until(secs(60), |world| count(world, "join") == 1));
+    world.run(Duration::from_millis(50));
+    world.drain = secs(3_600);
+    world.reboot();
+    assert!(world.run_until(secs(600), |world| world.was_told("failed") == 1), "{:?}", world.told());
+    assert_eq!((world.was_told("abandoned"), count(&world, "join")), (0, 1));
+}
+
+#[test]
 fn a_reboot_while_it_gives_up_brings_the_old_release_back() {
     let mut world = serving(HEADFUL, Some("a"));
     world.drain = secs(3_600);
