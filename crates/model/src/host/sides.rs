@@ -212,6 +212,7 @@ impl Host {
             return next;
         }
         let runs = self.runs_behind(from).filter(|_| !(change.first_overlap && self.is_other_ending()));
+        let never_left = self.ledger.other().is_some_and(|old| old.step == Retirement::Serving);
         let next = match (next, runs) {
             (Phase::Reverting { why, .. }, Some(_)) => Phase::Reverting { step: Step::Probing, why },
             (Phase::Reverting { why, .. }, None) => Phase::Reverting { step: Step::Leaving, why },
@@ -219,9 +220,12 @@ impl Host {
                 Phase::Reverting { step: Step::Leaving, why: Why::Abandoned { reason } }
             }
             (next @ Phase::Aborting { .. }, _) => next,
+            // The old release has left and must not return, so the failed one is all that the host can serve.
+            (Phase::Stuck { failure, .. }, _) if *step == Step::Soaking && !never_left => {
+                Phase::Stuck { step: Step::Leaving, failure }
+            }
             (next, _) => return next,
         };
-        let never_left = self.ledger.other().is_some_and(|old| old.step == Retirement::Serving);
         let step = match step {
             Step::Stopping | Step::Starting | Step::Probing if change.rejoins.is_none() => {
                 Retirement::Stopping
@@ -232,7 +236,7 @@ impl Host {
         };
         self.swap(Other { release: goal.id.clone(), step, warm: false }, now);
         if let Some(change) = &mut self.remember().change {
-            change.rejoins = runs;
+            change.rejoins = runs.filter(|_| !matches!(next, Phase::Stuck { .. }));
         }
         next
     }
