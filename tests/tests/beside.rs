@@ -126,6 +126,30 @@ async fn a_release_that_dies_in_its_soak_gives_way_to_the_old_process() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_release_that_fails_its_soak_stays_registered_if_the_old_one_is_quarantined() -> Result<()> {
+    let mut stage = serving(2, "", &Recipe::good("r1")).await?;
+    let canary_only = v1::Policy { wave_soak_ms: Some(600_000), ..policy() };
+    let second = stage.push(&stage.release(&Recipe::good("r2"))?, canary_only.clone()).await?;
+    stage.watch(&second).until("the canary is updated", |event| event.kind == "host_settled").await?;
+    let long = v1::Policy { soak_ms: Some(600_000), on_failure: v1::OnFailure::Pause.into(), ..canary_only };
+    let third = stage.push(&stage.release(&Recipe::good("r3"))?, long).await?;
+    let canary = stage.watch(&third).until_phase(HostPhase::Soaking).await?;
+    says(&stage, "status", "(idle)").await?;
+    let old = second.release.context("a release")?.id;
+    done(&stage, &[0], &format!("quarantine add {old} web --reason bad")).await?;
+
+    let pid = stage.pids().await?[&canary];
+    let process = rustix::process::Pid::from_raw(pid.try_into()?).context("a pid")?;
+    tests::signal(process, rustix::process::Signal::STOP)?;
+    let is_stuck = |it: &v1::HostStatus| it.phase() == Some(HostPhase::Stuck);
+    stage.wait_at(0, "the canary is stuck", |status| host(status, &canary).is_some_and(is_stuck)).await?;
+    tests::signal(process, rustix::process::Signal::CONT)?;
+    let agent = &stage.fleet.agents[stage.number(&canary)?];
+    let serves = async || (service_pids(agent) == [pid] && ports_in_service(&stage).len() == 2).then_some(());
+    within("only r3 runs there, and it is in service", serves).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_old_process_that_the_new_one_has_broken_is_started_anew() -> Result<()> {
     let mut stage = serving(1, "", &Recipe::good("r1")).await?;
     done(&stage, &[0], RESTART).await?;

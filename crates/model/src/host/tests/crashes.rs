@@ -123,7 +123,7 @@ fn a_first_release_whose_second_drain_times_out_is_not_abandoned() {
     world.change(None, Some("b"));
     assert!(world.run_until(secs(60), |world| count(world, "join") == 1));
     world.run(Duration::from_millis(50));
-    world.drain = secs(3_600);
+    world.api_down_until = world.now + secs(3_600);
     world.reboot();
     assert!(world.run_until(secs(600), |world| world.was_told("failed") == 1), "{:?}", world.told());
     assert_eq!((world.was_told("abandoned"), count(&world, "join")), (0, 1));
