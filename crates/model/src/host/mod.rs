@@ -257,6 +257,8 @@ impl Host {
             && let Some(mine) = &mut self.remember().change
         {
             mine.park = false;
+            // The fleet can no longer withdraw a quarantined release through the grant (P6).
+            mine.goal.take_if(|_| !mine.fallback);
         }
         if self.asks_for_more(&assignment) {
             self.calls.query_staged.plan(now);

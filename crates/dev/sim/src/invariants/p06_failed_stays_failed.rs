@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use model::{
     Fence, Release, ReleaseId, Revision, RolloutId,
-    fleet::{Act, Halting, Request, Rollout, RolloutPhase, Verdict as Word},
+    fleet::{Act, Halting, PhaseKind, Request, Rollout, RolloutPhase, Verdict as Word},
 };
 
 use super::{Applied, Verdict};
@@ -86,6 +86,10 @@ impl FailedStaysFailed {
         let Some(since) = self.since.get(&key) else { return Ok(()) };
         let here = &world.hosts[host];
         let Some(change) = &here.disks[service].ledger.change else { return Ok(()) };
+        // A rebooted host restarts what it served, and may begin a change while that call is under way.
+        if fence < change.fence && change.phase.kind() == PhaseKind::Draining {
+            return Ok(());
+        }
         if *since < fence.revision {
             return Err((
                 "P6",

@@ -323,3 +323,14 @@ fn what_was_read_before_a_soak_was_over_does_not_end_it() {
     assert!(world.run_until(secs(60), settled), "{:?}", world.host.sighting(world.now));
     assert_eq!(world.running(), Some("b"));
 }
+
+#[test]
+fn a_drained_host_whose_slot_is_broken_does_not_restart_a_quarantined_release() {
+    let mut world = serving(HEADFUL, Some("a"));
+    world.grant(ChangeGrant { park: true, fallback: false, ..grant(5, Some("a"), Some("a")) });
+    assert!(world.run_until(secs(60), |world| world.was_told("parked") == 1));
+    world.assignment.change = None;
+    world.assign();
+    assert!(world.run_until(secs(60), |world| world.disk.change.is_none()));
+    assert_eq!(world.running(), None);
+}
