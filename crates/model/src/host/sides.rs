@@ -212,7 +212,8 @@ impl Host {
             return next;
         }
         let runs = self.runs_behind(from).filter(|_| !(change.first_overlap && self.is_other_ending()));
-        let never_left = self.ledger.other().is_some_and(|old| old.step == Retirement::Serving);
+        let old_serves =
+            runs.is_some() && self.ledger.other().is_some_and(|old| old.step == Retirement::Serving);
         let next = match (next, runs) {
             (Phase::Reverting { why, .. }, Some(_)) => Phase::Reverting { step: Step::Probing, why },
             (Phase::Reverting { why, .. }, None) => Phase::Reverting { step: Step::Leaving, why },
@@ -220,8 +221,8 @@ impl Host {
                 Phase::Reverting { step: Step::Leaving, why: Why::Abandoned { reason } }
             }
             (next @ Phase::Aborting { .. }, _) => next,
-            // The old release has left and must not return, so the failed one is all that the host can serve.
-            (Phase::Stuck { failure, .. }, _) if *step == Step::Soaking && !never_left => {
+            // The old release is out of service and must not return, so only the failed one can answer requests.
+            (Phase::Stuck { failure, .. }, _) if *step == Step::Soaking && !old_serves => {
                 Phase::Stuck { step: Step::Leaving, failure }
             }
             (next, _) => return next,
@@ -231,7 +232,7 @@ impl Host {
                 Retirement::Stopping
             }
             // What it answers, however badly, is more than nothing.
-            Step::Joining | Step::Soaking if !(never_left && runs.is_some()) => Retirement::Serving,
+            Step::Joining | Step::Soaking if !old_serves => Retirement::Serving,
             _ => Retirement::Leaving,
         };
         self.swap(Other { release: goal.id.clone(), step, warm: false }, now);
