@@ -34,7 +34,7 @@ impl<'a> Seen<'a> {
         self.now?.active.as_ref()
     }
 
-    fn is_held_at_gate(self, rollout: &Rollout) -> bool {
+    pub(super) fn is_held_at_gate(self, rollout: &Rollout) -> bool {
         let mut holds = self.now.into_iter().flat_map(|now| &now.holds);
         holds
             .any(|hold| hold.rollout == Some(rollout.id) && hold.gate.is_some() && hold.name != "alarm_watch")
@@ -289,6 +289,7 @@ mod tests {
                 hosts: vec![HostStatus { current: release(running), ..HostStatus::default() }],
                 holds: vec![api::v1::Hold {
                     rollout: Some(9),
+                    name: gate.unwrap_or_default().into(),
                     gate: gate.map(Into::into),
                     ..Default::default()
                 }],
@@ -299,6 +300,7 @@ mod tests {
             format!("{} {}", plan.word(), name(plan.target()))
         };
         assert_eq!(plain(Some("night"), 0, "r2"), "roll_back r1");
+        assert_eq!(plain(Some("alarm_watch"), 0, "r2"), "abort r2");
         assert_eq!(plain(None, 0, "r2"), "abort r2");
         assert_eq!(plain(Some("night"), 1, "r2"), "abort r2");
         assert_eq!(plain(Some("night"), 0, "r3"), "abort r2", "an earlier canary is left");

@@ -9,7 +9,7 @@ impl<'a> Seen<'a> {
     pub(super) fn is_held_at_start(self, rollout: &Rollout) -> bool {
         let is_staging = rollout.phase_word() == RolloutWord::Staging;
         // Only the gates of another service keep a staged rollout waiting for that service.
-        let is_gate = |hold: &Hold| hold.gate.is_some() || is_staging && hold.name == "other_service";
+        let is_partner = |hold: &Hold| is_staging && hold.name == "other_service";
         // There is no such hold yet while hosts fetch the release, or after a change of leader.
         let will_hold = |gate: &GateStatus| {
             matches!(gate.at(), GatePoint::Start | GatePoint::Unspecified)
@@ -18,7 +18,8 @@ impl<'a> Seen<'a> {
         let mut holds = self.now.into_iter().flat_map(|now| &now.holds);
         rollout.waves == 0
             && !rollout.downtime.is_some_and(|it| it.stopped)
-            && (holds.any(|hold| hold.rollout == Some(rollout.id) && is_gate(hold))
+            && (self.is_held_at_gate(rollout)
+                || holds.any(|hold| hold.rollout == Some(rollout.id) && is_partner(hold))
                 || is_staging && rollout.gates.iter().any(will_hold))
     }
 
