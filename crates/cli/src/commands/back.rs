@@ -18,7 +18,7 @@ use model::{RolloutId, ServiceName, fleet::Operator};
 
 use self::{
     plan::{Plan, Seen},
-    way::{GOES_BACK, Way, goes_back},
+    way::{Way, goes_back},
 };
 use super::{Context, basis, check_quorum, operator, rollouts::begun, source, system::witness};
 use crate::{args::Rollback, failure::Failure, render::RollbackPlan};
@@ -187,7 +187,9 @@ fn push_by_id(service: &ServiceName, id: &str, by: Operator, basis: Option<Basis
     PushRequest {
         service: service.to_string(),
         source: id.to_owned(),
-        by: Some(Operator { reason: format!("{GOES_BACK}{id}{why}"), ..by }.into()),
+        by: Some(
+            Operator { reason: format!("{}{id}{why}", model::fleet::Rollout::ROLLBACK_PREFIX), ..by }.into(),
+        ),
         basis,
         ..PushRequest::default()
     }

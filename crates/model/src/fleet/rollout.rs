@@ -69,6 +69,22 @@ pub struct Rollout {
 }
 
 impl Rollout {
+    /// The command line sends some rollbacks as a push. Their reason begins with this, followed by the release's id.
+    pub const ROLLBACK_PREFIX: &str = "roll back to ";
+
+    /// Whether `reason` marks a push of `release` as a rollback.
+    #[must_use]
+    pub fn is_rollback_reason(reason: &str, release: &str) -> bool {
+        let rest = reason.strip_prefix(Self::ROLLBACK_PREFIX).and_then(|rest| rest.strip_prefix(release));
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(':'))
+    }
+
+    /// Whether it is a rollback of any kind: automatic, requested, or sent as a push.
+    pub(crate) fn goes_back(&self) -> bool {
+        let is_marked = |target: &Release| Self::is_rollback_reason(&self.by.reason, target.id.as_str());
+        !self.has_canary() || self.target.as_ref().is_some_and(is_marked)
+    }
+
     /// Whether the host takes part.
     pub(crate) fn has_host(&self, host: &HostId) -> bool {
         self.parts.get(host).is_some_and(|part| part.state != PartState::Dropped)

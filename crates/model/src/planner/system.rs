@@ -59,7 +59,7 @@ impl ServicePlanner<'_> {
         here: &HostService,
     ) -> bool {
         let to = rollout.map_or(self.service.last_completed(), |rollout| rollout.target.as_ref());
-        if !self.name.is_system() || here.keeps_system(to, rollout.is_some_and(|it| !it.has_canary())) {
+        if !self.name.is_system() || here.keeps_system(to, rollout.is_some_and(Rollout::goes_back)) {
             return true;
         }
         // One grant for each plan, because the checks do not see earlier steps. The grant causes the next plan.

@@ -11,19 +11,17 @@ use model::ServiceName;
 
 use crate::{commands::naming, failure::Failure, render::short};
 
-/// How the reason of a push begins that goes back, before the id of its release: its kind does not say so.
-pub(super) const GOES_BACK: &str = "roll back to ";
-
 /// Whether a rollout goes back: by itself, or as an operator asked.
 pub(super) fn goes_back(rollout: &Rollout) -> bool {
-    let says_so = |target: &Release| {
-        let reason = &rollout.by.as_ref()?.reason;
-        let rest = reason.strip_prefix(GOES_BACK)?.strip_prefix(target.id.as_str())?;
-        Some(rest.is_empty() || rest.starts_with(':'))
+    let is_marked = |target: &Release| {
+        rollout
+            .by
+            .as_ref()
+            .is_some_and(|by| model::fleet::Rollout::is_rollback_reason(&by.reason, &target.id))
     };
     rollout.is_rollback()
         || rollout.kind() == RolloutKind::Rollback
-        || rollout.target.as_ref().and_then(says_so).unwrap_or(false)
+        || rollout.target.as_ref().is_some_and(is_marked)
 }
 
 /// Where a roll back goes.

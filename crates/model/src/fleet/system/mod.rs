@@ -7,7 +7,7 @@ mod slot;
 
 use std::collections::BTreeSet;
 
-use super::{Change, Fleet, Host, HostService, RolloutKind, Service};
+use super::{Change, Fleet, Host, HostService, Outcome, Service};
 use crate::{
     Release, ReleaseId, ServiceName,
     system::{SystemState, Verdict},
@@ -58,14 +58,13 @@ impl HostService {
 }
 
 impl Service {
-    /// The releases in the history that are newer than `release`, by their first push.
-    pub(super) fn releases_after(&self, release: &Release) -> BTreeSet<ReleaseId> {
-        let pushes = self.rollouts.values().filter(|it| it.kind == RolloutKind::Push);
-        let targets: Vec<&ReleaseId> = pushes.filter_map(|it| Some(&it.target.as_ref()?.id)).collect();
-        // If its own push has left the history, all others are newer.
-        let end = targets.iter().position(|id| **id == release.id).map_or(0, |first| first + 1);
-        let (older, newer) = targets.split_at(end);
-        newer.iter().filter(|id| !older.contains(id)).map(|id| (*id).clone()).collect()
+    /// The releases that were pushed after `release` last completed.
+    fn releases_after(&self, release: &Release) -> BTreeSet<ReleaseId> {
+        let pushes = self.rollouts.values().rev().filter(|it| !it.goes_back());
+        pushes
+            .take_while(|it| (it.target.as_ref(), it.outcome()) != (Some(release), Some(&Outcome::Completed)))
+            .filter_map(|it| Some(it.target.as_ref()?.id.clone()))
+            .collect()
     }
 }
 

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use crate::{
     HostId, Release, ServiceName,
     fleet::{
-        Availability, Change, HostService, PhaseKind, Purpose, Refusal, Service, context::ServiceContext,
+        Availability, Change, HostService, PhaseKind, Purpose, Refusal, Rollout, Service,
+        context::ServiceContext,
     },
     system::Verdict,
 };
@@ -44,7 +45,7 @@ impl ServiceContext<'_> {
     ) -> Result<(), Refusal> {
         let rollout = purpose.rollout().and_then(|id| self.rollout(id).ok());
         let (reboot, rolls_back) =
-            (rollout.and_then(|it| it.reboot), rollout.is_some_and(|it| !it.has_canary()));
+            (rollout.and_then(|it| it.reboot), rollout.is_some_and(Rollout::goes_back));
         let has_services = !self.host(host)?.keeps_system(to.as_ref(), rolls_back);
         if has_services {
             self.for_services(host, |service| service.check_joins_host_slot(host))?;

@@ -6,7 +6,7 @@ use super::*;
 use crate::{
     Timestamp,
     planner::{self, Sightings},
-    system::{End, Reboot, SystemReport, SystemState, Verdict},
+    system::{End, Reboot, SystemAssignment, SystemReport, SystemState, Verdict},
 };
 
 const NOW: Timestamp = Timestamp(0);
@@ -102,7 +102,7 @@ fn keep(lab: &mut Lab, host: u32) {
     let here = lab.fleet.hosts[&h(host)].system().unwrap();
     let (fence, before) = (here.change.as_ref().unwrap().fence, here.system_state().unwrap().clone());
     let state = SystemState {
-        current: Some(release("s")),
+        current: here.change.as_ref().unwrap().to.clone(),
         fallback_level: Some(SUPPORTED_LEVEL),
         last_grant: Some(fence),
         ..before
@@ -280,12 +280,35 @@ fn assert_halted(lab: &Lab) {
     assert!(matches!(phase, crate::fleet::RolloutPhase::Halted { why: Halt::Trial { .. }, .. }), "{phase}");
 }
 
-#[test]
-fn releases_are_ordered_by_their_first_push() {
-    let mut lab = Lab::newest(1);
-    for name in ["b", "c", "a", "d"] {
-        lab.completes(name);
+/// Rolls out an index that names h1, and h2 only if it is `full`. Returns h2's assignment during its turn.
+fn roll_index(lab: &mut Lab, name: &str, reason: &str) -> SystemAssignment {
+    lab.apply(Act::Ask { service: ServiceName::system(), by: by(reason), request: push(name) });
+    for host in [1, 2] {
+        let is_named = host == 1 || name == "full";
+        let verdict = if is_named { Verdict::Ready { system: name.into() } } else { Verdict::Unnamed };
+        let mut state = lab.fleet.assignment(&h(host)).system.unwrap().state;
+        state.verdicts.insert(id(name), verdict);
+        lab.apply(report(host, SystemReport::State(state)));
     }
-    assert_eq!(lab.service().releases_after(&release("b")), ["c", "d"].map(id).into());
-    assert_eq!(lab.service().releases_after(&release("forgotten")), ["a", "b", "c", "d"].map(id).into());
+    let mut assigned = None;
+    while let Some(host) = granted(lab).pop() {
+        if host == 2 {
+            assigned = lab.fleet.assignment(&h(host)).system;
+        }
+        keep(lab, host);
+    }
+    assigned.unwrap()
+}
+
+#[test]
+fn only_a_rollback_undoes_later_releases_on_a_host_that_its_index_omits() {
+    for (reason, undone) in [("roll back to partial: bad", vec![id("full")]), ("again", vec![])] {
+        let mut lab = staged(&["x", "x"]);
+        for name in ["full", "partial", "full"] {
+            roll_index(&mut lab, name, "");
+        }
+        let assigned = roll_index(&mut lab, "partial", reason);
+        assert_eq!([assigned.rolls_back, assigned.has_services], [!undone.is_empty(); 2], "{reason}");
+        assert_eq!(Vec::from_iter(assigned.undone), undone);
+    }
 }
