@@ -212,8 +212,7 @@ impl Host {
             return next;
         }
         let runs = self.runs_behind(from).filter(|_| !(change.first_overlap && self.is_other_ending()));
-        let old_serves =
-            runs.is_some() && self.ledger.other().is_some_and(|old| old.step == Retirement::Serving);
+        let old_serves = runs.is_some() && self.other_serves();
         let next = match (next, runs) {
             (Phase::Reverting { why, .. }, Some(_)) => Phase::Reverting { step: Step::Probing, why },
             (Phase::Reverting { why, .. }, None) => Phase::Reverting { step: Step::Leaving, why },

@@ -21,6 +21,15 @@ pub(crate) fn leaves(world: &World, spot: Spot) -> Verdict {
     if replaces || !(world.routes(spot) && world.serves(spot)) {
         return Ok(());
     }
+    // After a broken slot, a grant may name an old release that is gone. Going back to it needs the serving side.
+    let ledger = world.ledger(spot);
+    if ledger
+        .change
+        .as_ref()
+        .is_some_and(|it| it.phase.kind() == PhaseKind::Reverting && it.from != ledger.serving)
+    {
+        return Ok(());
+    }
     let other = world.target(spot.other());
     // It may have died and been taken out while this call was on its way.
     let just_died = !world.serves(spot.other()) && world.at <= other.left + world.scenario.noise.call;
