@@ -6,7 +6,7 @@ use crate::{
     HostId, Release, RolloutId,
     fleet::{
         Advance, Availability, Change, HostService, LEVEL_3, MigrationState, Part, PartState, Purpose,
-        Refusal, Rollout, RolloutPhase, Service, Task, context::ServiceContext,
+        Refusal, Rollout, RolloutPhase, Service, context::ServiceContext,
     },
 };
 
@@ -218,11 +218,7 @@ impl ServiceContext<'_> {
 
     /// A rollout cannot end while its downtime migration runs, because hosts would then start.
     pub(in crate::fleet) fn check_may_end(&self, id: RolloutId) -> Result<(), Refusal> {
-        let rollout = self.rollout(id)?;
-        let migrates = |service: &Service| {
-            service.migration_lock.as_ref().is_some_and(|lock| lock.task == Task::Migrate)
-        };
-        if rollout.downtime.stopped && self.view().sharing().any(|(_, service)| migrates(service)) {
+        if self.view().is_down_for_migration(self.rollout(id)?) {
             return Err(Refusal::Busy {
                 rollout: id,
                 phase: "migrating, and the old release must not start meanwhile".into(),

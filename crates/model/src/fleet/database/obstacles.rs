@@ -297,6 +297,12 @@ impl<'a> View<'a> {
         self.check_service(named, release.tolerates())
     }
 
+    /// Whether the rollout's hosts are stopped while this service or a partner migrates.
+    pub(in crate::fleet) fn is_down_for_migration(&self, rollout: &Rollout) -> bool {
+        let mut locks = self.sharing().filter_map(|(_, service)| service.migration_lock.as_ref());
+        rollout.downtime.stopped && locks.any(|lock| lock.task == Task::Migrate)
+    }
+
     /// Fails until every host of this service has stopped.
     pub(crate) fn check_stopped(&self) -> Result<(), Obstacle> {
         self.check_hosts((self.name, self.service), |_, _| true)

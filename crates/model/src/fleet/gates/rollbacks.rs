@@ -23,10 +23,11 @@ impl Fleet {
     /// The active rollout, if gates apply to it, and it can be ended although other pushes have to wait for it.
     fn gated_blocker(&self, name: &ServiceName, service: &Service) -> Option<RolloutId> {
         let active = service.active().filter(|it| it.paused.is_none() && !service.may_be_superseded())?;
+        let view = self.view(name, service);
         let is_unstarted = active.phase == RolloutPhase::Migrating
             && !active.gating.started
-            && service.migration_lock.is_none();
-        let view = self.view(name, service);
+            && service.migration_lock.is_none()
+            && !view.is_down_for_migration(active);
         let is_gated = view.companions(active).into_iter().any(|it| view.is_gated(it));
         (is_gated && (is_unstarted || service.is_replaceable(active))).then_some(active.id)
     }

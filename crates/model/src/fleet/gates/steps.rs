@@ -142,5 +142,6 @@ impl ServiceContext<'_> {
                     && it.paused.is_none()
             })
             && self.service.migration_lock.is_none()
+            && !view.is_down_for_migration(rollout)
     }
 }

@@ -114,3 +114,20 @@ fn a_held_restart_does_not_hold_the_migration_of_a_new_host() {
     let restart = rig.service(WEB).active().unwrap();
     assert_eq!((restart.phase.word(), restart.waves, restart.gating.started), ("rolling", 0, false));
 }
+
+#[test]
+fn a_push_does_not_replace_a_downtime_that_a_partner_is_migrating_for() {
+    let mut rig = Rig::new();
+    rig.enrol(4, "wiki", false);
+    let gates = vec![approval(GatePoint::Done)];
+    rig.ask("wiki", set_policy(|it| (it.schema_of, it.gates) = (Some(name(WEB)), gates)));
+    rig.hangs = "h1 stops";
+    // `wiki` joins the downtime after its start, and has no host to stop.
+    for service in [WEB, "wiki"] {
+        rig.ask(service, push_with(plain("m1"), &[], true));
+    }
+    rig.hangs = "h1 bin/migrate";
+    rig.run();
+    assert!(rig.service(WEB).migration_lock.is_some());
+    assert_eq!(rig.ask("wiki", push(plain("b"))), "");
+}
