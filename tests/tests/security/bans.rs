@@ -5,7 +5,7 @@ use std::process::Stdio;
 use anyhow::{Context, Result, ensure};
 use demo::releases::Recipe;
 use serde_json::Value;
-use tests::{PATIENCE, Stage, done, ends_with, goes_over, show, typed, web, within};
+use tests::{PATIENCE, Stage, done, ends_with, goes_over, show, typed, typed_with, web, within};
 use tokio::io::AsyncReadExt as _;
 
 use super::{audited, person, started};
@@ -52,8 +52,9 @@ async fn a_ban_ends_streams_on_voters_and_followers_and_only_root_on_a_voter_lif
         .await?;
     let ended = tokio::time::timeout(PATIENCE, events.wait_with_output()).await??;
     ensure!(String::from_utf8_lossy(&ended.stderr).contains("is banned"), "{ended:?}");
-    // The follower may not know of the ban yet, but the leader does.
-    ends_with(&stage, &lost, follower, "cluster require-tls", (5, "is banned")).await?;
+    // The follower may not know of the ban yet, but the leader does. If the ban arrives during the call, it ends the connection.
+    let (code, said) = typed_with(&stage, &lost, &[follower], "cluster require-tls").await?;
+    ensure!(code == 5 && said.contains("is banned") || code == 69, "{code}: {said}");
     comes_to(&stage, &lost, follower, "status", (5, "is banned")).await?;
     ends_with(&stage, &new, follower, "ban list", (0, "laptop")).await?;
     ensure!(audited(&stage, follower, "AddBan")?[0]["key"] == key_of(&stage, &new).await?);
