@@ -227,14 +227,13 @@ impl<'a> View<'a> {
     /// also separate pushes of the same release to partners.
     pub(crate) fn companions(&self, rollout: &Rollout) -> Vec<&'a Rollout> {
         let id_of = |rollout: &Rollout| rollout.target.as_ref().map(|target| target.id.clone());
+        // The gates of a partner's rollout are checked through this view too.
+        let partners = &self.named(&rollout.service).map_or(self.service, |(_, it)| it).database.partners;
         let goes_together = |other: &&Rollout| {
             let is_same_push = other.id == rollout.id
                 && (other.service == rollout.service || rollout.joint.contains(&other.service));
             let both_stop = rollout.downtime.requested && other.downtime.requested;
-            is_same_push
-                || both_stop
-                    && self.service.database.partners.contains(&other.service)
-                    && id_of(other) == id_of(rollout)
+            is_same_push || both_stop && partners.contains(&other.service) && id_of(other) == id_of(rollout)
         };
         self.all.iter().filter_map(|(_, service)| service.active()).filter(goes_together).collect()
     }

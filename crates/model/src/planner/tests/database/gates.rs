@@ -131,3 +131,17 @@ fn a_push_does_not_replace_a_downtime_that_a_partner_is_migrating_for() {
     assert!(rig.service(WEB).migration_lock.is_some());
     assert_eq!(rig.ask("wiki", push(plain("b"))), "");
 }
+
+#[test]
+fn partners_agree_on_the_gates_of_a_shared_downtime() {
+    let mut rig = Rig::partners();
+    rig.hangs = "h1 stops";
+    rig.ask(WEB, push_with(plain("m1"), &[], true));
+    rig.play.ask(&name(WORKER), push_with(plain("m1"), &[], true));
+    rig.play.apply(Act::Freeze { by: person("olga") });
+    let rollout = rig.service(WORKER).active().unwrap();
+    for (name, service) in &rig.play.fleet.services {
+        let conditions = rig.play.fleet.view(name, service).conditions(rollout, Advance::Start);
+        assert!(conditions.freeze.is_none(), "{name} would keep the stopped hosts down");
+    }
+}
