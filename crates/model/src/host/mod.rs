@@ -257,7 +257,7 @@ impl Host {
             && let Some(mine) = &mut self.remember().change
         {
             mine.park = false;
-            // The fleet can no longer withdraw a quarantined release through the grant (P6).
+            // Without a grant, the fleet cannot withdraw a quarantined release, so the host does (P6).
             mine.goal.take_if(|_| !mine.fallback);
         }
         if self.asks_for_more(&assignment) {
