@@ -14,6 +14,8 @@ net=$3
 at=/tmp/deployinator-released
 started=''
 export USER=operator XDG_CONFIG_HOME="$at/config" PATH="$programs:$PATH"
+# An AWS build must not reach a real metadata service.
+export AWS_EC2_METADATA_DISABLED=true AWS_EC2_METADATA_SERVICE_ENDPOINT="http://$net.1:7102"
 mkdir "$at"
 cd "$at" || exit
 
@@ -63,9 +65,27 @@ fill() {
     sed "s/@HOST@/$2/g; s/@NET@/$net/g" "$here/$1"
 }
 
+# Runs each command on standard input, and prints it with its exit code and JSON output.
+answers() {
+    while read -r arguments; do
+        code=0
+        # shellcheck disable=SC2086 # No argument contains a space.
+        deployinator --output json $arguments >answer 2>said </dev/null || code=$?
+        # Keeps the first line of each kind.
+        # shellcheck disable=SC2016 # An awk program.
+        alike='{ match($0, /"item":"[a-z_]*"(,"kind":"[a-z_]*")?/) } !seen[substr($0, RSTART, RLENGTH)]++'
+        echo "\$ $arguments" && echo "= $code" && awk "$alike" answer
+    done
+}
+
 # NAME FILE...: writes NAME.tar.gz.
 archive() {
     name=$1
     shift
     tar --sort=name --owner=0 --group=0 --numeric-owner --mtime=@0 -cf - "$@" | gzip -9n >"$to/$name.tar.gz"
+}
+
+# Prints the id of the rollout in pushed.json.
+pushed_rollout() {
+    sed -n 's/.*"rollout":"\{0,1\}r\{0,1\}\([0-9]*\).*/r\1/p' pushed.json | tail -n 1
 }

@@ -10,14 +10,19 @@ id=i-0000000000000000
 
 # METHOD PATH JSON: a call to the control API of fakeaws.
 control() {
-    curl --silent --show-error --fail-with-body --noproxy '*' -X "$1" "http://$net.1:7001$2" --data "$3"
+    curl --silent --show-error --fail-with-body --noproxy '*' -X "$1" "http://$net.1:7001$2" --data "$3" || return
     echo
+}
+
+# DELAY_MS: creates the target group, or changes its deregistration delay.
+put_group() {
+    control PUT /groups/web "{\"target_type\": \"instance\", \"port\": 8100, \"deregistration_delay_ms\": $1}"
 }
 
 # SERVICE RELEASE: pushes a release, and has both people sign it.
 push() {
     deployinator push "pushed/$2" --service "$1" --policy secure-policy.toml --output json >pushed.json
-    rollout=r$(sed -n 's/.*"rollout":"\{0,1\}r\{0,1\}\([0-9]*\).*/\1/p' pushed.json)
+    rollout=$(pushed_rollout)
     for person in ann bob; do
         wait_until deployinator sign "$rollout" --service "$1" --key "$person.ssh" --yes
     done
@@ -25,7 +30,7 @@ push() {
 
 deployinator-fakeaws --api "$net.1:7000" --control "$net.1:7001" >fakeaws.log 2>&1 &
 started=$!
-wait_until control PUT /groups/web '{"target_type": "instance", "port": 8100, "deregistration_delay_ms": 300000}'
+wait_until put_group 100
 group=$(sed 's/.*"arn":"\([^"]*\)".*/\1/' last)
 control POST /balancers '{"name": "front"}'
 control POST /balancers/front/listeners "{\"address\": \"$net.1:7080\", \"group\": \"web\"}"
@@ -69,6 +74,14 @@ deployinator cluster require-tls --reason recorded
 # An old key is renewed, which leaves the signature of its predecessor.
 touch -d '40 days ago' h1.state/tls/tls.key
 wait_until test -e h1.state/tls/tls.renewal
+
+# A service's first overlap waits for the old process to exit. The second restart returns to the first port.
+deployinator restart web --wait
+deployinator restart web --wait
+for host in 1 2 3; do
+    wait_until sh -c "! curl --noproxy '*' http://$net.1$host:8180/"
+done
+put_group 300000
 
 # The first host serves the new release and drains the old one, the second waits for its probe, and the third has not begun.
 push web release-2

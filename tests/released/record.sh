@@ -40,12 +40,4 @@ end_all
 archive fleet h?.toml h?.state pushed policy.toml fleet.backup
 
 start_all 'second boot' '"availability":"in"'
-: >"$to/answers.txt"
-while read -r arguments; do
-    code=0
-    # shellcheck disable=SC2086 # The commands are words without spaces in them.
-    deployinator $arguments --output json >answer 2>said </dev/null || code=$?
-    # Keeps the first line of each kind.
-    alike='{ match($0, /"item":"[a-z_]*"(,"kind":"[a-z_]*")?/) } !seen[substr($0, RSTART, RLENGTH)]++'
-    { echo "\$ $arguments" && echo "= $code" && awk "$alike" answer; } >>"$to/answers.txt"
-done <"$here/commands.txt"
+answers <"$here/commands.txt" >"$to/answers.txt"
