@@ -65,7 +65,7 @@ async fn who_pushes_an_archive_of_what_is_stuck_as_a_directory_is_told_to_abort_
     let mut stage = Stage::set(3).await?;
     // Without an older agent, the host would get the release from the others.
     let (asked, late) = (0, 2);
-    stage.fleet.agents[late].program = Some(Released::LAST.agent()?);
+    stage.fleet.agents[late].program = Some(Released::SECOND.agent()?);
     stage.fleet.start_all()?;
     stage.fleet.formed().await?;
     let (root, archive) = packed(&stage, "release-1").await?;

@@ -1,4 +1,4 @@
-//! Raft between today's agents and those of the last release, in both directions.
+//! Raft between today's agents and those of earlier releases with TLS, in both directions.
 //!
 //! Each test stops one of three voters, so that every quorum needs both releases.
 
@@ -17,7 +17,7 @@ const CALLERS: usize = 8;
 
 #[derive(Clone, Copy)]
 enum Version {
-    Old,
+    Old(Released),
     New,
 }
 
@@ -29,10 +29,10 @@ struct Hosts {
 }
 
 /// Three old agents that run a service.
-async fn old_cluster() -> Result<(Stage, Hosts)> {
+async fn old_cluster(release: Released) -> Result<(Stage, Hosts)> {
     let mut stage = Stage::set(3).await?;
     for number in 0..3 {
-        start(&mut stage, number, Version::Old)?;
+        start(&mut stage, number, Version::Old(release))?;
     }
     stage.fleet.formed().await?;
     stage.serve(&Recipe::good("release-1")).await?;
@@ -44,7 +44,7 @@ async fn old_cluster() -> Result<(Stage, Hosts)> {
 
 fn start(stage: &mut Stage, number: usize, version: Version) -> Result<()> {
     stage.fleet.agents[number].program = match version {
-        Version::Old => Some(Released::LAST.agent()?),
+        Version::Old(release) => Some(release.agent()?),
         Version::New => None,
     };
     stage.fleet.start(number)
@@ -106,8 +106,8 @@ async fn catches_up(stage: &Stage, follower: usize, leader: usize) -> Result<()>
 /// Kills the leader, and has a `candidate` agent elected by the only other voter, which is a `voter` agent.
 ///
 /// Returns the hosts by their new roles. The killed one is `other`.
-async fn elected(candidate: Version, voter: Version) -> Result<(Stage, Hosts)> {
-    let (mut stage, Hosts { leader, follower, other }) = old_cluster().await?;
+async fn elected(release: Released, candidate: Version, voter: Version) -> Result<(Stage, Hosts)> {
+    let (mut stage, Hosts { leader, follower, other }) = old_cluster(release).await?;
     stage.fleet.stop(follower).await?;
     start(&mut stage, follower, candidate)?;
     stage.wait_at(follower, "it follows again", |status| !status.stale).await?;
@@ -120,8 +120,12 @@ async fn elected(candidate: Version, voter: Version) -> Result<(Stage, Hosts)> {
     Ok((stage, Hosts { leader: follower, follower: other, other: leader }))
 }
 
-async fn is_elected_replicates_and_sends_a_snapshot(leading: Version, following: Version) -> Result<()> {
-    let (mut stage, Hosts { leader, follower, other }) = elected(leading, following).await?;
+async fn is_elected_replicates_and_sends_a_snapshot(
+    release: Released,
+    leading: Version,
+    following: Version,
+) -> Result<()> {
+    let (mut stage, Hosts { leader, follower, other }) = elected(release, leading, following).await?;
     commit(&stage, leader, 1).await?;
     catches_up(&stage, follower, leader).await?;
 
@@ -138,7 +142,7 @@ async fn is_elected_replicates_and_sends_a_snapshot(leading: Version, following:
     // The API does not show how a follower caught up. The new agent, at either end, logs it.
     let (witness, line) = match leading {
         Version::New => (other, "sent a snapshot"),
-        Version::Old => (follower, "received a snapshot"),
+        Version::Old(_) => (follower, "received a snapshot"),
     };
     let log = &stage.fleet.agents[witness].log;
     within(&format!("the log has {line:?}"), async || {
@@ -153,35 +157,45 @@ async fn is_elected_replicates_and_sends_a_snapshot(leading: Version, following:
     catches_up(&stage, follower, other).await
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn an_old_leader_is_elected_by_a_new_follower_and_sends_it_entries_and_a_snapshot() -> Result<()> {
-    is_elected_replicates_and_sends_a_snapshot(Version::Old, Version::New).await
+async fn an_old_leader_is_elected_by_a_new_follower_and_sends_it_entries_and_a_snapshot(
+    release: Released,
+) -> Result<()> {
+    is_elected_replicates_and_sends_a_snapshot(release, Version::Old(release), Version::New).await
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_new_leader_is_elected_by_an_old_follower_and_sends_it_entries_and_a_snapshot() -> Result<()> {
-    is_elected_replicates_and_sends_a_snapshot(Version::New, Version::Old).await
+async fn a_new_leader_is_elected_by_an_old_follower_and_sends_it_entries_and_a_snapshot(
+    release: Released,
+) -> Result<()> {
+    is_elected_replicates_and_sends_a_snapshot(release, Version::New, Version::Old(release)).await
 }
 
 /// The successor needs the vote of the leader that stops. That leader's lease is still valid, so it grants the vote
 /// only if it recognises the request as a hand-over.
-#[tokio::test(flavor = "multi_thread")]
-async fn leadership_is_handed_from_old_to_new_and_back_without_an_election_timeout() -> Result<()> {
-    let (mut stage, Hosts { leader: first, follower: second, other: third }) = old_cluster().await?;
+async fn leadership_is_handed_from_old_to_new_and_back_without_an_election_timeout(
+    release: Released,
+) -> Result<()> {
+    let (mut stage, Hosts { leader: first, follower: second, other: third }) = old_cluster(release).await?;
     restart_without_elections(&mut stage, second, Version::New).await?;
-    restart_without_elections(&mut stage, third, Version::Old).await?;
+    restart_without_elections(&mut stage, third, Version::Old(release)).await?;
 
     stage.fleet.stop(third).await?;
     commit(&stage, first, 1).await?;
     stage.fleet.stop(first).await?;
-    start(&mut stage, third, Version::Old)?;
+    start(&mut stage, third, Version::Old(release))?;
     leads(&stage, second).await.context("from old to new")?;
 
     commit(&stage, second, 1).await?;
     stage.fleet.stop(second).await?;
     disable_elections(&stage, first)?;
-    start(&mut stage, first, Version::Old)?;
+    start(&mut stage, first, Version::Old(release))?;
     leads(&stage, third).await.context("from new to old")?;
     commit(&stage, third, 1).await?;
     catches_up(&stage, first, third).await
 }
+
+tests::for_each_release!(
+    from level 2:
+    an_old_leader_is_elected_by_a_new_follower_and_sends_it_entries_and_a_snapshot,
+    a_new_leader_is_elected_by_an_old_follower_and_sends_it_entries_and_a_snapshot,
+    leadership_is_handed_from_old_to_new_and_back_without_an_election_timeout
+);

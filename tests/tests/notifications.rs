@@ -1,6 +1,6 @@
 //! Notifications from real agents to real receivers.
 
-mod receiver;
+pub(crate) mod receiver;
 
 use std::{fs, time::Duration};
 
@@ -211,7 +211,7 @@ async fn a_restored_cluster_delivers_the_backups_messages_with_their_ids() -> Re
 async fn a_fleet_with_an_older_agent_says_why_it_sends_nothing() -> Result<()> {
     let receiver = Receiver::up(ACCEPT)?;
     let mut stage = Stage::headless(3, &receiver.slack("team"))?;
-    stage.fleet.agents[0].program = Some(Released::LAST.agent()?);
+    stage.fleet.agents[0].program = Some(Released::SECOND.agent()?);
     daemon(&stage, 0).replace(&receiver.slack("team"), "")?;
     stage.fleet.start_all()?;
     stage.fleet.formed().await?;

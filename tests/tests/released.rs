@@ -1,8 +1,12 @@
 //! Today's programs open, continue and answer what each release left behind. The scripts in `tests/released` recorded it.
 
 mod answers;
+mod cli;
+mod gated;
 mod recording;
 mod secure;
+mod setup;
+mod system;
 
 use std::{
     fs,
@@ -16,8 +20,11 @@ use demo::programs::Released;
 use tests::{OneDaemon, Stage, done, for_each_release, goes_over, show, web};
 use tokio::{net::TcpListener, process::Command};
 
-use self::answers::{answers, asked, lacks};
-
+/// Scripts that replace `ssh` and systemd.
+const STAND_INS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/released/stand-ins");
+/// Points an AWS build at a closed port on loopback.
+const NO_AWS: [(&str, &str); 2] =
+    [("AWS_EC2_METADATA_SERVICE_ENDPOINT", "http://127.0.0.1:1"), ("AWS_ENDPOINT_URL", "http://127.0.0.1:1")];
 /// The release that all recorded hosts serve.
 const SERVED: &str = "dir-ea1b70c1607e7ffaab6798e683ddf939010430a1";
 
@@ -32,14 +39,14 @@ fn recorded(release: Released, file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(release.commit).join(file)
 }
 
-async fn restored(release: Released) -> Result<(TcpListener, Stage)> {
-    let mut stage = Stage::plaintext(3).await?;
-    let turn = recording::restore(&mut stage, &recorded(release, "fleet.tar.gz")).await?;
+async fn restored(release: Released, archive: &str, hosts: usize) -> Result<(TcpListener, Stage)> {
+    let mut stage = Stage::plaintext(hosts).await?;
+    let turn = recording::restore(&mut stage, &recorded(release, archive)).await?;
     Ok((turn, stage))
 }
 
 async fn a_fleet_goes_on_and_answers_as_it_did(release: Released) -> Result<()> {
-    let (_turn, mut stage) = restored(release).await?;
+    let (_turn, mut stage) = restored(release, "fleet.tar.gz", 3).await?;
     stage.fleet.start_all()?;
     let status = stage.all_on(SERVED).await?;
     let service = web(&status).context("the service")?;
@@ -50,23 +57,14 @@ async fn a_fleet_goes_on_and_answers_as_it_did(release: Released) -> Result<()> 
     assert_eq!(outcomes, [v1::Outcome::FailedInMigration, done, back, done, done]);
 
     // Among them pushes of what was quarantined, of what was migrated by the recorded release, and of something new.
-    let (mut differ, mut before) = (Vec::new(), Vec::new());
-    for old in answers(release)? {
-        let new = asked(&stage, &old.command).await?;
-        let lacks = lacks(&old, &new, &before);
-        before.extend(new.lines);
-        if !lacks.is_empty() {
-            differ.push(format!("`{}`: {lacks:#?}", old.command));
-        }
-    }
-    ensure!(differ.is_empty(), "scripts that read this break:\n{}", differ.join("\n"));
+    answers::compare(&stage, &recorded(release, "answers.txt"), || stage.fleet.cli()).await?;
     let runs = fs::read_to_string(stage.dir().join("runs"))?;
     assert_eq!(runs, "run\n", "only what is new is migrated");
     Ok(())
 }
 
 async fn a_backup_brings_its_fleet_back(release: Released) -> Result<()> {
-    let (_turn, mut stage) = restored(release).await?;
+    let (_turn, mut stage) = restored(release, "fleet.tar.gz", 3).await?;
     for agent in &stage.fleet.agents {
         fs::remove_dir_all(&agent.state)?;
     }
@@ -90,9 +88,10 @@ async fn configurations_with_every_key_are_taken(release: Released) -> Result<()
     let stage = Stage::headless(1, "")?;
     // What this host or this build lacks for them is another matter.
     for file in ["static.toml", "cloud.toml"] {
-        let ended = OneDaemon::new(stage.agent_program(), &recorded(release, "configuration").join(file))
-            .checks()
-            .await?;
+        let mut daemon =
+            OneDaemon::new(stage.agent_program(), &recorded(release, "configuration").join(file));
+        daemon.environment = NO_AWS.map(|(name, value)| (name.into(), value.into())).into();
+        let ended = daemon.checks().await?;
         let lacks_aws = ended.said.lines().all(|line| line.contains("this build has no AWS support"));
         ensure!((ended.code != 64 || lacks_aws) && !ended.said.contains(&format!("{file}: ")), "{ended:?}");
     }

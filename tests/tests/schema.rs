@@ -199,7 +199,7 @@ async fn a_hook_is_stopped_at_its_deadline_and_gets_no_variables_of_the_release(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fleet_with_an_older_agent_refuses_what_it_would_ignore() -> Result<()> {
     let mut stage = Stage::headless(3, &format!("[service.worker]\nport = {}\n", demo::fleet::BESIDE_PORT))?;
-    stage.fleet.agents[0].program = Some(Released::LAST.agent()?);
+    stage.fleet.agents[0].program = Some(Released::SECOND.agent()?);
     stage.fleet.start_all()?;
     stage.fleet.formed().await?;
     let (source, plain) = (release(&stage, 1, 0)?, stage.release(&Recipe::good("plain"))?);

@@ -107,7 +107,7 @@ async fn the_system_stays_out_of_the_way_of_a_service() -> Result<()> {
     Ok(())
 }
 
-tests::for_each_release!(an_older_command_line_does_not_see_the_system);
+tests::for_each_release!(below level 3: an_older_command_line_does_not_see_the_system);
 
 async fn an_older_command_line_does_not_see_the_system(released: Released) -> Result<()> {
     let stage = started(Stage::plaintext(1).await?).await?;

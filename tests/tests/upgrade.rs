@@ -231,8 +231,11 @@ async fn an_older_agent_ends_with_what_to_do_and_disturbs_nothing_once_the_fleet
     reaches_level(&stage, Kind::Next.level()).await?;
 
     let (knows, at) = (release.level, Kind::Next.level());
-    let words =
-        format!("this agent knows fleet level {knows}, the cluster is at {at}: install the release of");
+    let words = if release.level < 3 {
+        format!("this agent knows fleet level {knows}, the cluster is at {at}: install the release of")
+    } else {
+        format!("this agent supports fleet level {knows}, but the cluster is at {at}: install the version of")
+    };
     stage.fleet.stop(0).await?;
     for _ in 0..2 {
         let log = old_one_ends(&mut stage, 0, release).await?;

@@ -147,7 +147,7 @@ async fn an_upload_that_is_queued_behind_a_migration_is_copied_at_once() -> Resu
 async fn a_fleet_with_an_older_agent_takes_directories_as_before_and_no_upload() -> Result<()> {
     let mut stage = Stage::set(2).await?;
     // The only voter, so that the level cannot rise before it has enrolled.
-    stage.fleet.agents[0].program = Some(Released::LAST.agent()?);
+    stage.fleet.agents[0].program = Some(Released::SECOND.agent()?);
     let stage = started(stage).await?;
     let root = release(&stage, "release-1", 0)?;
     for at in [0, 1] {

@@ -218,4 +218,4 @@ async fn logs_stay_readable_through_an_upgrade_and_a_downgrade(release: Released
     Ok(())
 }
 
-for_each_release!(logs_stay_readable_through_an_upgrade_and_a_downgrade);
+for_each_release!(below level 3: logs_stay_readable_through_an_upgrade_and_a_downgrade);

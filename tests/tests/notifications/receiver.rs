@@ -20,23 +20,23 @@ use tokio::{net::TcpSocket, time::Instant};
 const MARKER: &str = "hush";
 
 #[derive(Debug, Clone)]
-pub(super) struct Received {
-    pub(super) at: Instant,
-    pub(super) text: String,
-    pub(super) json: Value,
+pub(crate) struct Received {
+    pub(crate) at: Instant,
+    pub(crate) text: String,
+    pub(crate) json: Value,
     headers: HeaderMap,
 }
 
-pub(super) struct Receiver {
+pub(crate) struct Receiver {
     /// Bound but not listening, so that it refuses connections and keeps its port.
     socket: Option<TcpSocket>,
     address: SocketAddr,
-    pub(super) files: tempfile::TempDir,
+    pub(crate) files: tempfile::TempDir,
     received: Arc<Mutex<Vec<Received>>>,
 }
 
 impl Received {
-    pub(super) fn assert_signed(&self) {
+    pub(crate) fn assert_signed(&self) {
         let [id, time, signature] = ["id", "timestamp", "signature"]
             .map(|it| self.headers[format!("webhook-{it}")].to_str().unwrap());
         let key = hmac::Key::new(hmac::HMAC_SHA256, &STANDARD.decode(MARKER.repeat(8)).unwrap());
@@ -47,7 +47,7 @@ impl Received {
 }
 
 impl Receiver {
-    pub(super) fn down() -> Result<Self> {
+    pub(crate) fn down() -> Result<Self> {
         let (socket, files) = (TcpSocket::new_v4()?, tempfile::tempdir()?);
         socket.bind("127.0.0.1:0".parse()?)?;
         let address = socket.local_addr()?;
@@ -56,14 +56,14 @@ impl Receiver {
         Ok(Self { socket: Some(socket), address, files, received: Arc::default() })
     }
 
-    pub(super) fn up(answer: fn(usize, &str) -> Option<u16>) -> Result<Self> {
+    pub(crate) fn up(answer: fn(usize, &str) -> Option<u16>) -> Result<Self> {
         let mut receiver = Self::down()?;
         receiver.start(answer)?;
         Ok(receiver)
     }
 
     /// `answer` gets a request's number, from 1, and its body. `None` leaves it unanswered.
-    pub(super) fn start(&mut self, answer: fn(usize, &str) -> Option<u16>) -> Result<()> {
+    pub(crate) fn start(&mut self, answer: fn(usize, &str) -> Option<u16>) -> Result<()> {
         let listener = self.socket.take().context("it is already running")?.listen(16)?;
         let received = self.received.clone();
         let service = service_fn(move |request| handle(request, received.clone(), answer));
@@ -75,14 +75,14 @@ impl Receiver {
         Ok(())
     }
 
-    pub(super) fn slack(&self, name: &str) -> String {
+    pub(crate) fn slack(&self, name: &str) -> String {
         format!(
             "[notify.{name}]\nformat = 'slack'\nafter = '1s'\nurl_file = {:?}\n",
             self.files.path().join("url")
         )
     }
 
-    pub(super) fn webhook(&self, name: &str) -> String {
+    pub(crate) fn webhook(&self, name: &str) -> String {
         format!(
             "{}secret_file = {:?}\n",
             self.slack(name).replace("'slack'", "'webhook'"),
@@ -90,25 +90,25 @@ impl Receiver {
         )
     }
 
-    pub(super) fn all(&self) -> Vec<Received> {
+    pub(crate) fn all(&self) -> Vec<Received> {
         self.received.lock().unwrap().clone()
     }
 
     /// The bodies without repeated deliveries.
-    pub(super) fn distinct(&self) -> Vec<Value> {
+    pub(crate) fn distinct(&self) -> Vec<Value> {
         let mut bodies: Vec<_> = self.all().into_iter().map(|it| it.json).collect();
         bodies.dedup();
         bodies
     }
 
-    pub(super) async fn gets(&self, words: &str) -> Result<Received> {
+    pub(crate) async fn gets(&self, words: &str) -> Result<Received> {
         let found = async || self.all().into_iter().find(|it| it.text.contains(words));
         within(&format!("a message says {words:?}"), found)
             .await
             .with_context(|| format!("{:#?}", self.distinct()))
     }
 
-    pub(super) fn assert_not_revealed(&self, text: &str) {
+    pub(crate) fn assert_not_revealed(&self, text: &str) {
         assert!(!text.contains(MARKER) && !text.contains(&self.address.to_string()), "{text}");
     }
 }

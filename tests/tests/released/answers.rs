@@ -1,28 +1,45 @@
 //! Compares today's JSON answers with the recorded ones.
 
-use std::{collections::BTreeSet, fs, process::Stdio};
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::Path,
+    process::{self, Stdio},
+};
 
-use anyhow::{Context, Result};
-use demo::programs::Released;
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tests::{PATIENCE, Stage};
 use tokio::{process::Command, time::timeout};
-
-use super::recorded;
 
 /// Lines that come when something takes long.
 const NOW_AND_THEN: &str = "waits";
 
 /// A command's output and exit code.
-pub(super) struct Answer {
-    pub(super) command: String,
+struct Answer {
+    command: String,
     code: i32,
-    pub(super) lines: Vec<Value>,
+    lines: Vec<Value>,
+}
+
+/// Repeats the commands in `file` with `cli`, and fails if an exit code differs or a recorded field is missing.
+pub(super) async fn compare(stage: &Stage, file: &Path, cli: impl Fn() -> process::Command) -> Result<()> {
+    let (mut differ, mut before) = (Vec::new(), Vec::new());
+    for old in answers(file)? {
+        let new = asked(stage, cli(), &old.command).await?;
+        let lacks = lacks(&old, &new, &before);
+        before.extend(new.lines);
+        if !lacks.is_empty() {
+            differ.push(format!("`{}`: {lacks:#?}", old.command));
+        }
+    }
+    ensure!(differ.is_empty(), "scripts that read this break:\n{}", differ.join("\n"));
+    Ok(())
 }
 
 /// `$ ARGUMENTS`, `= CODE`, and lines of JSON, again and again.
-pub(super) fn answers(release: Released) -> Result<Vec<Answer>> {
-    let text = fs::read_to_string(recorded(release, "answers.txt"))?;
+fn answers(file: &Path) -> Result<Vec<Answer>> {
+    let text = fs::read_to_string(file)?;
     let mut answers: Vec<Answer> = Vec::new();
     for line in text.lines() {
         if let Some(command) = line.strip_prefix("$ ") {
@@ -38,9 +55,9 @@ pub(super) fn answers(release: Released) -> Result<Vec<Answer>> {
     Ok(answers)
 }
 
-pub(super) async fn asked(stage: &Stage, command: &str) -> Result<Answer> {
-    let mut cli = Command::from(stage.fleet.cli());
-    cli.args(command.split(' ')).args(["--output", "json"]).env("USER", "operator");
+async fn asked(stage: &Stage, cli: process::Command, command: &str) -> Result<Answer> {
+    let mut cli = Command::from(cli);
+    cli.args(["--output", "json"]).args(command.split(' ')).env("USER", "operator");
     cli.env("XDG_CONFIG_HOME", stage.dir().join("config"));
     cli.current_dir(stage.dir()).stdin(Stdio::null()).kill_on_drop(true);
     let output = timeout(PATIENCE * 2, cli.output()).await;
@@ -75,7 +92,7 @@ fn lost(old: &Value, new: &Value, at: &str) -> Vec<String> {
 
 /// The fields of a recorded answer that today's answer lacks. For each recorded line, one line of the same kind must have all its fields.
 /// Earlier answers count too, as timing decides which events a watch prints before it ends.
-pub(super) fn lacks(old: &Answer, new: &Answer, before: &[Value]) -> BTreeSet<String> {
+fn lacks(old: &Answer, new: &Answer, before: &[Value]) -> BTreeSet<String> {
     let kind = |line: &Value| (line.get("item").cloned(), line.get("kind").cloned());
     let mut lacks = BTreeSet::new();
     for line in old.lines.iter().filter(|line| line["item"] != NOW_AND_THEN) {

@@ -15,24 +15,42 @@ const RECORDED_AT: &str = "/tmp/deployinator-released";
 /// Their addresses are stored in their state, so tests of one recording take turns. The returned listener is the turn: drop it after the stage.
 pub(super) async fn restore(stage: &mut Stage, archive: &Path) -> Result<TcpListener> {
     let dir = stage.dir().to_owned();
-    let unpacked = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(&dir).status();
-    ensure!(unpacked.context("start tar")?.success(), "{} cannot be unpacked", archive.display());
+    unpack(archive, &dir)?;
     let service = stage.agent_program().with_file_name("demo-service");
     fs::write(dir.join("environment"), format!("DEMO_SERVICE={}\n", service.display()))?;
     for agent in &mut stage.fleet.agents {
         let Agent { config, address, advertised, environment, .. } = agent;
-        let text = relocate(config, &dir)?;
-        let listen = text.split_once("listen = \"").and_then(|(_, rest)| rest.split('"').next());
-        *address = listen.context("agent.listen")?.parse()?;
+        *address = listen_address(&relocate(config, &dir)?)?;
         *advertised = *address;
         environment.push(("DEPLOYINATOR_BOOT_ID".into(), "boot of a test".into()));
     }
-    let turn = SocketAddr::new(stage.fleet.agents[0].address.ip(), 7099);
+    take_turn(stage.fleet.agents[0].address).await
+}
+
+/// Unpacks a recording into `dir`, and relocates its saved fleet if it has one.
+pub(super) fn unpack(archive: &Path, dir: &Path) -> Result<()> {
+    let unpacked = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir).status();
+    ensure!(unpacked.context("start tar")?.success(), "{} cannot be unpacked", archive.display());
+    let saved_fleet = dir.join("config/deployinator/fleets/released.json");
+    if saved_fleet.exists() {
+        relocate(&saved_fleet, dir)?;
+    }
+    Ok(())
+}
+
+pub(super) fn listen_address(config: &str) -> Result<SocketAddr> {
+    let listen = config.split_once("listen = \"").and_then(|(_, rest)| rest.split('"').next());
+    Ok(listen.context("agent.listen")?.parse()?)
+}
+
+/// Reserves the addresses of a recording until the listener is dropped.
+pub(super) async fn take_turn(first_agent: SocketAddr) -> Result<TcpListener> {
+    let turn = SocketAddr::new(first_agent.ip(), 7099);
     within("no other test uses the recorded fleet", async || TcpListener::bind(turn).await.ok()).await
 }
 
 /// Makes the paths in a recorded file point below `dir`, and returns its new text.
-pub(super) fn relocate(file: &Path, dir: &Path) -> Result<String> {
+fn relocate(file: &Path, dir: &Path) -> Result<String> {
     let text = fs::read_to_string(file)?.replace(RECORDED_AT, &dir.display().to_string());
     fs::write(file, &text)?;
     Ok(text)

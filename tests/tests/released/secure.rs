@@ -1,20 +1,20 @@
 //! The fleet of `record-secure.sh`: TLS keys, signatures, a held socket, and a rollout in the middle of an overlap.
 
-use std::{fs, process::Stdio};
+use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use demo::{
     fleet::{BESIDE_PORT, SERVICE_PORT},
     programs::Released,
 };
-use serde_json::Value;
-use tests::{PATIENCE, Stage, answer_at, skipped, within};
+use tests::{Stage, answer_at, skipped, within};
 use tls::{Book, Credentials, Kind, Name, OwnKey, Sources};
-use tokio::{net::TcpListener, process::Command, time::timeout};
+use tokio::{net::TcpListener, process::Command};
 
 use super::{
+    cli::{json, run},
     recorded,
-    recording::{relocate, restore},
+    recording::restore,
 };
 
 const CLUSTER: &str = "released";
@@ -25,11 +25,10 @@ fn instance(number: usize) -> String {
 }
 
 /// The recorded fleet, with a list of hosts and the local balancer in the place of AWS.
-async fn restored() -> Result<(TcpListener, Stage)> {
+async fn restored(release: Released) -> Result<(TcpListener, Stage)> {
     let mut stage = Stage::plaintext(3).await?;
-    let turn = restore(&mut stage, &recorded(Released::LAST, "secure.tar.gz")).await?;
+    let turn = restore(&mut stage, &recorded(release, "secure.tar.gz")).await?;
     let (dir, agents) = (stage.dir(), &stage.fleet.agents);
-    relocate(&dir.join("config/deployinator/fleets/released.json"), dir)?;
     let host =
         |number| format!("{{ host = '{}', address = '{}' }}", instance(number), agents[number].address);
     let hosts = [0, 1, 2].map(host).join(", ");
@@ -45,34 +44,18 @@ async fn restored() -> Result<(TcpListener, Stage)> {
     Ok((turn, stage))
 }
 
-/// Runs the command line, which finds agents and certificate by the saved fleet alone.
-async fn run(stage: &Stage, arguments: &str) -> Result<String> {
-    let mut cli = Command::new(stage.agent_program().with_file_name("deployinator"));
-    cli.env_clear().env("XDG_CONFIG_HOME", stage.dir().join("config")).env("USER", "ann");
-    cli.args(arguments.split(' ')).current_dir(stage.dir()).stdin(Stdio::null()).kill_on_drop(true);
-    let output =
-        timeout(PATIENCE, cli.output()).await.with_context(|| format!("waited for `{arguments}`"))??;
-    ensure!(output.status.success(), "`{arguments}`: {output:?}");
-    Ok(String::from_utf8(output.stdout)?)
-}
-
-async fn json(stage: &Stage, arguments: &str) -> Result<Value> {
-    Ok(serde_json::from_str(&run(stage, &format!("{arguments} --output json")).await?)?)
-}
-
 /// The number of hosts that the agents know for the service `web`.
 async fn hosts(stage: &Stage) -> Option<usize> {
     let status = json(stage, "status web").await.ok().filter(|status| status["stale"].is_null())?;
     Some(status["services"][0]["hosts"].as_array()?.len())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_signed_overlap_is_finished_over_tls_and_the_held_socket_is_back() -> Result<()> {
+async fn a_signed_overlap_is_finished_over_tls_and_the_held_socket_is_back(release: Released) -> Result<()> {
     if Command::new("ssh-keygen").arg("-?").output().await.is_err() {
         skipped("this machine has no ssh-keygen");
         return Ok(());
     }
-    let (_turn, mut stage) = restored().await?;
+    let (_turn, mut stage) = restored(release).await?;
     let file = |number: usize, name: &str| stage.fleet.agents[number].state.join("services").join(name);
     for number in [0, 1] {
         ensure!(fs::read_to_string(file(number, "web/ledger.json"))?.contains("\"v2\""), "side B is in use");
@@ -101,22 +84,22 @@ async fn a_signed_overlap_is_finished_over_tls_and_the_held_socket_is_back() -> 
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_backup_with_keys_and_signatures_brings_its_fleet_back() -> Result<()> {
-    let (_turn, mut stage) = restored().await?;
+async fn a_backup_with_keys_and_signatures_brings_its_fleet_back(release: Released) -> Result<()> {
+    let (_turn, mut stage) = restored(release).await?;
     stage.fleet.agents.iter().try_for_each(|agent| fs::remove_dir_all(&agent.state))?;
     stage.fleet.start_all()?;
     within("a new cluster has formed", async || hosts(&stage).await.filter(|hosts| *hosts == 3)).await?;
     let lost = [0, 1, 2].map(instance).join(" ");
     run(&stage, &format!("cluster recover --from fleet.backup --lost {lost} --reason fire --yes")).await?;
+    let (pushes, restarts) = (2, if release.level < 3 { 0 } else { 2 });
     let history = async || json(&stage, "history web").await.ok()?["rollouts"].as_array().map(Vec::len);
-    within("the history is back", async || history().await.filter(|rollouts| *rollouts == 2)).await?;
+    within("the history is back", async || history().await.filter(|rollouts| *rollouts == pushes + restarts))
+        .await?;
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn keys_that_aws_has_proven_are_still_known() -> Result<()> {
-    let (_turn, stage) = restored().await?;
+async fn keys_that_aws_has_proven_are_still_known(release: Released) -> Result<()> {
+    let (_turn, stage) = restored(release).await?;
     let books =
         stage.fleet.agents.iter().map(|agent| Book::open(&agent.state.join("tls/keys.json"), CLUSTER));
     let books: Vec<Book> = books.collect();
@@ -138,3 +121,10 @@ async fn keys_that_aws_has_proven_are_still_known() -> Result<()> {
     }
     Ok(())
 }
+
+tests::for_each_release!(
+    from level 2:
+    a_signed_overlap_is_finished_over_tls_and_the_held_socket_is_back,
+    a_backup_with_keys_and_signatures_brings_its_fleet_back,
+    keys_that_aws_has_proven_are_still_known
+);

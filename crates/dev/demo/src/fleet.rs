@@ -187,6 +187,9 @@ impl Fleet {
         let mut words = agent.under.iter().map(OsStr::new).chain([program.as_os_str()]);
         let mut command = Command::new(words.next().context("a program to run")?);
         cloud::without_own_account(&mut command);
+        // An AWS build must not reach a real metadata service.
+        let metadata = SocketAddr::new(agent.address.ip(), cloud::METADATA_PORT);
+        command.env("AWS_EC2_METADATA_SERVICE_ENDPOINT", format!("http://{metadata}"));
         command.args(words).envs(agent.environment.iter().cloned());
         command.arg("run").arg("--config").arg(&agent.config).stdin(Stdio::null());
         command.stdout(log.try_clone().context("share the agent's log")?).stderr(log);

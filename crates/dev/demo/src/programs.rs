@@ -1,4 +1,4 @@
-//! The programs of a fleet on loopback.
+//! Finds the executables of the current build and of earlier releases.
 
 use std::path::{Path, PathBuf};
 
@@ -7,15 +7,18 @@ use anyhow::{Context, Result};
 use crate::service;
 
 /// A release that fleets can be upgraded from.
+///
+/// Only `cargo verify --all` builds the releases before [`Self::LAST`]. List tests that run their programs under `full`
+/// in `tests/tiers.toml`.
 #[derive(Debug, Clone, Copy)]
 pub struct Released {
-    /// Its commit.
+    /// The abbreviated commit hash.
     pub commit: &'static str,
-    /// The fleet level that it supports.
+    /// The highest fleet level that its agent supports.
     pub level: u32,
 }
 
-/// Where the programs are.
+/// The paths of the executables.
 #[derive(Debug, Clone)]
 pub struct Programs {
     /// `deployinatord`.
@@ -27,33 +30,35 @@ pub struct Programs {
 }
 
 impl Programs {
-    /// Those beside the running program, or one folder up, where cargo puts tests below binaries.
+    /// Finds the programs of the current build.
     ///
     /// # Errors
-    /// One is missing: build them first.
+    /// A program has not been built.
     pub fn find() -> Result<Self> {
         Self::with_service(built(service::program::NAME)?)
     }
 
-    /// The same, with another program as the service.
+    /// Like [`Self::find`], with another program as the service.
     ///
     /// # Errors
-    /// One is missing: build them first.
+    /// A program has not been built.
     pub fn with_service(service: PathBuf) -> Result<Self> {
         Ok(Self { agent: built("deployinatord")?, cli: built("deployinator")?, service })
     }
 }
 
 impl Released {
-    /// 0.1.0, which has no TLS. Only `cargo verify --all` builds it, so name its tests under `full` in `tests/tiers.toml`.
+    /// 0.1.0, which has no TLS.
     pub const FIRST: Self = Self { commit: "3e30d76", level: 1 };
-    /// 0.2.0.
-    pub const LAST: Self = Self { commit: "bce44f1", level: 2 };
+    /// 0.2.0, the newest release below fleet level 3.
+    pub const SECOND: Self = Self { commit: "bce44f1", level: 2 };
+    /// 0.3.0.
+    pub const LAST: Self = Self { commit: "1e7fb97c", level: 3 };
 
-    /// Its agent, with its keeper and its command line beside it.
+    /// The path of the release's agent. Its keeper and CLI are in the same folder.
     ///
     /// # Errors
-    /// It was not built.
+    /// The release has not been built.
     pub fn agent(self) -> Result<PathBuf> {
         let me = std::env::current_exe().context("find this program")?;
         let below = |dir: &Path| dir.join("released").join(self.commit).join("debug/deployinatord");
@@ -63,7 +68,7 @@ impl Released {
     }
 }
 
-/// The program of this name beside the running one, or one folder up.
+/// Finds a program next to the running one, or one folder up, because Cargo puts tests in `deps/`.
 fn built(name: &str) -> Result<PathBuf> {
     let command = "cargo build --workspace --bins";
     let me = std::env::current_exe().context("find this program")?;

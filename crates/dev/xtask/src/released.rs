@@ -21,13 +21,11 @@ use crate::{
 };
 
 /// The commits of the releases that a fleet can be upgraded from, oldest first. `demo::programs::Released` finds their programs.
-pub(crate) const RELEASES: [&str; 2] = ["3e30d76", "bce44f1"];
+pub(crate) const RELEASES: [&str; 3] = ["3e30d76", "bce44f1", "1e7fb97c"];
 /// What is built of each.
 const PROGRAMS: [&str; 3] = ["deployinatord", "deployinatord-keeper", "deployinator"];
-/// What of the repository is needed for that.
-const PARTS: [&str; 6] = ["Cargo.toml", "Cargo.lock", "crates", "docs", "proto", "tests"];
-/// Takes the place of a crate of others, which is why it has to stay where it is: all that depends on it would be compiled again.
-const PATCH: &str = "crates/base2histogram";
+/// The patched dependency. It must be at today's path, or openraft would be compiled again.
+const PATCHED: &str = "base2histogram";
 /// The crate that gives the dependencies of a release the features that they have today.
 const FEATURES: &str = "todays-features";
 
@@ -63,7 +61,8 @@ fn is_built(place: &Path) -> bool {
 /// Builds what is not there yet.
 pub(crate) fn build(shell: &Shell, releases: &[&str]) -> Result<()> {
     let target = Metadata::of_workspace(shell)?.target_directory;
-    for release in releases {
+    // Newest first, because most tests need only that one.
+    for release in releases.iter().rev() {
         let to = place(&target, release);
         if is_built(&to) {
             continue;
@@ -90,7 +89,7 @@ pub(crate) fn build(shell: &Shell, releases: &[&str]) -> Result<()> {
 fn unpack(shell: &Shell, release: &str, to: &Path) -> Result<()> {
     fs::create_dir_all(to).with_context(|| format!("make {}", to.display()))?;
     let mut archive = Command::new("git");
-    archive.args(["archive", "--format=tar", release]).args(PARTS).current_dir(shell.root());
+    archive.args(["archive", "--format=tar", release]).current_dir(shell.root());
     let files = succeeds(&mut archive, release)?;
     let file = to.join("source.tar");
     fs::write(&file, files).with_context(|| format!("write {}", file.display()))?;
@@ -125,10 +124,10 @@ fn lay_out(root: &Path, source: &Path, release: &str) -> Result<()> {
         toml::from_str(&text).with_context(|| format!("understand {}", path.display()))
     };
     let old = source.join(release);
-    let made = deeper(manifest(old.join("Cargo.toml"))?, &manifest(root.join("Cargo.toml"))?, release)?;
-    let made = toml::to_string(&made).context("write a Cargo.toml")?;
-    let (features, crates) = (source.join(FEATURES), source.join("crates"));
-    for folder in [&crates, &features.join("src")] {
+    let (released, today) = (manifest(old.join("Cargo.toml"))?, manifest(root.join("Cargo.toml"))?);
+    let made = toml::to_string(&deeper(released.clone(), &today, release)?).context("write a Cargo.toml")?;
+    let (features, patch) = (source.join(FEATURES), patch_path(&today)?);
+    for folder in [&source.join(patch), &features.join("src")] {
         fs::create_dir_all(folder).with_context(|| format!("make {}", folder.display()))?;
     }
     let unifying = toml::to_string(&foreign_features(manifest(root.join(features::MANIFEST))?))?;
@@ -141,10 +140,16 @@ fn lay_out(root: &Path, source: &Path, release: &str) -> Result<()> {
     for (path, text) in files {
         fs::write(&path, text).with_context(|| format!("write {}", path.display()))?;
     }
-    for (from, to) in [("Cargo.lock", "Cargo.lock"), (PATCH, PATCH)] {
+    for (from, to) in [("Cargo.lock", "Cargo.lock"), (patch_path(&released)?, patch)] {
         fs::rename(old.join(from), source.join(to)).with_context(|| format!("move {from}"))?;
     }
     fs::remove_file(old.join("Cargo.toml")).context("remove the release's own manifest")
+}
+
+/// The folder of [`PATCHED`], relative to the workspace's root.
+fn patch_path(manifest: &Table) -> Result<&str> {
+    let path = || manifest.get("patch")?.get("crates-io")?.get(PATCHED)?.get("path")?.as_str();
+    path().with_context(|| format!("Cargo.toml has no path for {PATCHED} in [patch.crates-io]"))
 }
 
 /// Today's crate `features`, without its dependencies on today's crates. A release may have a crate of that name itself.
@@ -161,6 +166,8 @@ fn foreign_features(mut manifest: Table) -> Table {
 /// The release's manifest with its members in `folder`. Dependencies get the profile and the features that they have today: more than a program asks for
 /// changes nothing in it, and fewer would have them compiled twice.
 fn deeper(mut old: Table, today: &Table, folder: &str) -> Result<Table> {
+    let patch = patch_path(today)?;
+    old.insert("patch".to_owned(), today["patch"].clone());
     let dependencies = |manifest: &Table| manifest.get("workspace")?.get("dependencies")?.as_table().cloned();
     let (profiles, today) = (today.get("profile").cloned(), dependencies(today));
     let today = today.context("today's Cargo.toml has no [workspace.dependencies]")?;
@@ -192,8 +199,13 @@ fn deeper(mut old: Table, today: &Table, folder: &str) -> Result<Table> {
     }
     let workspace = old.get_mut("workspace").and_then(Value::as_table_mut).context("it is no workspace")?;
     workspace.insert("dependencies".to_owned(), theirs.into());
-    let members = [format!("{folder}/crates/*"), format!("{folder}/tests"), PATCH.into(), FEATURES.into()];
-    workspace.insert("members".to_owned(), members.map(Value::from).to_vec().into());
+    for key in ["members", "exclude"] {
+        for path in workspace.get_mut(key).and_then(Value::as_array_mut).into_iter().flatten() {
+            *path = format!("{folder}/{}", path.as_str().context("a workspace path is not a string")?).into();
+        }
+    }
+    let members = workspace.get_mut("members").and_then(Value::as_array_mut);
+    members.context("the release's workspace has no members")?.extend([patch.into(), FEATURES.into()]);
     Ok(old)
 }
 
@@ -218,15 +230,37 @@ mod tests {
 
     #[test]
     fn a_release_keeps_its_versions_and_gets_the_features_of_today() {
-        let old = "[workspace]\nmembers = [\"crates/*\"]\n[workspace.dependencies]\nmodel = { path = \"crates/model\" }\n\
-                   bytes = \"1.1\"\ntokio = { version = \"1.5\", features = [\"fs\", \"net\"] }\n[profile.dev]\ndebug = 1\n";
-        let today = "[workspace.dependencies]\nmodel.path = \"crates/model\"\nbytes = \"1.2\"\n\
-                     tokio = { version = \"2\", features = [\"net\", \"time\"] }\n\
-                     [profile.dev.package]\nmodel.opt-level = 1\nsha2.opt-level = 3\n";
+        let old = r#"
+            patch.crates-io.base2histogram.path = "crates/base2histogram"
+            profile.dev.debug = 1
+            [workspace]
+            members = ["crates/*", "crates/dev/demo"]
+            exclude = ["crates/dev"]
+            [workspace.dependencies]
+            model.path = "crates/model"
+            bytes = "1.1"
+            tokio = { version = "1.5", features = ["fs", "net"] }
+        "#;
+        let today = r#"
+            patch.crates-io.base2histogram.path = "crates/util/base2histogram"
+            profile.dev.package = { model.opt-level = 1, sha2.opt-level = 3 }
+            [workspace.dependencies]
+            model.path = "crates/model"
+            bytes = "1.2"
+            tokio = { version = "2", features = ["net", "time"] }
+        "#;
+        let wanted = r#"
+            patch.crates-io.base2histogram.path = "crates/util/base2histogram"
+            profile.dev.package.sha2.opt-level = 3
+            [workspace]
+            members = ["1a2b/crates/*", "1a2b/crates/dev/demo", "crates/util/base2histogram", "todays-features"]
+            exclude = ["1a2b/crates/dev"]
+            [workspace.dependencies]
+            model.path = "1a2b/crates/model"
+            bytes = { version = "1.1", features = [] }
+            tokio = { version = "1.5", features = ["fs", "net", "time"] }
+        "#;
         let made = deeper(toml::from_str(old).unwrap(), &toml::from_str(today).unwrap(), "1a2b").unwrap();
-        let wanted = "[workspace]\nmembers = [\"1a2b/crates/*\", \"1a2b/tests\", \"crates/base2histogram\", \"todays-features\"]\n\
-                      [workspace.dependencies]\nmodel = { path = \"1a2b/crates/model\" }\nbytes = { version = \"1.1\", features = [] }\n\
-                      tokio = { version = \"1.5\", features = [\"fs\", \"net\", \"time\"] }\n[profile.dev.package]\nsha2.opt-level = 3\n";
         assert_eq!(made, toml::from_str(wanted).unwrap());
     }
 }

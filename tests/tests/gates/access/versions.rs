@@ -74,6 +74,7 @@ async fn a_fleet_with_an_old_agent_refuses_what_it_would_ignore(release: Release
 }
 
 for_each_release!(
+    below level 3:
     an_old_command_line_drops_no_key_and_waits_at_gates,
     a_fleet_with_an_old_agent_refuses_what_it_would_ignore
 );

@@ -1,0 +1,45 @@
+//! Runs today's CLI, which finds the agents and its certificate through the recording's saved fleet.
+
+use std::{
+    env,
+    process::{Command, Stdio},
+};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+use tests::{PATIENCE, Stage};
+use tokio::time::timeout;
+
+use super::{NO_AWS, STAND_INS};
+
+pub(super) fn command(stage: &Stage) -> Command {
+    let programs = stage.agent_program().with_file_name("");
+    let path = format!("{STAND_INS}:{}:{}", programs.display(), env::var("PATH").unwrap_or_default());
+    let mut cli = Command::new(programs.join("deployinator"));
+    cli.env_clear().envs(NO_AWS).env("PATH", path).env("USER", "ann");
+    cli.env("XDG_CONFIG_HOME", stage.dir().join("config")).current_dir(stage.dir()).stdin(Stdio::null());
+    cli
+}
+
+/// Checks the exit code, and that either stream contains `words`. Returns standard output.
+pub(super) async fn expect(stage: &Stage, arguments: &str, (code, words): (i32, &str)) -> Result<String> {
+    let mut cli = tokio::process::Command::from(command(stage));
+    cli.args(arguments.split(' ')).kill_on_drop(true);
+    let output =
+        timeout(PATIENCE, cli.output()).await.with_context(|| format!("waited for `{arguments}`"))??;
+    let (out, err) = (String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?);
+    ensure!(
+        output.status.code() == Some(code) && (out.contains(words) || err.contains(words)),
+        "`{arguments}`: expected {code} and {words:?}, got {}: {out}{err}",
+        output.status
+    );
+    Ok(out)
+}
+
+pub(super) async fn run(stage: &Stage, arguments: &str) -> Result<String> {
+    expect(stage, arguments, (0, "")).await
+}
+
+pub(super) async fn json(stage: &Stage, arguments: &str) -> Result<Value> {
+    Ok(serde_json::from_str(&run(stage, &format!("{arguments} --output json")).await?)?)
+}
