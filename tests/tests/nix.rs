@@ -1,10 +1,10 @@
 //! Releases that are Nix store paths, through real agents and Nix itself. `cargo xtask nix` runs this, after `cargo xtask setup nix`.
 
-#[path = "../../crates/nix/tests/real/caches.rs"]
+#[path = "../../crates/adapters/nixstore/tests/real/caches.rs"]
 #[allow(dead_code)]
 mod caches;
 mod nix_uploads;
-#[path = "../../crates/nix/tests/real/nixery.rs"]
+#[path = "../../crates/adapters/nixstore/tests/real/nixery.rs"]
 #[allow(dead_code)]
 mod nixery;
 mod nixos;

@@ -142,7 +142,7 @@ impl Fleets {
 /// Written whole or not at all.
 fn write(file: &Path, text: &str) -> Result<(), Failure> {
     let made = fs::create_dir_all(file.parent().unwrap_or(file));
-    made.and_then(|()| durable::replace(file, text.as_bytes(), durable::PUBLIC))
+    made.and_then(|()| atomicfile::replace(file, text.as_bytes(), atomicfile::PUBLIC))
         .map_err(failed("write", file))
 }
 

@@ -60,7 +60,7 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, FileError> {
 pub fn write<T: Serialize>(path: &Path, value: &T) -> Result<(), FileError> {
     let fail = |source| FileError::Write { path: path.to_owned(), source };
     let text = serde_json::to_vec_pretty(value).map_err(|error| fail(io::Error::other(error)))?;
-    durable::blocking(|| durable::replace(path, &text, durable::PUBLIC)).map_err(fail)
+    atomicfile::blocking(|| atomicfile::replace(path, &text, atomicfile::PUBLIC)).map_err(fail)
 }
 
 #[cfg(test)]

@@ -24,13 +24,13 @@
 //! - `options.rs` explains each setting that differs from openraft's default.
 //! - `silence.rs` replaces openraft's own silence of a leader without a quorum.
 //! - `network.rs` implements pre-vote: openraft counts a missing one as granted.
-//! - `crates/base2histogram` replaces openraft's statistics, and may need more of their interface.
+//! - `crates/util/base2histogram` replaces openraft's statistics, and may need more of their interface.
 //! - `format/` and `wire/` convert to the bytes that released agents store and send. Their golden files never change.
 //!
 //! Then run the cluster tests `mixed_raft` and `upgrade`.
 //!
 //! The store never uses `spawn_blocking`. A runtime that ends cancels such a task, and openraft takes that for a failed
-//! disk. [`durable::blocking`] lets the other tasks run while a write waits for the disk.
+//! disk. [`atomicfile::blocking`] lets the other tasks run while a write waits for the disk.
 //!
 //! # Sizes
 //!

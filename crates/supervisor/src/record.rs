@@ -199,7 +199,7 @@ impl RecordFile {
         let body = serde_json::to_string(record)?;
         let version = if record.is_plain() { PLAIN } else { VERSION };
         let text = format!("{MAGIC} {version} {sum:016x}\n{body}\n", sum = checksum(body.as_bytes()));
-        durable::replace(&self.path(), text.as_bytes(), durable::PRIVATE)
+        atomicfile::replace(&self.path(), text.as_bytes(), atomicfile::PRIVATE)
     }
 }
 

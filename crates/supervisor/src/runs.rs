@@ -209,6 +209,6 @@ impl Run {
     }
 
     pub(crate) fn save(&self, record: &Record) -> io::Result<()> {
-        durable::replace(&self.dir.join("run.json"), &serde_json::to_vec(record)?, durable::PRIVATE)
+        atomicfile::replace(&self.dir.join("run.json"), &serde_json::to_vec(record)?, atomicfile::PRIVATE)
     }
 }

@@ -55,10 +55,10 @@ impl Browser {
     }
 
     async fn call(&self, path: &str, body: Value) -> Result<Value> {
-        let request =
-            web::Request::new(web::Method::POST, &format!("{}{path}", self.session)).body(body.to_string());
-        let limits = web::Limits { total: Some(PATIENCE * 2), ..Default::default() };
-        let mut response = web::Client::new().direct().send(request, limits).await?;
+        let request = httpclient::Request::new(httpclient::Method::POST, &format!("{}{path}", self.session))
+            .body(body.to_string());
+        let limits = httpclient::Limits { total: Some(PATIENCE * 2), ..Default::default() };
+        let mut response = httpclient::Client::new().direct().send(request, limits).await?;
         let mut answer: Value = serde_json::from_slice(&response.bytes().await?)?;
         ensure!(response.status().is_success(), "{path} {body}: {}", answer["value"]["message"]);
         Ok(answer["value"].take())

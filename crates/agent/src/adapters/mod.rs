@@ -66,7 +66,7 @@ pub(crate) struct Adapters {
     /// Present if the configuration needs AWS.
     aws: Option<Aws>,
     call_queues: programs::CallQueues,
-    alarm_client: ::web::Client,
+    alarm_client: httpclient::Client,
 }
 
 impl Adapters {

@@ -8,7 +8,7 @@ use std::{
 
 use config::Settings;
 use model::ServiceName;
-use program::{CallQueue, InventoryOptions, Program, ProgramBalancer, ProgramInventory};
+use subprocess::{CallQueue, InventoryOptions, Program, ProgramBalancer, ProgramInventory};
 
 use super::Adapters;
 

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use directory::Archive;
+use dirstore::Archive;
 use model::{Release, ReleaseId, ServiceName};
 use ports::{fault::Chain, parcels::Extent};
 use tokio::{sync::watch, time::sleep};

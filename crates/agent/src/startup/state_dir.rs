@@ -114,7 +114,7 @@ impl StateDir {
                 fresh
             }
         };
-        durable::remove_leftovers(path, &[path.join("releases"), path.join("system/releases")]);
+        atomicfile::remove_leftovers(path, &[path.join("releases"), path.join("system/releases")]);
         let state = identity.state;
         Ok(Self { path: path.to_owned(), state, identity: Mutex::new(identity), _lock: lock })
     }
@@ -178,7 +178,7 @@ impl StateDir {
         let path = self.raft(cluster, true);
         let created = create_dir(&path, 0o700);
         // The record that refers to this directory is durable, so the directory must be too.
-        let created = created.and_then(|()| durable::sync_parent(&path));
+        let created = created.and_then(|()| atomicfile::sync_parent(&path));
         created.map_err(|source| StateError::NotWritable { path: path.clone(), source })?;
         Ok(path)
     }

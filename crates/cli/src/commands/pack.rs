@@ -38,7 +38,7 @@ pub(super) fn pack(context: &mut Context, args: &Pack) -> Result<u8, Failure> {
     let draft = folder.join(format!(".{}.{}.new", stem(&root), std::process::id()));
     let file = File::create(&draft).map_err(written(&draft))?;
     let mut meter = Meter::begin();
-    let packed = directory::pack(&root, BufWriter::new(file), |so_far| meter.show("packed", so_far));
+    let packed = dirstore::pack(&root, BufWriter::new(file), |so_far| meter.show("packed", so_far));
     drop(meter);
     let done = packed.map_err(failure).and_then(|packed| {
         let own = || format!("{}-{}.tar.zst", stem(&root), packed.sha256);

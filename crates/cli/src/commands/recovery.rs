@@ -59,7 +59,7 @@ pub(super) async fn backup(context: &mut Context, args: Backup) -> Result<u8, Fa
 
 /// Writes the file whole or not at all, for its owner only: it names every host.
 fn write(path: &Path, content: &[u8]) -> io::Result<()> {
-    durable::replace(path, content, durable::PRIVATE)
+    atomicfile::replace(path, content, atomicfile::PRIVATE)
 }
 
 pub(super) async fn recover(context: &mut Context, args: Recover) -> Result<u8, Failure> {

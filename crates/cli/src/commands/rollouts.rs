@@ -12,7 +12,7 @@ use api::{
     v1::{Cursor, Policy, PushRequest, PushResponse},
     write_provenance,
 };
-use directory::Archive;
+use dirstore::Archive;
 use model::{RolloutId, ServiceName, StageProgress};
 
 use self::upload::Upload;

@@ -8,7 +8,7 @@ use std::{
 };
 
 use api::Exit;
-use directory::Archive;
+use dirstore::Archive;
 use serde_json::Value;
 
 use super::input;

@@ -100,7 +100,7 @@ pub(crate) struct RollbackPlan {
 /// An archive that was written.
 pub(crate) struct Archived {
     pub(crate) path: PathBuf,
-    pub(crate) packed: directory::Packed,
+    pub(crate) packed: dirstore::Packed,
 }
 
 /// Prints what a command has to say: text in colour on a terminal with a picture that is redrawn in place, plain lines in a pipe, or
@@ -220,7 +220,7 @@ impl Printer {
     /// People get the name alone: scripts put it in the next command.
     pub(crate) fn packed(&mut self, archived: &Archived) {
         let Archived { path, packed } = archived;
-        let directory::Packed { sha256, bytes, release } = packed;
+        let dirstore::Packed { sha256, bytes, release } = packed;
         let file = path.display().to_string();
         let json =
             json!({ "item": "archive", "file": file, "sha256": sha256, "bytes": bytes, "release": release });

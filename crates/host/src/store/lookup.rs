@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use directory::Archives;
+use dirstore::Archives;
 use model::{Release, ServiceName};
 use ports::{Fault, Origin, ReleaseStore, store::NotARelease};
 use tokio::sync::OnceCell;
@@ -23,7 +23,7 @@ impl Lookup {
 
     async fn store(&self) -> Result<&Archives, Fault> {
         let open = || async {
-            Ok(Archives::new(directory::Store::for_system(self.dir.clone(), 0)?, self.origin.clone()))
+            Ok(Archives::new(dirstore::Store::for_system(self.dir.clone(), 0)?, self.origin.clone()))
         };
         self.store.get_or_try_init(open).await
     }

@@ -44,7 +44,7 @@ pub struct HostStore {
 #[derive(Clone)]
 enum Kind {
     /// Releases are directories, or archives of them.
-    Directory(directory::Archives),
+    Directory(dirstore::Archives),
     /// Releases are Nix store paths.
     Nix(nixstore::Store),
 }
@@ -112,10 +112,10 @@ impl HostStore {
             let kind = match store {
                 Store::Directory { keep_releases } => {
                     let store = match target {
-                        Target::Service => directory::Store::open(releases, *keep_releases),
-                        Target::System => directory::Store::for_system(releases, *keep_releases),
+                        Target::Service => dirstore::Store::open(releases, *keep_releases),
+                        Target::System => dirstore::Store::for_system(releases, *keep_releases),
                     };
-                    Kind::Directory(directory::Archives::new(store?, lookup.origin.clone()))
+                    Kind::Directory(dirstore::Archives::new(store?, lookup.origin.clone()))
                 }
                 Store::Nix(settings) => Kind::Nix(nixstore::Store::open(options(settings, target, nix))?),
             };
@@ -264,7 +264,7 @@ impl ReleaseStore for HostStore {
     async fn content(&self, release: &ReleaseId) -> Result<String, Fault> {
         match &self.kind {
             Kind::Directory(store) => store.content(release).await,
-            Kind::Nix(store) => Ok(directory::digest(store.hashes(release).await?.as_bytes())),
+            Kind::Nix(store) => Ok(dirstore::digest(store.hashes(release).await?.as_bytes())),
         }
     }
 

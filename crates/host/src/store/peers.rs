@@ -1,6 +1,6 @@
 //! Chooses between a release's own source and other hosts.
 
-use directory::Archive;
+use dirstore::Archive;
 use model::{Release, ServiceName};
 use ports::{Fault, ReleaseStore, fault::Chain, parcels::PeerSource, store::Progress};
 

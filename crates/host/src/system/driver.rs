@@ -132,16 +132,16 @@ impl Driver {
             }
             Effect::CreateTrial(trial) => {
                 info!(fence = %trial.fence, method = ?trial.plan.method, system = trial.plan.new, "starting a system change");
-                durable::blocking(|| {
+                atomicfile::blocking(|| {
                     guard::create_trial(&dir, &trial, deps.system.kind, &own_program::keeper())
                 })?;
             }
             Effect::StartGuard => {
-                if let Err(error) = durable::blocking(|| guard::start(&dir)) {
+                if let Err(error) = atomicfile::blocking(|| guard::start(&dir)) {
                     warn!(%error, "cannot start the guard");
                 }
             }
-            Effect::Signal(signal) => durable::blocking(|| guard::write_signal(&dir, &signal))?,
+            Effect::Signal(signal) => atomicfile::blocking(|| guard::write_signal(&dir, &signal))?,
             Effect::Prepare(fence, goal) => {
                 let ledger = self.machine.ledger().clone();
                 self.running

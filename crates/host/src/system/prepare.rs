@@ -32,7 +32,7 @@ fn reboot_reason(system: &str) -> Option<String> {
 impl SystemDeps {
     /// Checks that this host can take `system`. This runs the system's agent, so its signatures must have passed.
     pub(super) async fn check(&self, system: &str) -> Result<(), String> {
-        durable::blocking(guard::check_host)?;
+        atomicfile::blocking(guard::check_host)?;
         if self.system.kind == Kind::Script {
             return Ok(());
         }
@@ -40,7 +40,7 @@ impl SystemDeps {
         let (old, new) = (Path::new(&running), Path::new(system));
         let manifest = nixos::check_files(&self.system.name, old, new)?;
         if let Some(changed) = reboot_reason(system).filter(|_| !self.system.unguarded_boot) {
-            durable::blocking(|| guard::boot::check_trial_boot(old)).map_err(|why| {
+            atomicfile::blocking(|| guard::boot::check_trial_boot(old)).map_err(|why| {
                 format!("it changes {changed} and needs a trial boot, but {why}; to boot it anyway, set system.unguarded_boot = true")
             })?;
         }
@@ -55,7 +55,7 @@ impl SystemDeps {
 
     /// Returns no plan if a reboot is not needed.
     pub(super) async fn prepare(&self, goal: Goal, ledger: &Ledger) -> Result<Option<Plan>, String> {
-        durable::blocking(guard::check_host)?;
+        atomicfile::blocking(guard::check_host)?;
         let (method, new, old) = match goal {
             Goal::Reboot(Reboot::IfNeeded) if !self.needs_reboot() => return Ok(None),
             Goal::Reboot(_) => (Method::Reboot, String::new(), None),

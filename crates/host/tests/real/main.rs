@@ -1,6 +1,6 @@
 //! The store of system releases, with real Nix and `ssh-keygen`. Run by `cargo xtask nix`.
 
-#[path = "../../../nix/tests/real/nixery.rs"]
+#[path = "../../../adapters/nixstore/tests/real/nixery.rs"]
 #[allow(dead_code)]
 mod nixery;
 mod nixos;

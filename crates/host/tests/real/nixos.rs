@@ -37,7 +37,7 @@ async fn index(nixery: &Nixery, members: &[(&str, &str, &str)]) -> String {
         let hashes = store.hashes(&system_release(hashed).unwrap().id).await.unwrap();
         index
             .systems
-            .insert(name.into(), Member { path: path.into(), digest: directory::digest(hashes.as_bytes()) });
+            .insert(name.into(), Member { path: path.into(), digest: dirstore::digest(hashes.as_bytes()) });
     }
     store.add_index(&index).await.unwrap()
 }

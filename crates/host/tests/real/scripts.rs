@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use directory::LocalRelease;
+use dirstore::LocalRelease;
 use host::store::sources;
 use model::{ServiceName, system::ledger::Ledger};
 use ports::{
@@ -29,7 +29,7 @@ fn release(nixery: &Nixery, name: &str, programs: &[&str]) -> String {
     fs::create_dir_all(root.join("bin")).unwrap();
     for program in programs {
         let script = format!("#!/bin/sh\n# {name}\n");
-        durable::replace(&root.join("bin").join(program), script.as_bytes(), 0o755).unwrap();
+        atomicfile::replace(&root.join("bin").join(program), script.as_bytes(), 0o755).unwrap();
     }
     text(&root).to_owned()
 }
@@ -57,9 +57,9 @@ async fn packed_releases_are_uploaded_only_to_their_own_kind_of_store() {
     let nixery = Nixery::new();
     let (site, archive) = (Site::new(&nixery, SCRIPT), nixery.path("one.tar.zst"));
     let (system, service) = (release(&nixery, "one", &["apply"]), release(&nixery, "web", &["serve"]));
-    directory::pack(Path::new(&system), File::create(&archive).unwrap(), drop).unwrap();
+    dirstore::pack(Path::new(&system), File::create(&archive).unwrap(), drop).unwrap();
     let upload = async |path: &Path, target| {
-        let local = durable::blocking(|| LocalRelease::open(path, target, &nixery.path("home"), drop))?;
+        let local = atomicfile::blocking(|| LocalRelease::open(path, target, &nixery.path("home"), drop))?;
         let mut parcel = Vec::new();
         local.write_parcel(None, &mut parcel, drop)?;
         site.store().parcels().import(&local.id(), &[], Box::new(Cursor::new(parcel))).await?.release

@@ -100,7 +100,7 @@ pub(crate) fn signature_rule(nixery: &Nixery) -> String {
     let signers = nixery.path("signers");
     nixery.run("ssh-keygen", &["-t", "ed25519", "-N", "", "-f", text(&nixery.path("ann"))]);
     let line = format!("ann {}", fs::read_to_string(nixery.path("ann.pub")).unwrap());
-    durable::replace(&signers, line.as_bytes(), durable::PUBLIC).unwrap();
+    atomicfile::replace(&signers, line.as_bytes(), atomicfile::PUBLIC).unwrap();
     format!("system.signatures = {{ people = 1, signers = {signers:?} }}")
 }
 

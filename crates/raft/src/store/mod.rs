@@ -156,7 +156,7 @@ impl Store {
             self.pending().forget(&pending);
             Ok(answer)
         };
-        durable::blocking(|| self.with(steps))
+        atomicfile::blocking(|| self.with(steps))
     }
 
     fn get<T: Stored>(&self, key: &str) -> io::Result<Option<T>> {

@@ -44,14 +44,14 @@ fn parse(bytes: &[u8]) -> io::Result<Trial> {
 pub(super) fn create_record(dir: &Path, trial: &Trial) -> io::Result<()> {
     remove(&dir.join(SIGNAL))?;
     let content = padded(trial)?;
-    replace(&dir.join(SPARE), &content, durable::PRIVATE)?;
-    replace(&dir.join(RECORD), &content, durable::PRIVATE)
+    replace(&dir.join(SPARE), &content, atomicfile::PRIVATE)?;
+    replace(&dir.join(RECORD), &content, atomicfile::PRIVATE)
 }
 
 /// Replaces the record. This works on a full disk too, unless the file system copies on write.
 pub(super) fn write_trial(dir: &Path, trial: &Trial) -> io::Result<()> {
     let content = padded(trial)?;
-    replace(&dir.join(RECORD), &content, durable::PRIVATE)
+    replace(&dir.join(RECORD), &content, atomicfile::PRIVATE)
         .or_else(|error| write_through_spare(dir, &content).map_err(|_| error))
 }
 
@@ -59,7 +59,7 @@ fn write_through_spare(dir: &Path, content: &[u8]) -> io::Result<()> {
     let spare = dir.join(SPARE);
     overwrite(&spare, content)?;
     renameat_with(CWD, &spare, CWD, dir.join(RECORD), RenameFlags::EXCHANGE)?;
-    durable::sync_parent(&spare)
+    atomicfile::sync_parent(&spare)
 }
 
 fn padded(trial: &Trial) -> io::Result<Vec<u8>> {
@@ -75,7 +75,8 @@ fn padded(trial: &Trial) -> io::Result<Vec<u8>> {
 pub fn write_signal(dir: &Path, signal: &Signal) -> io::Result<()> {
     let (path, content) = (dir.join(SIGNAL), serde_json::to_vec(signal)?);
     // On a full disk, the previous signal's block is reused.
-    replace(&path, &content, durable::PRIVATE).or_else(|error| overwrite(&path, &content).map_err(|_| error))
+    replace(&path, &content, atomicfile::PRIVATE)
+        .or_else(|error| overwrite(&path, &content).map_err(|_| error))
 }
 
 /// An unreadable signal counts as none, so the step ends at its deadline.
@@ -87,7 +88,7 @@ pub(super) fn read_signal(dir: &Path) -> Option<Signal> {
 pub(super) fn open_lock(dir: &Path) -> io::Result<File> {
     let path = dir.join(LOCK);
     File::open(&path)
-        .or_else(|_| OpenOptions::new().append(true).create(true).mode(durable::PRIVATE).open(&path))
+        .or_else(|_| OpenOptions::new().append(true).create(true).mode(atomicfile::PRIVATE).open(&path))
         .map_err(cannot("open", &path))
 }
 
@@ -99,7 +100,7 @@ pub fn is_running(dir: &Path) -> bool {
 }
 
 pub(super) fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    durable::replace(path, content, mode).map_err(cannot("write", path))
+    atomicfile::replace(path, content, mode).map_err(cannot("write", path))
 }
 
 /// Writes into the blocks that a file already has.

@@ -185,7 +185,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         files::create_record(dir.path(), &trial(Stage::Created)).unwrap();
         fs::create_dir(dir.path().join(format!(".tmp-{}-trial.json.new", std::process::id()))).unwrap();
-        durable::replace(&dir.path().join("trial.json"), b"", durable::PRIVATE).unwrap_err();
+        atomicfile::replace(&dir.path().join("trial.json"), b"", atomicfile::PRIVATE).unwrap_err();
         for stage in [Stage::DrainingToRevert, Stage::Activating, Stage::Soaking] {
             files::write_trial(dir.path(), &trial(stage)).unwrap();
             assert_eq!(files::read_trial(dir.path()).unwrap(), Some(trial(stage)));

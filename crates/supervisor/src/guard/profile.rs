@@ -61,5 +61,5 @@ fn directory(profile: &str) -> &str {
 }
 
 fn sync(profile: &str) -> io::Result<()> {
-    durable::sync_parent(Path::new(profile)).map_err(cannot("flush", profile))
+    atomicfile::sync_parent(Path::new(profile)).map_err(cannot("flush", profile))
 }

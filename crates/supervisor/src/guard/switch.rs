@@ -138,7 +138,7 @@ fn failed_before(tools: &Tools, trial: &Trial) -> io::Result<BTreeSet<String>> {
         "--full",
     ])?;
     let units = list.lines().filter_map(|line| line.split_whitespace().next()).map(String::from).collect();
-    log_failure(files::replace(&path, &serde_json::to_vec(&(trial.fence, &units))?, durable::PRIVATE));
+    log_failure(files::replace(&path, &serde_json::to_vec(&(trial.fence, &units))?, atomicfile::PRIVATE));
     Ok(units)
 }
 

@@ -64,7 +64,7 @@ pub fn check_host() -> Result<(), String> {
 /// # Errors
 /// The previous guard does not stop, or a file cannot be written.
 pub fn create_trial(dir: &Path, trial: &Trial, kind: Kind, program: &Path) -> io::Result<()> {
-    fs::create_dir_all(dir).and_then(|()| durable::sync_parent(dir)).map_err(cannot("create", dir))?;
+    fs::create_dir_all(dir).and_then(|()| atomicfile::sync_parent(dir)).map_err(cannot("create", dir))?;
     Tools::new(None).remove_units("deployinator-guard*.service")?;
     let (lock, started) = (files::open_lock(dir)?, Instant::now());
     while let Err(error) = lock.try_lock() {
@@ -142,7 +142,7 @@ fn install_resume_unit(dir: &str) -> io::Result<()> {
         fs::create_dir_all(&wants).map_err(cannot("create", &wants))?;
         link(&unit, &wants.join(RESUME_UNIT))?;
     }
-    files::replace(&unit, resume_unit(dir).as_bytes(), durable::PUBLIC)
+    files::replace(&unit, resume_unit(dir).as_bytes(), atomicfile::PUBLIC)
 }
 
 /// It has no `StartLimitAction`: these hosts always boot the same system, so the reboots would never end.
@@ -174,7 +174,7 @@ fn wants(target: &str) -> PathBuf {
 
 fn link(target: &Path, path: &Path) -> io::Result<()> {
     files::remove(path)?;
-    symlink(target, path).and_then(|()| durable::sync_parent(path)).map_err(cannot("create", path))
+    symlink(target, path).and_then(|()| atomicfile::sync_parent(path)).map_err(cannot("create", path))
 }
 
 fn absolute(dir: &Path) -> io::Result<String> {

@@ -189,6 +189,6 @@ impl State {
     }
 
     fn store(&self, targets: &Targets) -> io::Result<()> {
-        durable::replace(&self.dir.join(TARGETS_FILE), &serde_json::to_vec(targets)?, 0o600)
+        atomicfile::replace(&self.dir.join(TARGETS_FILE), &serde_json::to_vec(targets)?, 0o600)
     }
 }

@@ -6,13 +6,13 @@
 mod prometheus;
 
 use config::{Alarms, AllowedSource};
+use httpclient::{Client, Limits, Request, Response, StatusCode};
 use model::{
     fleet::Fleet,
     planner::{AlarmQuery, AlarmReading},
 };
 use ports::fault::Chain;
-use program::Program;
-use web::{Client, Limits, Request, Response, StatusCode};
+use subprocess::Program;
 
 use super::{Adapters, headers::headers_for, programs::in_table};
 
@@ -34,7 +34,7 @@ impl Adapters {
             Ok(AllowedSource::Url(url)) => read_url(&http, url).await,
             Ok(AllowedSource::CloudWatch(arn)) => Ok(self.aws().read_alarm(&arn).await),
             Ok(AllowedSource::Program(name, it)) => {
-                Ok(program::read_alarm(&alarm_program(name, it), query).await)
+                Ok(subprocess::read_alarm(&alarm_program(name, it), query).await)
             }
             Err(refusal) => Err(refusal),
         };
@@ -80,9 +80,9 @@ impl Http<'_> {
     }
 }
 
-fn failed(error: &web::Error) -> String {
+fn failed(error: &httpclient::Error) -> String {
     match error {
-        web::Error::Timeout { .. } => format!("{error}; check the server, or raise alarms.timeout"),
+        httpclient::Error::Timeout { .. } => format!("{error}; check the server, or raise alarms.timeout"),
         _ => error.to_string(),
     }
 }

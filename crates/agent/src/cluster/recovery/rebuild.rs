@@ -85,7 +85,7 @@ pub(crate) fn found(
         .map_err(log_error)?;
     // The log's directory is new, so its entry must be synced too.
     let sync_error = |source| RecoveryError::Place(StateError::NotWritable { path: dir.clone(), source });
-    durable::sync_parent(&dir).map_err(sync_error)?;
+    atomicfile::sync_parent(&dir).map_err(sync_error)?;
     // From here on this host is in the new cluster.
     let switched = record.gone_over(Succession { cluster: cluster.clone(), predecessors });
     state_file::write(&state.forming(), &switched).map_err(RecoveryError::Record)?;

@@ -7,7 +7,7 @@ use std::{
 };
 
 use api::{Call, Push, refusal, v1};
-use directory::Archive;
+use dirstore::Archive;
 use model::{Release, ReleaseId, RolloutId, ServiceName, fleet::Refusal};
 use ports::ReleaseStore as _;
 use tonic::Status;

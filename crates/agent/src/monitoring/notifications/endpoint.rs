@@ -12,8 +12,8 @@ use std::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use config::{Notify, NotifyFormat, Settings};
 use host::clock;
+use httpclient::{Client, Limits, Method, Request, Url};
 use tracing::{instrument::WithSubscriber as _, subscriber::NoSubscriber};
-use web::{Client, Limits, Method, Request, Url};
 
 use super::formats::{self, Envelope};
 
@@ -132,8 +132,8 @@ fn retry_after(value: &str, now: SystemTime) -> Option<Duration> {
     value.parse().ok().map(Duration::from_secs).or_else(until_date)
 }
 
-fn without_address(error: &web::Error) -> String {
-    use web::Error as E;
+fn without_address(error: &httpclient::Error) -> String {
+    use httpclient::Error as E;
     match error {
         E::Connect { cause, .. } => format!("connect to the receiver: {cause}"),
         E::Http { cause, .. } => format!("request to the receiver: {cause}"),

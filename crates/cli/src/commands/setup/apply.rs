@@ -2,7 +2,7 @@
 //! agents keeps running.
 
 use api::Exit;
-use durable::{PRIVATE, PUBLIC};
+use atomicfile::{PRIVATE, PUBLIC};
 
 use super::{
     files::{CONFIG_DIR, UNIT_DIR},

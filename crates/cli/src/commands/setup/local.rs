@@ -84,7 +84,7 @@ impl LocalState {
     pub(super) fn save(&self) -> Result<(), Failure> {
         let file = self.folder.join(RECORD_FILE);
         let text = serde_json::to_vec_pretty(&self.record).map_err(failed("write", &file))?;
-        durable::replace(&file, &text, durable::PRIVATE).map_err(failed("write", &file))
+        atomicfile::replace(&file, &text, atomicfile::PRIVATE).map_err(failed("write", &file))
     }
 
     /// Whether commands without `--fleet` will reach this fleet, once it is saved.
@@ -176,7 +176,7 @@ impl LocalState {
                 .and_then(|new| new.write(draft.path()))
                 .map_err(failed("create", &ca))?;
             fs::rename(draft.keep(), &ca)
-                .and_then(|()| durable::sync_parent(&ca))
+                .and_then(|()| atomicfile::sync_parent(&ca))
                 .map_err(failed("create", &ca))?;
         }
         if self.record.hosts.is_empty() && !admin.join("tls.crt").exists() {

@@ -45,7 +45,7 @@ pub(crate) async fn pack(args: &Args) -> Result<String, Failure> {
             return Err(rejected(name, "an index cannot contain another index"));
         }
         let hashes = store.hashes(&release.id).await.map_err(|fault| failed(&fault))?;
-        let member = Member { path: release.source, digest: directory::digest(hashes.as_bytes()) };
+        let member = Member { path: release.source, digest: dirstore::digest(hashes.as_bytes()) };
         index.systems.insert(name.clone(), member);
     }
     store.add_index(&index).await.map_err(|fault| failed(&fault))

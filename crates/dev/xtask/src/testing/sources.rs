@@ -30,12 +30,12 @@ const SUITES: [(Suite, &[&str], &[&str]); 6] = [
     (
         Suite::Nix,
         &["host/real", "nix/real", "tests/nix"],
-        &["crates/host/tests/real/", "crates/nix/tests/real/", "tests/tests/nix"],
+        &["crates/host/tests/real/", "crates/adapters/nixstore/tests/real/", "tests/tests/nix"],
     ),
     (
         Suite::Aws,
         &["aws/sdk", "tests/aws"],
-        &["crates/aws/src/sdk", "crates/aws/tests/sdk/", "tests/tests/aws"],
+        &["crates/adapters/aws/src/sdk", "crates/adapters/aws/tests/sdk/", "tests/tests/aws"],
     ),
     (Suite::Lab, &["tests/lab"], &["tests/lab/"]),
     (Suite::Proxies, &["tests/proxies"], &["tests/tests/proxies/"]),

@@ -85,10 +85,15 @@ mod tests {
 
     #[test]
     fn the_tests_of_changed_crates_and_of_changed_cluster_files_are_selected() {
-        let crates =
-            [("api", "crates/api"), ("nixstore", "crates/nix"), ("cli", "crates/cli"), ("tests", "tests")];
+        let crates = [
+            ("api", "crates/api"),
+            ("nixstore", "crates/adapters/nixstore"),
+            ("cli", "crates/cli"),
+            ("tests", "tests"),
+        ];
         let crates = crates.map(|(name, folder)| (name.to_owned(), PathBuf::from(folder))).into();
-        let files = ["README.md", "proto/a.proto", "crates/nix/src/lib.rs", "tests/tests/logs.rs"];
+        let files =
+            ["README.md", "proto/a.proto", "crates/adapters/nixstore/src/lib.rs", "tests/tests/logs.rs"];
         let changes = Changes::new("/r".as_ref(), files.into_iter(), crates);
         assert_eq!(changes.packages().collect::<Vec<_>>(), ["api", "nixstore", "tests"]);
         let selects = |program, folder: &str, name| {

@@ -89,7 +89,7 @@ fn write_next_entry(path: &Path, id: Option<&str>) -> io::Result<()> {
     content.resize(size, b'#');
     // In place if possible: GRUB does not replay a file system's journal, and the disk may be full.
     if block.is_empty() {
-        durable::replace(path, &content, durable::PUBLIC)
+        atomicfile::replace(path, &content, atomicfile::PUBLIC)
     } else {
         files::overwrite(path, &content)
     }

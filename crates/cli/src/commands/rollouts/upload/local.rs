@@ -9,7 +9,7 @@ use std::{
 };
 
 use api::{Exit, v1};
-use directory::LocalRelease;
+use dirstore::LocalRelease;
 use model::ReleaseId;
 use nixstore::LocalClosure;
 use ports::{

@@ -7,7 +7,7 @@ mod send;
 use std::{path::Path, sync::Arc};
 
 use api::{Client, Exit, v1};
-use directory::Archive;
+use dirstore::Archive;
 use model::{ReleaseId, ServiceName};
 use ports::store::Target;
 

@@ -1,0 +1,28 @@
+//! The bytes of an archive in S3.
+
+use httpclient::Response;
+use ports::{
+    Fault, FaultKind,
+    origin::{Body, Bytes},
+};
+
+/// An archive that is being downloaded.
+#[derive(Debug)]
+pub struct Arriving {
+    response: Box<Response>,
+    address: String,
+}
+
+impl Arriving {
+    pub(crate) fn new(response: Response, address: &str) -> Self {
+        Self { response: Box::new(response), address: address.to_owned() }
+    }
+}
+
+#[ports::async_trait]
+impl Body for Arriving {
+    async fn next(&mut self) -> Result<Option<Bytes>, Fault> {
+        let chunk = self.response.chunk().await;
+        chunk.map_err(|error| Fault::new(FaultKind::Transient, format!("read {}", self.address), error))
+    }
+}

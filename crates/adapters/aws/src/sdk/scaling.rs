@@ -1,0 +1,237 @@
+//! The Auto Scaling group of the instance that this is.
+//!
+//! It does not use `aws-sdk-autoscaling`: four small calls are not worth a third client.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use aws_smithy_query::QueryWriter;
+use aws_smithy_xml::decode::{Document, XmlDecodeError, try_data};
+use httpclient::Client;
+use ports::{Fault, FaultKind, fault::Chain};
+
+use super::{
+    Api, IdentityError, Session, root,
+    signed::{Purse, Service, endpoint, post, send, signed},
+};
+use crate::{
+    permissions::Action,
+    scaling::{Hook, TAG, about_health, about_hooks, about_size, is_no_wait, ours},
+    trouble::Trouble,
+};
+
+/// The version of the API that is spoken.
+const VERSION: &str = "2011-01-01";
+/// Longest answer that is read. A group is described without its instances.
+const LIMIT_BYTES: usize = 1024 * 1024;
+
+/// The Auto Scaling group that this host's instance belongs to.
+#[derive(Debug)]
+pub struct ScalingGroup {
+    name: String,
+    instance: String,
+    url: String,
+    region: String,
+    client: Client,
+    purse: Purse,
+    api: Arc<Api>,
+}
+
+impl Session {
+    /// The Auto Scaling group of the instance that this is; none where it belongs to none.
+    ///
+    /// # Errors
+    /// Neither its metadata nor its tags say so, or there is no way to ask the group.
+    pub async fn scaling_group(&self) -> Result<Option<ScalingGroup>, Fault> {
+        let attempted = "find the Auto Scaling group of this instance";
+        let Some(metadata) = &self.instance else { return Ok(None) };
+        let unsaid = |error: IdentityError| Fault::new(FaultKind::Transient, attempted, error);
+        let instance = metadata.id().await.map_err(unsaid)?;
+        let name = match metadata.tag(TAG).await.map_err(unsaid)? {
+            Some(name) => Some(name),
+            // An instance says its tags only where its metadata are set up for that.
+            None => self.group_of(&instance).await?,
+        };
+        let Some(name) = name else { return Ok(None) };
+        let lost = |words: String| Fault::new(FaultKind::Permanent, attempted, words);
+        let region = self.region().ok_or_else(|| lost("its region is unknown: set AWS_REGION".to_owned()))?;
+        let url = endpoint(&self.config, Service::AutoScaling, region).await.map_err(lost)?;
+        Ok(Some(ScalingGroup {
+            name,
+            instance,
+            url,
+            region: region.to_owned(),
+            client: Client::new(),
+            purse: Purse::new(self.config.credentials_provider()),
+            api: self.api.clone(),
+        }))
+    }
+
+    async fn group_of(&self, instance: &str) -> Result<Option<String>, Fault> {
+        let question = aws_sdk_ec2::Client::new(&self.config).describe_instances().instance_ids(instance);
+        let answer = self.api.call(Action::DescribeInstances, question.send()).await;
+        let attempted = || format!("ask for the tags of {instance}");
+        let answer = answer.map_err(|trouble| trouble.into_fault(Action::DescribeInstances, attempted()))?;
+        let instances = answer.reservations().iter().flat_map(|reservation| reservation.instances());
+        let tag = instances.flat_map(|instance| instance.tags()).find(|tag| tag.key() == Some(TAG));
+        Ok(tag.and_then(|tag| tag.value()).map(str::to_owned))
+    }
+
+    /// What of this instance's Auto Scaling group works against a fleet whose cluster forms from `expected` hosts, for people. Nothing where this is no
+    /// instance of one, or that cannot be seen.
+    pub async fn scaling_warnings(&self, expected: usize) -> Vec<String> {
+        let Some(metadata) = &self.instance else { return Vec::new() };
+        // Elsewhere nobody answers, and an instance without a group has no such state.
+        let Ok(Some(_)) = metadata.lifecycle().await else { return Vec::new() };
+        match self.scaling_group().await {
+            Ok(Some(group)) => group.warnings(expected).await,
+            Ok(None) => Vec::new(),
+            Err(fault) => vec![Chain(&fault).to_string()],
+        }
+    }
+}
+
+impl ScalingGroup {
+    /// The hook that keeps this host's instance until the agent completes it, if there is one.
+    ///
+    /// # Errors
+    /// The group was not asked, or does not say.
+    pub async fn hook(&self) -> Result<Option<Hook>, Fault> {
+        Ok(ours(&self.hooks().await?).cloned())
+    }
+
+    async fn hooks(&self) -> Result<Vec<Hook>, Fault> {
+        let named = [("AutoScalingGroupName", self.name.as_str())];
+        let found = self.describe(Action::DescribeLifecycleHooks, "LifecycleHooks", &named);
+        let hook = |fields: BTreeMap<String, String>| {
+            let of = |name: &str| fields.get(name).cloned().unwrap_or_default();
+            Hook {
+                name: of("LifecycleHookName"),
+                transition: of("LifecycleTransition"),
+                timeout: Duration::from_secs(of("HeartbeatTimeout").parse().unwrap_or_default()),
+            }
+        };
+        Ok(found.await?.into_iter().map(hook).collect())
+    }
+
+    /// Has the instance wait for as long as the hook says, from now. Returns whether it waits.
+    ///
+    /// # Errors
+    /// It was not told.
+    pub async fn heartbeat(&self, hook: &Hook) -> Result<bool, Fault> {
+        self.tell(Action::RecordLifecycleActionHeartbeat, hook, &[]).await
+    }
+
+    /// Has the instance wait for this hook no more. Returns whether it has waited.
+    ///
+    /// # Errors
+    /// It was not told.
+    pub async fn complete(&self, hook: &Hook) -> Result<bool, Fault> {
+        self.tell(Action::CompleteLifecycleAction, hook, &[("LifecycleActionResult", "CONTINUE")]).await
+    }
+
+    async fn tell(&self, action: Action, hook: &Hook, more: &[(&'static str, &str)]) -> Result<bool, Fault> {
+        let named = [
+            ("AutoScalingGroupName", self.name.as_str()),
+            ("LifecycleHookName", hook.name.as_str()),
+            ("InstanceId", self.instance.as_str()),
+        ];
+        match self.ask(action, &[&named[..], more].concat()).await {
+            Ok(_) => Ok(true),
+            Err(trouble) if is_no_wait(&trouble) => Ok(false),
+            Err(trouble) => Err(self.fault(action, trouble)),
+        }
+    }
+
+    fn fault(&self, action: Action, trouble: Trouble) -> Fault {
+        let attempted = match action {
+            Action::DescribeLifecycleHooks => "list the lifecycle hooks",
+            Action::RecordLifecycleActionHeartbeat => "extend the termination hook",
+            Action::CompleteLifecycleAction => "complete the termination hook",
+            _ => "describe the health checks",
+        };
+        trouble.into_fault(action, format!("{attempted} of Auto Scaling group {}", self.name))
+    }
+
+    async fn warnings(&self, expected: usize) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let mut failed = |fault: Fault| warnings.push(Chain(&fault).to_string());
+        let hooks = self.hooks().await.map_err(&mut failed);
+        let named = [("AutoScalingGroupNames.member.1", self.name.as_str()), ("IncludeInstances", "false")];
+        let groups = self.describe(Action::DescribeAutoScalingGroups, "AutoScalingGroups", &named);
+        let groups = groups.await.map_err(&mut failed).unwrap_or_default();
+        // Nothing waits for it now, so that it only shows whether it is allowed.
+        if let Some(hook) = hooks.as_deref().ok().and_then(ours)
+            && let Err(fault) = self.heartbeat(hook).await
+        {
+            failed(fault);
+        }
+        warnings.extend(hooks.ok().and_then(|hooks| about_hooks(&self.name, &hooks)));
+        let health = groups.first().and_then(|group| group.get("HealthCheckType"));
+        warnings.extend(health.and_then(|health| about_health(&self.name, health)));
+        let size = groups.first().and_then(|group| group.get("DesiredCapacity")?.parse().ok());
+        warnings.extend(size.and_then(|size| about_size(&self.name, size, expected)));
+        warnings
+    }
+
+    /// The members of a list that a call returns, each with its texts by their names.
+    async fn describe(
+        &self,
+        action: Action,
+        list: &str,
+        parameters: &[(&'static str, &str)],
+    ) -> Result<Vec<BTreeMap<String, String>>, Fault> {
+        let answer = self.ask(action, parameters).await.and_then(|answer| {
+            members(&answer, list).map_err(|error| Trouble::Cut { words: root(&error).to_string() })
+        });
+        answer.map_err(|trouble| self.fault(action, trouble))
+    }
+
+    async fn ask(&self, action: Action, parameters: &[(&'static str, &str)]) -> Result<String, Trouble> {
+        let mut body = String::new();
+        let mut form = QueryWriter::new(&mut body, action.name(), VERSION);
+        for (name, value) in parameters {
+            form.prefix(name).string(value);
+        }
+        form.finish();
+        let call = async {
+            let credentials = self.purse.credentials().await?;
+            let mut request = post(&self.url, "application/x-www-form-urlencoded", body)
+                .map_err(|words| Trouble::Cut { words })?;
+            signed(&mut request, Service::AutoScaling, credentials, &self.region)
+                .map_err(|words| Trouble::Cut { words })?;
+            let (response, bytes) = send(&self.client, request, LIMIT_BYTES).await?;
+            let text = String::from_utf8_lossy(&bytes).into_owned();
+            match response.status().as_u16() {
+                200 => Ok(text),
+                status => Err(Trouble::read(status, &text)),
+            }
+        };
+        let answer = self.api.within(action, call).await;
+        answer.inspect_err(|trouble| self.purse.refused(&self.api, trouble))
+    }
+}
+
+/// The members of the list of this name in an answer: `Response/Result/LIST/member`. What is no text in them is left out.
+fn members(answer: &str, list: &str) -> Result<Vec<BTreeMap<String, String>>, XmlDecodeError> {
+    let mut document = Document::new(answer);
+    let mut response = document.root_element()?;
+    let mut members = Vec::new();
+    while let Some(mut result) = response.next_tag() {
+        while let Some(mut found) = result.next_tag() {
+            if !found.start_el().matches(list) {
+                continue;
+            }
+            while let Some(mut member) = found.next_tag() {
+                let mut fields = BTreeMap::new();
+                while let Some(mut field) = member.next_tag() {
+                    let name = field.start_el().local().to_owned();
+                    if let Ok(text) = try_data(&mut field) {
+                        fields.insert(name, text.into_owned());
+                    }
+                }
+                members.push(fields);
+            }
+        }
+    }
+    Ok(members)
+}

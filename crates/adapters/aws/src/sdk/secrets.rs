@@ -1,0 +1,199 @@
+//! Secrets of services, in Parameter Store or in Secrets Manager. As with Auto Scaling, a call of each is not worth two more clients.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use aws_config::SdkConfig;
+use futures_util::{StreamExt as _, stream};
+use httpclient::Client;
+use ports::{Fault, FaultKind, Secret, fault::Chain, secret::Provider};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{
+    Api, Session,
+    signed::{Purse, Service, endpoint, post, send, signed},
+    timed,
+};
+use crate::{
+    pace::secrets::{CHECKS_PER_SECOND, Limiter, PARAMETERS_PER_SECOND, SECRETS_PER_SECOND},
+    permissions::Action,
+    trouble::Trouble,
+};
+
+/// Longest answer that is read. A parameter has 8 KB at most, and a secret 64 KB.
+const LIMIT_BYTES: usize = 512 * 1024;
+/// Concurrent reads of a configuration check.
+const CHECK_CONCURRENCY: usize = 16;
+
+/// Reads secrets. Each store has its own rate limit, so load balancer calls never wait for them.
+#[derive(Debug)]
+pub struct Secrets {
+    config: SdkConfig,
+    client: Client,
+    purse: Purse,
+    api: Arc<Api>,
+    queues: Arc<Queues>,
+}
+
+/// One queue per store.
+#[derive(Debug)]
+pub(super) struct Queues {
+    parameters: Queue,
+    secrets: Queue,
+}
+
+impl Default for Queues {
+    fn default() -> Self {
+        Self { parameters: Queue::new(PARAMETERS_PER_SECOND), secrets: Queue::new(SECRETS_PER_SECOND) }
+    }
+}
+
+#[derive(Debug)]
+struct Queue {
+    /// Held by the read that is next. The lock is fair, so reads go in their order of arrival.
+    head: tokio::sync::Mutex<()>,
+    limiter: Mutex<Limiter>,
+    began: Instant,
+}
+
+impl Queue {
+    fn new(reads_per_second: u32) -> Self {
+        Self {
+            head: Default::default(),
+            limiter: Mutex::new(Limiter::new(reads_per_second)),
+            began: Instant::now(),
+        }
+    }
+
+    fn limiter(&self) -> MutexGuard<'_, Limiter> {
+        self.limiter.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn turn(&self) {
+        let _head = self.head.lock().await;
+        let next = || self.limiter().wait(self.began.elapsed());
+        while let Some(wait) = next() {
+            sleep(wait).await;
+        }
+    }
+
+    fn record<T>(&self, answer: &Result<T, Trouble>) {
+        match answer {
+            Ok(_) => self.limiter().succeeded(),
+            Err(trouble) if trouble.kind() == FaultKind::Throttled => {
+                self.limiter().throttled(self.began.elapsed(), rand::random());
+            }
+            Err(_) => (),
+        }
+    }
+}
+
+impl Session {
+    /// Reads secrets with the credentials of this session.
+    #[must_use]
+    pub fn secrets(&self) -> Secrets {
+        Secrets {
+            client: Client::new(),
+            purse: Purse::new(self.config.credentials_provider()),
+            config: self.config.clone(),
+            api: self.api.clone(),
+            queues: self.secret_queues.clone(),
+        }
+    }
+
+    /// Reads each secret once for a configuration check, and retries throttled reads. Returns the error of each secret that failed, and the number
+    /// that were not reached within `limit`.
+    pub async fn check_secrets(
+        &self,
+        secrets: &BTreeSet<Secret>,
+        limit: Duration,
+    ) -> (Vec<(Secret, String)>, usize) {
+        let queues =
+            Queues { parameters: Queue::new(CHECKS_PER_SECOND), secrets: Queue::new(CHECKS_PER_SECOND) };
+        let reader = Secrets { queues: Arc::new(queues), ..self.secrets() };
+        let reads: Vec<_> = secrets.iter().map(|secret| reader.check(secret)).collect();
+        let mut reads = stream::iter(reads).buffer_unordered(CHECK_CONCURRENCY);
+        let (mut errors, mut unchecked) = (Vec::new(), secrets.len());
+        let collect = async {
+            while let Some(error) = reads.next().await {
+                errors.extend(error);
+                unchecked -= 1;
+            }
+        };
+        let _ = timeout(limit, collect).await;
+        errors.sort();
+        (errors, unchecked)
+    }
+}
+
+impl Secrets {
+    /// The whole current value. Waits for its turn, which includes the backoff after a throttled read.
+    ///
+    /// # Errors
+    /// It could not be read, or is not text. The fault never says what the secret is.
+    pub async fn read(&self, secret: &Secret) -> Result<String, Fault> {
+        let attempted = || format!("read {secret}");
+        let wrong = |words: &str| Fault::new(FaultKind::Permanent, attempted(), words);
+        let region = secret.region.as_deref().or(self.config.region().map(AsRef::as_ref));
+        let region = region.ok_or_else(|| wrong("its region is unknown: name it by its ARN"))?;
+        let (service, action, question) = match secret.provider {
+            Provider::ParameterStore => {
+                let question = json!({ "Name": secret.id, "WithDecryption": true });
+                (Service::ParameterStore, Action::GetParameter, question)
+            }
+            Provider::SecretsManager { .. } => {
+                (Service::SecretsManager, Action::GetSecretValue, json!({ "SecretId": secret.id }))
+            }
+        };
+        let answer = self.ask(service, action, region, &question).await;
+        let answer = answer.map_err(|trouble| trouble.into_fault(action, attempted()))?;
+        let text = match service {
+            Service::ParameterStore => answer["Parameter"]["Value"].as_str(),
+            _ => answer["SecretString"].as_str(),
+        };
+        text.map(str::to_owned).ok_or_else(|| wrong("it is not text"))
+    }
+
+    async fn check(&self, secret: &Secret) -> Option<(Secret, String)> {
+        loop {
+            let fault = self.read(secret).await.err()?;
+            if fault.kind != FaultKind::Throttled {
+                return Some((secret.clone(), Chain(&fault).to_string()));
+            }
+        }
+    }
+
+    async fn ask(
+        &self,
+        service: Service,
+        action: Action,
+        region: &str,
+        question: &Value,
+    ) -> Result<Value, Trouble> {
+        let cut = |words| Trouble::Cut { words };
+        let url = endpoint(&self.config, service, region).await.map_err(cut)?;
+        let (target, queue) = match service {
+            Service::ParameterStore => ("AmazonSSM", &self.queues.parameters),
+            _ => ("secretsmanager", &self.queues.secrets),
+        };
+        let call = async {
+            let credentials = self.purse.credentials().await?;
+            let mut request = post(&url, "application/x-amz-json-1.1", question.to_string()).map_err(cut)?;
+            request.headers_mut().insert("x-amz-target", format!("{target}.{}", action.name()));
+            signed(&mut request, service, credentials, region).map_err(cut)?;
+            let (response, bytes) = send(&self.client, request, LIMIT_BYTES).await?;
+            match response.status().as_u16() {
+                200 => serde_json::from_slice(&bytes).map_err(|_| Trouble::Unreadable { status: 200 }),
+                status => Err(Trouble::read(status, &String::from_utf8_lossy(&bytes))),
+            }
+        };
+        queue.turn().await;
+        let answer = timed(action, call).await;
+        queue.record(&answer);
+        answer.inspect_err(|trouble| self.purse.refused(&self.api, trouble))
+    }
+}

@@ -1,0 +1,269 @@
+//! Signed requests to the AWS services whose SDK client is not built in. They are sent with the `web` client.
+//!
+//! An SDK client is worth its build time only for a service that gets many kinds of call.
+
+use std::{
+    sync::{Mutex, PoisonError},
+    time::{Duration, SystemTime},
+};
+
+use aws_config::SdkConfig;
+use aws_credential_types::{
+    Credentials,
+    provider::{ProvideCredentials, SharedCredentialsProvider},
+};
+use aws_sdk_elasticloadbalancingv2::config::endpoint::{DefaultResolver, Params, ResolveEndpoint};
+use aws_sigv4::{
+    http_request::{
+        PayloadChecksumKind, PercentEncodingMode, SignableBody, SignableRequest, SigningSettings,
+        UriPathNormalizationMode, sign,
+    },
+    sign::v4,
+};
+use aws_smithy_runtime_api::client::orchestrator::HttpRequest;
+use aws_smithy_types::body::SdkBody;
+use httpclient::{Client, Limits, Method, Request, Response};
+
+use super::{Api, root};
+use crate::trouble::{Renewal, Trouble};
+
+/// Credentials are asked for again so long before they expire.
+const BEFORE_EXPIRY: Duration = Duration::from_secs(120);
+
+/// Which service a request is signed for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Service {
+    S3,
+    AutoScaling,
+    CloudWatch,
+    ParameterStore,
+    SecretsManager,
+    Sts,
+}
+
+impl Service {
+    /// Its name in signatures and in the addresses of its endpoints.
+    fn name(self) -> &'static str {
+        match self {
+            Self::S3 => "s3",
+            Self::AutoScaling => "autoscaling",
+            Self::CloudWatch => "monitoring",
+            Self::ParameterStore => "ssm",
+            Self::SecretsManager => "secretsmanager",
+            Self::Sts => "sts",
+        }
+    }
+
+    /// The variable by which AWS's own tools find another endpoint of it.
+    fn variable(self) -> &'static str {
+        match self {
+            Self::S3 => "AWS_ENDPOINT_URL_S3",
+            Self::AutoScaling => "AWS_ENDPOINT_URL_AUTO_SCALING",
+            Self::CloudWatch => "AWS_ENDPOINT_URL_CLOUDWATCH",
+            Self::ParameterStore => "AWS_ENDPOINT_URL_SSM",
+            Self::SecretsManager => "AWS_ENDPOINT_URL_SECRETS_MANAGER",
+            Self::Sts => "AWS_ENDPOINT_URL_STS",
+        }
+    }
+}
+
+/// The endpoint that stands in for all that a service has, if one is set as AWS's own tools are told.
+pub(super) fn own_endpoint(config: &SdkConfig, service: Service) -> Option<String> {
+    let own = std::env::var(service.variable()).ok().filter(|url| !url.is_empty());
+    own.or_else(|| config.endpoint_url().map(str::to_owned))
+}
+
+/// The endpoint of a service's API. Not for S3, whose buckets have their own.
+pub(super) async fn endpoint(config: &SdkConfig, service: Service, region: &str) -> Result<String, String> {
+    match own_endpoint(config, service) {
+        Some(url) => Ok(url),
+        None => {
+            let (fips, dual_stack) = (config.use_fips() == Some(true), config.use_dual_stack() == Some(true));
+            regional_endpoint(service, region, fips, dual_stack).await
+        }
+    }
+}
+
+/// Derived from the load balancers' endpoint, because their client knows all partitions.
+async fn regional_endpoint(
+    service: Service,
+    region: &str,
+    fips: bool,
+    dual_stack: bool,
+) -> Result<String, String> {
+    let resolve = async |dual_stack| {
+        let parameters = Params::builder().region(region).use_fips(fips).use_dual_stack(dual_stack).build();
+        let parameters = parameters.map_err(|error| error.to_string())?;
+        let found = ResolveEndpoint::resolve_endpoint(&DefaultResolver::new(), &parameters).await;
+        found.map(|found| found.url().to_owned()).map_err(|error| error.to_string())
+    };
+    let mut url = resolve(dual_stack).await?;
+    if service == Service::SecretsManager {
+        // In the commercial, GovCloud and China partitions, its standard name is dual-stack already.
+        if url.ends_with(".api.aws") || url.ends_with(".api.amazonwebservices.com.cn") {
+            url = resolve(false).await?;
+        }
+        // Unlike the others, it has a separate FIPS name in GovCloud too.
+        if fips {
+            url = url.replacen("elasticloadbalancing.", "elasticloadbalancing-fips.", 1);
+        }
+    }
+    // Its standard names in GovCloud are FIPS endpoints, also with dual stack.
+    if service == Service::CloudWatch && region.starts_with("us-gov-") {
+        url = url.replacen("-fips.", ".", 1);
+    }
+    Ok(url.replacen("elasticloadbalancing", service.name(), 1))
+}
+
+/// A request that is not signed yet.
+pub(super) fn post(url: &str, content_type: &'static str, body: String) -> Result<HttpRequest, String> {
+    let mut request = HttpRequest::new(SdkBody::from(body));
+    let said = |error: &(dyn std::error::Error + 'static)| root(error).to_string();
+    request.set_method("POST").map_err(|error| said(&error))?;
+    request.set_uri(url).map_err(|error| said(&error))?;
+    request.headers_mut().insert("content-type", content_type);
+    Ok(request)
+}
+
+/// Sends a request and reads the response's body. A body over the limit is truncated to one byte more.
+pub(super) async fn send(
+    client: &Client,
+    request: HttpRequest,
+    limit_bytes: usize,
+) -> Result<(Response, Vec<u8>), Trouble> {
+    let mut response = call(client, request).await?;
+    let bytes = read(&mut response, limit_bytes).await?;
+    Ok((response, bytes))
+}
+
+/// Sends a request, and leaves the response's body unread. The caller sets the time limit, which also covers credentials.
+pub(super) async fn call(client: &Client, request: HttpRequest) -> Result<Response, Trouble> {
+    let method = request.method().parse::<Method>().map_err(cut)?;
+    let body = request.body().bytes().unwrap_or_default().to_vec();
+    let request = Request::new(method, request.uri()).headers(request.headers().iter()).body(body);
+    client.send(request, Limits::default()).await.map_err(cut)
+}
+
+/// Reads the response's body, as [`send`] does.
+pub(super) async fn read(response: &mut Response, limit_bytes: usize) -> Result<Vec<u8>, Trouble> {
+    response.prefix(limit_bytes + 1).await.map_err(cut)
+}
+
+fn cut(error: impl std::error::Error) -> Trouble {
+    Trouble::Cut { words: error.to_string() }
+}
+
+/// Adds the signature.
+pub(super) fn signed(
+    request: &mut HttpRequest,
+    service: Service,
+    credentials: Credentials,
+    region: &str,
+) -> Result<(), String> {
+    signed_at(request, service, credentials, region, SystemTime::now())
+}
+
+/// The same for a request that is sent at another time.
+pub(super) fn signed_at(
+    request: &mut HttpRequest,
+    service: Service,
+    credentials: Credentials,
+    region: &str,
+    time: SystemTime,
+) -> Result<(), String> {
+    let mut settings = SigningSettings::default();
+    if service == Service::S3 {
+        // S3 needs the path unchanged, and the body's checksum in a header.
+        settings.percent_encoding_mode = PercentEncodingMode::Single;
+        settings.uri_path_normalization_mode = UriPathNormalizationMode::Disabled;
+        settings.payload_checksum_kind = PayloadChecksumKind::XAmzSha256;
+    }
+    let identity = credentials.into();
+    let parameters = v4::SigningParams::builder()
+        .identity(&identity)
+        .region(region)
+        .name(service.name())
+        .time(time)
+        .settings(settings)
+        .build()
+        .map_err(|error| root(&error).to_string())?
+        .into();
+    let body = SignableBody::Bytes(request.body().bytes().unwrap_or_default());
+    let signable = SignableRequest::new(request.method(), request.uri(), request.headers().iter(), body);
+    let signature = signable.and_then(|signable| sign(signable, &parameters));
+    let (instructions, _) = signature.map_err(|error| root(&error).to_string())?.into_parts();
+    for (name, value) in instructions.headers() {
+        let added = request.headers_mut().try_insert(name.to_owned(), value.to_owned());
+        added.map_err(|error| root(&error).to_string())?;
+    }
+    Ok(())
+}
+
+/// Whether cached credentials can still be used.
+pub(super) fn is_fresh(credentials: &Credentials) -> bool {
+    credentials.expiry().is_none_or(|expiry| SystemTime::now() + BEFORE_EXPIRY < expiry)
+}
+
+/// Credentials, for as long as they are good.
+#[derive(Debug)]
+pub(super) struct Purse {
+    provider: Option<SharedCredentialsProvider>,
+    kept: Mutex<Option<Credentials>>,
+    renewal: Mutex<Renewal>,
+}
+
+impl Purse {
+    pub(super) fn new(provider: Option<SharedCredentialsProvider>) -> Self {
+        Self { provider, kept: Mutex::default(), renewal: Mutex::default() }
+    }
+
+    pub(super) async fn credentials(&self) -> Result<Credentials, Trouble> {
+        let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if let Some(credentials) = kept.filter(is_fresh) {
+            return Ok(credentials);
+        }
+        let none = |words: String| Trouble::NoCredentials { words };
+        let provider =
+            self.provider.as_ref().ok_or_else(|| none("no credential provider is configured".to_owned()))?;
+        let fresh = provider.provide_credentials().await.map_err(|error| none(root(&error).to_string()))?;
+        *self.kept.lock().unwrap_or_else(PoisonError::into_inner) = Some(fresh.clone());
+        Ok(fresh)
+    }
+
+    /// The next call asks for credentials again, if that is why this one was refused.
+    pub(super) fn refused(&self, api: &Api, trouble: &Trouble) {
+        if api.is_due(&self.renewal, trouble) {
+            *self.kept.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The expected names are those that botocore 1.43 resolves. Nothing is sent.
+    #[tokio::test]
+    async fn services_have_their_own_rules_for_fips_and_dual_stack() {
+        use Service::{CloudWatch, ParameterStore, SecretsManager};
+        for (service, region, fips, dual_stack, host) in [
+            (SecretsManager, "eu-central-1", false, false, "secretsmanager.eu-central-1.amazonaws.com"),
+            (SecretsManager, "eu-central-1", false, true, "secretsmanager.eu-central-1.amazonaws.com"),
+            (SecretsManager, "eu-central-1", true, false, "secretsmanager-fips.eu-central-1.amazonaws.com"),
+            (SecretsManager, "eu-central-1", true, true, "secretsmanager-fips.eu-central-1.amazonaws.com"),
+            (SecretsManager, "us-gov-west-1", false, true, "secretsmanager.us-gov-west-1.amazonaws.com"),
+            (SecretsManager, "us-gov-west-1", true, false, "secretsmanager-fips.us-gov-west-1.amazonaws.com"),
+            (SecretsManager, "us-gov-west-1", true, true, "secretsmanager-fips.us-gov-west-1.amazonaws.com"),
+            (SecretsManager, "cn-north-1", false, true, "secretsmanager.cn-north-1.amazonaws.com.cn"),
+            (SecretsManager, "cn-north-1", true, true, "secretsmanager-fips.cn-north-1.amazonaws.com.cn"),
+            (SecretsManager, "us-iso-east-1", false, true, "secretsmanager.us-iso-east-1.api.aws.ic.gov"),
+            (ParameterStore, "eu-central-1", true, true, "ssm-fips.eu-central-1.api.aws"),
+            (ParameterStore, "us-gov-west-1", true, false, "ssm.us-gov-west-1.amazonaws.com"),
+            (CloudWatch, "eu-central-1", true, true, "monitoring-fips.eu-central-1.api.aws"),
+            (CloudWatch, "us-gov-west-1", true, true, "monitoring.us-gov-west-1.api.aws"),
+        ] {
+            let url = regional_endpoint(service, region, fips, dual_stack).await;
+            assert_eq!(url, Ok(format!("https://{host}")), "FIPS: {fips}, dual stack: {dual_stack}");
+        }
+    }
+}

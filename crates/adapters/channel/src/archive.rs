@@ -1,0 +1,130 @@
+//! An archive on a web server. Its digest is known, so a change on the network is noticed even without TLS.
+
+use std::time::Duration;
+
+use httpclient::{Limits, Response};
+use ports::{
+    Fault, FaultKind,
+    origin::{Body, Bytes, Head, Opened, Resume},
+};
+
+use crate::http::Http;
+
+/// A mirror may first fetch or scan the whole file.
+const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The bytes of an archive.
+#[derive(Debug)]
+pub struct Arriving {
+    response: Box<Response>,
+    attempted: String,
+}
+
+impl Http {
+    /// Opens the archive, from its start or from where a download was interrupted. The reader limits the body's size and time.
+    ///
+    /// # Errors
+    /// The server does not answer in time, or does not return the archive.
+    pub async fn open(&self, resume: Option<&Resume>) -> Result<Opened<Arriving>, Fault> {
+        let mut request = self.request();
+        if let Some(resume) = resume {
+            // No `If-Range`: a mirror with another tag would start over. Length and digest show a replacement.
+            request = request.header("range", &resume.range());
+        }
+        let limits =
+            Limits { connect: Some(self.timeout), first_byte: Some(FIRST_BYTE_TIMEOUT), ..Limits::default() };
+        let response = self.client.send(request, limits).await.map_err(|error| self.request_fault(error))?;
+        let head = Head::read(response.status().as_u16(), |name| response.header(name));
+        let head = head.map_err(|(kind, cause)| self.fault(kind, cause))?;
+        Ok(Opened { head, body: Arriving { response: Box::new(response), attempted: self.attempted() } })
+    }
+}
+
+#[ports::async_trait]
+impl Body for Arriving {
+    async fn next(&mut self) -> Result<Option<Bytes>, Fault> {
+        let chunk = self.response.chunk().await;
+        chunk.map_err(|error| Fault::new(FaultKind::Transient, self.attempted.clone(), error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ports::{channel::Web, fault::Chain};
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::TcpListener,
+    };
+
+    use super::*;
+
+    /// Answers one request with this, and says what was asked.
+    async fn serve(answer: &str) -> (Http, tokio::task::JoinHandle<String>) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let authority = listener.local_addr().unwrap().to_string();
+        let answer = answer.to_owned();
+        let served = tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut request = Vec::new();
+            while !request.ends_with(b"\r\n\r\n") {
+                request.push(stream.read_u8().await.unwrap());
+            }
+            stream.write_all(answer.as_bytes()).await.unwrap();
+            String::from_utf8(request).unwrap()
+        });
+        (Http::plain(&Web { authority, path: "/a.tar.zst".into() }), served)
+    }
+
+    async fn read(mut body: Arriving) -> Result<Vec<u8>, Fault> {
+        let mut all = Vec::new();
+        while let Some(bytes) = body.next().await? {
+            all.extend(bytes);
+        }
+        Ok(all)
+    }
+
+    #[tokio::test]
+    async fn the_rest_is_asked_for_whatever_its_tag() {
+        let (http, served) = serve("HTTP/1.1 200 OK\r\netag: \"1\"\r\ncontent-length: 4\r\n\r\nab").await;
+        let opened = http.open(None).await.unwrap();
+        assert_eq!(opened.head, Head { from: 0, length: Some(4), tag: Some("\"1\"".into()), encoding: None });
+        assert_eq!(read(opened.body).await.unwrap_err().kind, FaultKind::Transient, "it was cut off");
+        let asked = served.await.unwrap();
+        assert!(!asked.contains("range") && asked.contains("accept-encoding: identity\r\n"), "{asked}");
+        let rest = "HTTP/1.1 206 Partial\r\ncontent-range: bytes 2-3/4\r\ncontent-length: 2\r\n\r\ncd";
+        let (http, served) = serve(rest).await;
+        let opened = http.open(Some(&Resume { from: 2, tag: Some("\"1\"".into()) })).await.unwrap();
+        assert_eq!((opened.head.from, opened.head.length), (2, Some(4)));
+        assert_eq!(read(opened.body).await.unwrap(), b"cd");
+        let asked = served.await.unwrap();
+        assert!(asked.contains("range: bytes=2-\r\n") && !asked.contains("if-range"), "{asked}");
+    }
+
+    #[tokio::test]
+    async fn the_first_byte_may_take_longer_than_the_connection() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut http =
+            Http::plain(&Web { authority: listener.local_addr().unwrap().to_string(), path: "/a".into() });
+        http.timeout = Duration::from_secs(1);
+        let slow = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            tokio::time::sleep(http.timeout * 3 / 2).await;
+            stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nab").await.unwrap();
+            stream
+        };
+        let (opened, _stream) = tokio::join!(http.open(None), slow);
+        assert_eq!(read(opened.unwrap().body).await.unwrap(), b"ab");
+    }
+
+    #[tokio::test]
+    async fn a_server_that_says_no_is_told_with_what_to_do() {
+        let (http, _served) = serve("HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n").await;
+        let fault = http.open(None).await.unwrap_err();
+        assert_eq!(fault.kind, FaultKind::Permanent);
+        let said = Chain(&fault).to_string();
+        assert!(
+            said.ends_with("/a.tar.zst: it answered 404: upload the archive, or correct the address"),
+            "{said}"
+        );
+    }
+}

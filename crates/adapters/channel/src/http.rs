@@ -1,0 +1,222 @@
+//! A channel on a web server.
+
+use std::{error::Error, time::Duration};
+
+use httpclient::{Client, Limits, Request, Url};
+use model::output::redact;
+use ports::{
+    Channel, Fault, FaultKind,
+    channel::{Content, Headers, LIMIT_BYTES, Poll, Web},
+};
+
+use crate::redirects::{Redirects, is_plaintext};
+
+/// The time to the last byte of a pointer, or to connect for an archive.
+const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same, with time for the handshake.
+const HTTPS_TIMEOUT: Duration = Duration::from_secs(6);
+const MAX_REDIRECTS: u8 = 5;
+
+/// A channel or an archive at an `http://` or `https://` address. Each request starts at that address, because the
+/// target of a redirect may expire.
+#[derive(Debug, Clone)]
+pub struct Http {
+    pub(crate) client: Client,
+    pub(crate) timeout: Duration,
+    url: String,
+    headers: Headers,
+}
+
+impl Http {
+    /// At an `http://` address.
+    #[must_use]
+    pub fn plain(address: &Web) -> Self {
+        Self::new("http", address, HTTP_TIMEOUT)
+    }
+
+    /// At an `https://` address.
+    #[must_use]
+    pub fn tls(address: &Web) -> Self {
+        Self::new("https", address, HTTPS_TIMEOUT)
+    }
+
+    fn new(scheme: &str, Web { authority, path }: &Web, timeout: Duration) -> Self {
+        let url = format!("{scheme}://{authority}{path}");
+        let client = Client::new().follow_redirects(MAX_REDIRECTS);
+        Self { client, timeout, url, headers: Headers::default() }.with_redirects(Redirects::default())
+    }
+
+    /// Sends these headers with each request.
+    #[must_use]
+    pub fn with_headers(self, headers: Headers) -> Self {
+        Self { headers, ..self }
+    }
+
+    /// Restricts redirects. An address that is itself plaintext may always redirect to plaintext.
+    #[must_use]
+    pub fn with_redirects(self, mut redirects: Redirects) -> Self {
+        redirects.allows_plaintext |= Url::parse(&self.url).is_ok_and(|url| is_plaintext(&url));
+        Self { client: self.client.redirect_policy(redirects), ..self }
+    }
+
+    pub(crate) fn request(&self) -> Request {
+        // Without this header, a server may compress as it likes.
+        Request::get(&self.url)
+            .header("accept-encoding", "identity")
+            .headers(self.headers.0.iter().map(|(name, value)| (&**name, &**value)))
+    }
+
+    pub(crate) fn attempted(&self) -> String {
+        format!("read {}", redact(&self.url))
+    }
+
+    pub(crate) fn fault(&self, kind: FaultKind, cause: impl Into<Box<dyn Error + Send + Sync>>) -> Fault {
+        Fault::new(kind, self.attempted(), cause)
+    }
+
+    pub(crate) fn request_fault(&self, error: httpclient::Error) -> Fault {
+        match error {
+            httpclient::Error::Invalid(_)
+            | httpclient::Error::Redirect(_)
+            | httpclient::Error::RedirectPolicy { .. } => self.fault(FaultKind::Permanent, error),
+            _ => self.fault(FaultKind::Transient, error),
+        }
+    }
+}
+
+#[ports::async_trait]
+impl Channel for Http {
+    async fn poll(&self, known: Option<&str>) -> Result<Poll, Fault> {
+        let request = self.request().headers(known.map(|tag| ("if-none-match", tag)));
+        let limits = Limits { total: Some(self.timeout), ..Limits::default() };
+        let mut response =
+            self.client.send(request, limits).await.map_err(|error| self.request_fault(error))?;
+        let status = response.status().as_u16();
+        let kind = match status {
+            200 => {
+                let bytes =
+                    response.prefix(LIMIT_BYTES + 1).await.map_err(|error| self.request_fault(error))?;
+                return Ok(Poll::Content(Content { bytes, tag: response.header("etag").map(str::to_owned) }));
+            }
+            304 => return Ok(Poll::NotModified),
+            404 | 410 => return Ok(Poll::NotFound),
+            429 => FaultKind::Throttled,
+            300..500 => FaultKind::Permanent,
+            _ => FaultKind::Transient,
+        };
+        Err(self.fault(kind, format!("it answered {status}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ports::fault::Chain;
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt},
+        net::TcpListener,
+    };
+
+    use super::*;
+
+    /// Answers one request after the other with these, and says what was asked.
+    async fn serve(answers: Vec<String>) -> (Http, tokio::task::JoinHandle<Vec<String>>) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let authority = listener.local_addr().unwrap().to_string();
+        let served = tokio::spawn(async move {
+            let mut asked = Vec::new();
+            for answer in answers {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                let mut request = Vec::new();
+                while !request.ends_with(b"\r\n\r\n") {
+                    request.push(stream.read_u8().await.unwrap());
+                }
+                asked.push(String::from_utf8(request).unwrap());
+                stream.write_all(answer.as_bytes()).await.unwrap();
+            }
+            asked
+        });
+        (Http::plain(&Web { authority, path: "/web?a=b".into() }), served)
+    }
+
+    fn answer(status: &str, headers: &str, body: &str) -> String {
+        format!("HTTP/1.1 {status}\r\n{headers}content-length: {}\r\n\r\n{body}", body.len())
+    }
+
+    #[tokio::test]
+    async fn it_asks_by_the_tag_that_it_was_given() {
+        let (channel, served) = serve(vec![
+            answer("200 OK", "etag: \"1\"\r\n", "/a\n"),
+            "HTTP/1.1 304 Not Modified\r\n\r\n".into(),
+            answer("404 Not Found", "", "none"),
+            answer("200 OK", "", ""),
+        ])
+        .await;
+        let said = Content { bytes: b"/a\n".to_vec(), tag: Some("\"1\"".into()) };
+        assert_eq!(channel.poll(None).await.unwrap(), Poll::Content(said));
+        assert_eq!(channel.poll(Some("\"1\"")).await.unwrap(), Poll::NotModified);
+        assert_eq!(channel.poll(None).await.unwrap(), Poll::NotFound);
+        assert_eq!(
+            channel.poll(None).await.unwrap(),
+            Poll::Content(Content { bytes: Vec::new(), tag: None })
+        );
+        let asked = served.await.unwrap();
+        assert!(asked[0].starts_with("GET /web?a=b HTTP/1.1\r\n"), "{}", asked[0]);
+        assert!(!asked[0].contains("if-none-match") && asked[1].contains("if-none-match: \"1\"\r\n"));
+    }
+
+    #[tokio::test]
+    async fn what_goes_wrong_is_told_and_classified() {
+        let (channel, _served) = serve(vec![
+            answer("301 Moved Permanently", "", ""),
+            answer("403 Forbidden", "", "no"),
+            answer("429 Too Many Requests", "", ""),
+            answer("503 Unavailable", "", ""),
+            "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\n/a".into(),
+        ])
+        .await;
+        for (kind, words) in [
+            (FaultKind::Permanent, "redirect refused: its location"),
+            (FaultKind::Permanent, "it answered 403"),
+            (FaultKind::Throttled, "it answered 429"),
+            (FaultKind::Transient, "it answered 503"),
+            (FaultKind::Transient, "request to 127.0.0.1"),
+        ] {
+            let fault = channel.poll(None).await.unwrap_err();
+            assert_eq!(fault.kind, kind, "{}", Chain(&fault));
+            assert!(Chain(&fault).to_string().contains(words), "{}", Chain(&fault));
+        }
+    }
+
+    #[tokio::test]
+    async fn each_poll_follows_up_to_five_redirects() {
+        let moved = answer("302 Found", "location: /next\r\n", "");
+        let answers = [vec![moved.clone(); 5], vec![answer("200 OK", "", "/a")], vec![moved; 6]];
+        let (channel, served) = serve(answers.concat()).await;
+        let content = Content { bytes: b"/a".to_vec(), tag: None };
+        assert_eq!(channel.poll(None).await.unwrap(), Poll::Content(content));
+        let fault = channel.poll(None).await.unwrap_err();
+        assert_eq!(fault.kind, FaultKind::Permanent);
+        assert!(Chain(&fault).to_string().contains("too many redirects"), "{}", Chain(&fault));
+        assert!(served.await.unwrap()[6].starts_with("GET /web?a=b "));
+    }
+
+    #[tokio::test]
+    async fn what_is_long_is_cut() {
+        let long = "a".repeat(LIMIT_BYTES * 3);
+        let (channel, _served) = serve(vec![answer("200 OK", "", &long)]).await;
+        let Poll::Content(said) = channel.poll(None).await.unwrap() else { panic!("it says nothing") };
+        assert_eq!(said.bytes.len(), LIMIT_BYTES + 1);
+    }
+
+    #[tokio::test]
+    async fn a_refused_connection_is_transient_and_shows_no_token() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let authority = listener.local_addr().unwrap().to_string();
+        drop(listener);
+        let fault =
+            Http::plain(&Web { authority, path: "/?token=secret".into() }).poll(None).await.unwrap_err();
+        assert_eq!(fault.kind, FaultKind::Transient);
+        let text = Chain(&fault).to_string();
+        assert!(text.contains("/?redacted: connect to ") && !text.contains("secret"), "{text}");
+    }
+}

@@ -1,0 +1,130 @@
+//! Writes copies, and removes them.
+
+use std::{
+    fs::{self, File, OpenOptions, Permissions},
+    io::{ErrorKind, Write},
+    os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink},
+    path::{Path, PathBuf},
+};
+
+use model::StageProgress;
+use ports::store::Progress;
+
+use crate::{
+    capabilities,
+    content::{self, Entry, Kind},
+    listing::{Listed, Listing, Mark},
+    read,
+    trouble::Trouble,
+};
+
+/// The mode of a release's own folder.
+pub(crate) const READ_ONLY: u32 = 0o555;
+
+/// Copies what was scanned below `from` to the new folder `to`, read-only and flushed to the disk. Returns the
+/// list of what was read, which need not be what was expected.
+pub(crate) fn copy(
+    from: &Path,
+    entries: &[Entry],
+    to: &Path,
+    progress: &Progress,
+) -> Result<Listing, Trouble> {
+    fs::create_dir(to).map_err(Trouble::io("create", to))?;
+    let mut listing = Listing::default();
+    let mut so_far = StageProgress { bytes: content::bytes(entries), ..StageProgress::default() };
+    for entry in entries {
+        let target = to.join(&entry.path);
+        let content = match &entry.kind {
+            Kind::Directory => {
+                fs::create_dir(&target).map_err(Trouble::io("create", target))?;
+                [0; 32]
+            }
+            Kind::Link { target: leads_to } => {
+                symlink(leads_to, &target).map_err(Trouble::io("create the link", target))?;
+                [0; 32]
+            }
+            Kind::File { .. } => {
+                let mut file = create(&target, 0o600)?;
+                let content = read::file(from, entry, |bytes| {
+                    file.write_all(bytes).map_err(Trouble::io("write", &target))?;
+                    so_far.bytes_done += bytes.len() as u64;
+                    progress.report(so_far);
+                    Ok(())
+                })?;
+                let mode = Listed::new(entry, content).mode();
+                file.set_permissions(Permissions::from_mode(mode))
+                    .map_err(Trouble::io("make read-only", &target))?;
+                capabilities::carry(&from.join(&entry.path), &target)?;
+                file.sync_all().map_err(Trouble::io("flush", target))?;
+                content
+            }
+        };
+        listing.0.push(Listed::new(entry, content));
+    }
+    let folders = listing.0.iter().filter(|listed| listed.mark == Mark::Directory);
+    let folders = folders.map(|listed| (to.join(&listed.path), listed.mode()));
+    // Those within before those around them: nothing can be changed in what is read-only already.
+    for (folder, mode) in
+        std::iter::once((to.to_owned(), READ_ONLY)).chain(folders).collect::<Vec<_>>().iter().rev()
+    {
+        flush_folder(folder)?;
+        close(folder, *mode)?;
+    }
+    Ok(listing)
+}
+
+/// Gives a folder the mode that it has once it is staged.
+pub(crate) fn close(folder: &Path, mode: u32) -> Result<(), Trouble> {
+    fs::set_permissions(folder, Permissions::from_mode(mode)).map_err(Trouble::io("make read-only", folder))
+}
+
+/// Puts a copy of the file `from` at `to`, as it is staged.
+pub(crate) fn put_file(from: &Path, listed: &Listed, to: &Path) -> Result<(), Trouble> {
+    fs::copy(from, to)
+        .and_then(|_| fs::set_permissions(to, Permissions::from_mode(listed.mode())))
+        .map_err(Trouble::io("copy", from))?;
+    capabilities::carry(from, to)?;
+    File::open(to).and_then(|file| file.sync_all()).map_err(Trouble::io("flush", to))
+}
+
+pub(crate) fn create(path: &Path, mode: u32) -> Result<File, Trouble> {
+    OpenOptions::new().write(true).create_new(true).mode(mode).open(path).map_err(Trouble::io("create", path))
+}
+
+/// Makes what was created, renamed or removed in the folder last.
+pub(crate) fn flush_folder(folder: &Path) -> Result<(), Trouble> {
+    File::open(folder).and_then(|folder| folder.sync_all()).map_err(Trouble::io("flush", folder))
+}
+
+pub(crate) fn replace(path: &Path, text: &[u8]) -> Result<(), Trouble> {
+    atomicfile::replace(path, text, atomicfile::PUBLIC).map_err(Trouble::io("write", path))
+}
+
+/// Removes whatever is at `path`, read-only folders too. What is not there is removed already.
+pub(crate) fn remove(path: &Path) -> Result<(), Trouble> {
+    let removing = || Trouble::io("remove", path);
+    match fs::symlink_metadata(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(removing()(error)),
+        Ok(found) if found.is_dir() => {
+            make_writable(path.to_owned())?;
+            fs::remove_dir_all(path).map_err(removing())
+        }
+        Ok(_) => fs::remove_file(path).map_err(removing()),
+    }
+}
+
+fn make_writable(root: PathBuf) -> Result<(), Trouble> {
+    let mut folders = vec![root];
+    while let Some(folder) = folders.pop() {
+        fs::set_permissions(&folder, Permissions::from_mode(0o700))
+            .map_err(Trouble::io("make writable", &folder))?;
+        for found in fs::read_dir(&folder).map_err(Trouble::io("list", &folder))? {
+            let found = found.map_err(Trouble::io("list", &folder))?;
+            if found.file_type().map_err(Trouble::io("inspect", &folder))?.is_dir() {
+                folders.push(found.path());
+            }
+        }
+    }
+    Ok(())
+}

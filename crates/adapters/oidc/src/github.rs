@@ -1,0 +1,69 @@
+//! How a job of GitHub Actions gets its token.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    error::Error,
+    fetch::{Failure, Url},
+    json::Object,
+};
+
+pub(crate) const URL_VARIABLE: &str = "ACTIONS_ID_TOKEN_REQUEST_URL";
+pub(crate) const TOKEN_VARIABLE: &str = "ACTIONS_ID_TOKEN_REQUEST_TOKEN";
+
+/// The pauses between attempts. GitHub's endpoint has short outages.
+const PAUSES: [Duration; 5] = [seconds(1), seconds(2), seconds(4), seconds(8), seconds(8)];
+/// The time limit of one attempt. GitHub sometimes takes more than 10 s.
+const TIMEOUT: Duration = seconds(20);
+
+const fn seconds(count: u64) -> Duration {
+    Duration::from_secs(count)
+}
+
+/// A new token for `audience`, for the job of GitHub Actions that this process runs in.
+///
+/// Retries temporary failures, and calls `on_retry` with the cause and the pause before each retry. It gives up with
+/// [`Error::GithubUnavailable`] after 23 s at the earliest, and 143 s at the latest.
+pub async fn github_token(audience: &str, on_retry: impl Fn(&str, Duration)) -> Result<String, Error> {
+    let variable =
+        |name| std::env::var(name).ok().filter(|value| !value.is_empty()).ok_or(Error::Environment(name));
+    let (url, bearer) = (variable(URL_VARIABLE)?, variable(TOKEN_VARIABLE)?);
+    let separator = if url.contains('?') { '&' } else { '?' };
+    let url = Url::parse(&format!("{url}{separator}audience={}", escape(audience))).map_err(Error::Github)?;
+    let mut pauses = PAUSES.into_iter();
+    let answer = loop {
+        let cause = match timeout(TIMEOUT, url.get(Some(&bearer))).await {
+            Ok(Ok(answer)) => break answer,
+            Ok(Err(failure)) if is_temporary(&failure) => failure.to_string(),
+            Ok(Err(failure)) => return Err(Error::Github(failure.to_string())),
+            Err(_) => format!("no answer within {} s", TIMEOUT.as_secs()),
+        };
+        let Some(pause) = pauses.next() else {
+            return Err(Error::GithubUnavailable { attempts: PAUSES.len() + 1, cause });
+        };
+        on_retry(&cause, pause);
+        sleep(pause).await;
+    };
+    let token = Object::parse(&answer).and_then(|answer| answer.text("value").map(str::to_owned));
+    token.ok_or_else(|| Error::Github("the response contains no token".to_owned()))
+}
+
+fn is_temporary(failure: &Failure) -> bool {
+    match failure {
+        // GitHub sometimes answers 403 at the start of a job.
+        Failure::Status(status) => matches!(status.as_u16(), 403 | 408 | 429 | 500..),
+        Failure::Request(error) => !matches!(
+            error,
+            httpclient::Error::Invalid(_) | httpclient::Error::NoRoots | httpclient::Error::TooLarge(_)
+        ),
+    }
+}
+
+fn escape(text: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
+    text.bytes()
+        .map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
+        .collect()
+}

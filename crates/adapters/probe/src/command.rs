@@ -1,0 +1,61 @@
+//! A program that probes a service: exit code 0 passes.
+//!
+//! Promise: one probe at a time. [`process`] kills whatever a probe leaves behind.
+//! Absent on purpose: a shell. Name one in the command if it is needed.
+
+use std::{os::unix::process::CommandExt as _, path::Path, process::Command, sync::Arc, time::Duration};
+
+use ports::prober::ProbeFailure;
+use subprocess::process::{self, Stdout};
+use tokio::{sync::Mutex, task};
+
+use crate::{Find, Surroundings};
+
+/// The longest part of a program's last line that becomes a reason, in characters.
+const REASON_LIMIT: usize = 300;
+
+/// Runs programs, one at a time.
+pub(crate) struct Runner {
+    surroundings: Arc<Find>,
+    turn: Mutex<()>,
+}
+
+impl Runner {
+    pub(crate) fn new(surroundings: Arc<Find>) -> Self {
+        Self { surroundings, turn: Mutex::new(()) }
+    }
+
+    /// Runs `argv`, after any probe that is under way.
+    pub(crate) async fn run(&self, argv: &[String], timeout: Duration) -> Result<(), ProbeFailure> {
+        let [program, arguments @ ..] = argv else {
+            return Err(ProbeFailure::NotRun("the command is empty".into()));
+        };
+        let _turn = self.turn.lock().await;
+        let failed = |why: String| ProbeFailure::NotRun(format!("run {program}: {why}"));
+        let find = self.surroundings.clone();
+        let found = task::spawn_blocking(move || find()).await.map_err(|error| failed(error.to_string()))?;
+        let command = command(program, arguments, &found.map_err(failed)?);
+        let finished = process::run(command, Stdout::Messages, timeout).await;
+        let finished = finished.map_err(|error| failed(process::reason(&error)))?;
+        let Some(how) = finished.failure() else { return Ok(()) };
+        let quoted = |line: String| format!(": {}", line.chars().take(REASON_LIMIT).collect::<String>());
+        Err(ProbeFailure::Failed(format!(
+            "{program} {how}{}",
+            finished.message.map(quoted).unwrap_or_default()
+        )))
+    }
+}
+
+fn command(program: &str, arguments: &[String], surroundings: &Surroundings) -> Command {
+    let mut command = Command::new(program);
+    if let Some(account) = &surroundings.account {
+        // This also drops all supplementary groups.
+        command.uid(account.uid).gid(account.gid);
+    }
+    command
+        .args(arguments)
+        .env_clear()
+        .envs(&surroundings.environment)
+        .current_dir(surroundings.working_directory.as_deref().unwrap_or(Path::new("/")));
+    command
+}

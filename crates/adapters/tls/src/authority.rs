@@ -1,0 +1,235 @@
+//! A CA of one's own, for those who have none.
+
+use std::{
+    fs::{self, OpenOptions},
+    io::{self, Write as _},
+    os::unix::fs::OpenOptionsExt as _,
+    path::{Path, PathBuf},
+    time::{Duration, SystemTime},
+};
+
+use model::HostId;
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyPair, KeyUsagePurpose, SanType,
+};
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, pem::PemObject as _};
+use webpki::EndEntityCert;
+
+use crate::{
+    expiry::Expiry,
+    name::{Kind, Name},
+};
+
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+/// How long a CA is good for.
+const CA_DAYS: u32 = 3650;
+/// Certificates begin this long before they are made: the clocks of hosts differ.
+const EARLIER: Duration = DAY;
+
+/// Why there is no CA, or no certificate of it.
+#[derive(Debug, thiserror::Error)]
+pub enum AuthorityError {
+    /// A file.
+    #[error("{did} {}", path.display())]
+    File {
+        /// What was done to it.
+        did: &'static str,
+        /// The file.
+        path: PathBuf,
+        /// Why not.
+        source: io::Error,
+    },
+    /// There is one already.
+    #[error("{} already exists", .0.display())]
+    Exists(PathBuf),
+    /// What is there is no CA that was made here.
+    #[error("{} is not a CA created by `deployinator ca new`: {problem}", folder.display())]
+    Malformed {
+        /// Where it is.
+        folder: PathBuf,
+        /// What is wrong with it.
+        problem: String,
+    },
+    /// No certificate can be made of this.
+    #[error("create a certificate")]
+    Make(#[from] rcgen::Error),
+}
+
+/// A CA of one's own: `ca.crt` and `ca.key` in one folder. Who has the key can be any host and any person of the fleet.
+pub struct Authority {
+    fleet: String,
+    certificate: String,
+    key: KeyPair,
+    addresses: Vec<Address>,
+}
+
+/// A DNS name or IP address of a host. Agents ignore it; stock TLS clients compare it with the address that they call.
+#[derive(Debug, Clone)]
+pub struct Address(SanType);
+
+impl std::str::FromStr for Address {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        const INVALID: &str = "must be a DNS name or an IP address, without a port";
+        match ServerName::try_from(text) {
+            Ok(ServerName::IpAddress(ip)) => Ok(Self(SanType::IpAddress(ip.into()))),
+            Ok(_) if Name::of_dns(text).is_some() => {
+                Err("must not contain `.host.` or `.person.`: agents would read it as a second identity")
+            }
+            Ok(_) => text.try_into().map(|name| Self(SanType::DnsName(name))).map_err(|_| INVALID),
+            Err(_) => Err(INVALID),
+        }
+    }
+}
+
+/// What was made.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Issued {
+    /// Whom it names.
+    pub name: Name,
+    /// The folder that is to be copied.
+    pub folder: PathBuf,
+    /// The key was there already, and has a newer certificate now.
+    pub renewed: bool,
+}
+
+impl Authority {
+    /// Makes one for this fleet. Nothing is written yet.
+    ///
+    /// # Errors
+    /// See [`AuthorityError`].
+    pub fn new(fleet: &HostId) -> Result<Self, AuthorityError> {
+        let fleet = format!("spiffe://{}", fleet.as_str().to_ascii_lowercase());
+        let key = KeyPair::generate()?;
+        let mut params = params(&fleet, fleet.clone(), CA_DAYS)?;
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let certificate = params.self_signed(&key)?.pem();
+        Ok(Self { fleet, certificate, key, addresses: Vec::new() })
+    }
+
+    /// Writes it into a folder that has none.
+    ///
+    /// # Errors
+    /// See [`AuthorityError`].
+    pub fn write(&self, folder: &Path) -> Result<(), AuthorityError> {
+        make(folder)?;
+        write_new(&folder.join("ca.key"), &self.key.serialize_pem(), 0o600)?;
+        write_new(&folder.join("ca.crt"), &self.certificate, 0o644)
+    }
+
+    /// Reads the one in this folder.
+    ///
+    /// # Errors
+    /// See [`AuthorityError`].
+    pub fn open(folder: &Path) -> Result<Self, AuthorityError> {
+        let malformed = |problem: String| AuthorityError::Malformed { folder: folder.to_owned(), problem };
+        let certificate = read(&folder.join("ca.crt"))?;
+        let der = CertificateDer::from_pem_slice(certificate.as_bytes());
+        let der = der.map_err(|error| malformed(format!("ca.crt: {error}")))?;
+        let own = EndEntityCert::try_from(&der).map_err(|error| malformed(format!("ca.crt: {error}")))?;
+        let fleet = own.valid_uri_names().find(|name| name.starts_with("spiffe://")).map(str::to_owned);
+        let fleet = fleet.ok_or_else(|| malformed("ca.crt does not name a fleet".into()))?;
+        let key = KeyPair::from_pem(&read(&folder.join("ca.key"))?);
+        let key = key.map_err(|error| malformed(format!("ca.key: {error}")))?;
+        Ok(Self { fleet, certificate, key, addresses: Vec::new() })
+    }
+
+    /// The same CA, which adds these addresses to the certificates of hosts.
+    #[must_use]
+    pub fn with_addresses(self, addresses: Vec<Address>) -> Self {
+        Self { addresses, ..self }
+    }
+
+    /// When it expires. Its certificates are useless from then on.
+    #[must_use]
+    pub fn expiry(&self) -> Option<Expiry> {
+        Expiry::of(&CertificateDer::from_pem_slice(self.certificate.as_bytes()).ok()?)
+    }
+
+    /// Makes a certificate, and puts it with its key and the CA into a folder: all that its owner needs. A key that is there stays.
+    ///
+    /// # Errors
+    /// See [`AuthorityError`].
+    pub fn issue(
+        &self,
+        kind: Kind,
+        own: &HostId,
+        days: u32,
+        folder: &Path,
+    ) -> Result<Issued, AuthorityError> {
+        let name = Name { fleet: self.fleet.clone(), kind, own: own.to_string() };
+        let key_file = folder.join("tls.key");
+        let renewed = key_file.exists();
+        let key = if renewed { KeyPair::from_pem(&read(&key_file)?)? } else { KeyPair::generate()? };
+        let mut params = params(own.as_str(), name.to_string(), days)?;
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        if kind == Kind::Host {
+            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+            let addresses = own.as_str().parse().into_iter().chain(self.addresses.iter().cloned());
+            params.subject_alt_names.extend(addresses.map(|Address(name)| name));
+        }
+        let mut issuer = CertificateParams::default();
+        issuer.distinguished_name = named(&self.fleet);
+        let certificate = params.signed_by(&key, &Issuer::new(issuer, &self.key))?.pem();
+        make(folder)?;
+        if !renewed {
+            write_new(&key_file, &key.serialize_pem(), 0o600)?;
+        }
+        replace(&folder.join("ca.crt"), &self.certificate)?;
+        replace(&folder.join("tls.crt"), &certificate)?;
+        Ok(Issued { name, folder: folder.to_owned(), renewed })
+    }
+}
+
+fn named(name: &str) -> DistinguishedName {
+    let mut names = DistinguishedName::new();
+    names.push(DnType::CommonName, name);
+    names
+}
+
+fn params(common: &str, uri: String, days: u32) -> Result<CertificateParams, AuthorityError> {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = named(common);
+    params.subject_alt_names = vec![SanType::URI(uri.try_into()?)];
+    let now = SystemTime::now();
+    params.not_before = (now - EARLIER).into();
+    params.not_after = (now + DAY * days).into();
+    Ok(params)
+}
+
+fn read(path: &Path) -> Result<String, AuthorityError> {
+    fs::read_to_string(path).map_err(|source| AuthorityError::File {
+        did: "read",
+        path: path.to_owned(),
+        source,
+    })
+}
+
+fn make(folder: &Path) -> Result<(), AuthorityError> {
+    let failed = |source| AuthorityError::File { did: "create", path: folder.to_owned(), source };
+    fs::create_dir_all(folder).map_err(failed)
+}
+
+/// Written where nothing is: a key that is lost cannot be had back.
+pub(crate) fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), AuthorityError> {
+    let opened = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
+    match opened.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all())) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            Err(AuthorityError::Exists(path.to_owned()))
+        }
+        written => {
+            written.map_err(|source| AuthorityError::File { did: "write", path: path.to_owned(), source })
+        }
+    }
+}
+
+/// Written whole or not at all: an agent may read it just now.
+fn replace(path: &Path, text: &str) -> Result<(), AuthorityError> {
+    let written = atomicfile::replace(path, text.as_bytes(), atomicfile::PUBLIC);
+    written.map_err(|source| AuthorityError::File { did: "write", path: path.to_owned(), source })
+}

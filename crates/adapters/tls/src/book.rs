@@ -1,0 +1,319 @@
+//! Whose key is whose, as far as this end knows. Kept on disk, so that a restart needs neither STS nor a leader.
+//!
+//! A key is here because the fleet's keyring has it, or because this end verified it itself when no leader could.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    net::IpAddr,
+    path::{Path, PathBuf},
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use model::{
+    ClusterId, Revision,
+    fleet::{Ban, Refusal, Ticket, Tickets},
+    key::{KeyId, Owner, Verified},
+    time::WallTime,
+};
+use serde::{Deserialize, Serialize};
+
+/// How long a fleet that has a keyring may take to enter a host's key that this end has verified.
+const GRACE_MS: u64 = 60_000;
+/// Most keys of one role, user or issuer that the fleet has not entered.
+const UNCONFIRMED: usize = 128;
+
+/// A part of the fleet's keyring.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Excerpt {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The revision at which the keyring was so.
+    pub revision: Revision,
+    /// The keys.
+    pub keys: BTreeMap<KeyId, Verified>,
+    /// Whether plaintext was ended.
+    pub tls_only: bool,
+    /// All bans.
+    #[serde(default)]
+    pub bans: BTreeSet<Ban>,
+}
+
+/// What this end knows of a key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    /// Whose it is.
+    pub verified: Verified,
+    /// The token that proved it to this end.
+    pub token: Option<Ticket>,
+    /// A revision at which the fleet's keyring had it.
+    pub confirmed: Option<Revision>,
+}
+
+/// Whose key is whose.
+#[derive(Debug)]
+pub struct Book {
+    file: PathBuf,
+    pages: Mutex<Pages>,
+    /// Held while the file is written, so that connections do not wait for the disk.
+    writing: Mutex<()>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Pages {
+    fleet: String,
+    cluster: Option<ClusterId>,
+    revision: Revision,
+    entries: BTreeMap<KeyId, Entry>,
+    tokens: Tickets,
+    tls_only: bool,
+    #[serde(default)]
+    bans: BTreeSet<Ban>,
+    /// Bans of the cluster before this one, which this one has not taken over. It may be an empty one that a recovery will replace.
+    #[serde(default)]
+    former_bans: BTreeSet<Ban>,
+}
+
+impl Book {
+    /// With what an earlier run wrote down of this fleet. A file that cannot be read only means that no key is known yet.
+    #[must_use]
+    pub fn open(file: &Path, fleet: &str) -> Self {
+        let written = fs::read(file).ok().and_then(|text| serde_json::from_slice::<Pages>(&text).ok());
+        let pages = written.filter(|pages| pages.fleet == fleet);
+        let pages = pages.unwrap_or_else(|| Pages { fleet: fleet.into(), ..Pages::default() });
+        Self { file: file.to_owned(), pages: Mutex::new(pages), writing: Mutex::default() }
+    }
+
+    /// What is known of a key that comes from this address.
+    #[must_use]
+    pub fn get(&self, key: KeyId, at: IpAddr) -> Option<Entry> {
+        let entry = self.lock().entries.get(&key).cloned()?;
+        let is_elsewhere = matches!(entry.verified.owner, Owner::Host { address, .. } if address != at);
+        (entry.verified.counts(now()) && !is_elsewhere).then_some(entry)
+    }
+
+    /// The keys that `wanted` picks.
+    #[must_use]
+    pub fn find(&self, wanted: impl Fn(&Entry) -> bool) -> BTreeMap<KeyId, Entry> {
+        let pages = self.lock();
+        let found = pages.entries.iter().filter(|(_, entry)| wanted(entry));
+        found.map(|(key, entry)| (*key, entry.clone())).collect()
+    }
+
+    /// Whether the fleet has ended plaintext.
+    #[must_use]
+    pub fn is_tls_only(&self) -> bool {
+        self.lock().tls_only
+    }
+
+    /// The fleet's bans.
+    #[must_use]
+    pub fn bans(&self) -> BTreeSet<Ban> {
+        self.lock().bans.clone()
+    }
+
+    /// The bans that a recovery from a backup keeps.
+    #[must_use]
+    pub fn remembered_bans(&self) -> BTreeSet<Ban> {
+        let pages = self.lock();
+        &pages.bans | &pages.former_bans
+    }
+
+    /// Whether the fleet has this ban.
+    #[must_use]
+    pub fn has_ban(&self, ban: &Ban) -> bool {
+        self.lock().bans.contains(ban)
+    }
+
+    /// This end has verified a key itself. That takes nothing away that the fleet has confirmed.
+    ///
+    /// # Errors
+    /// The token was used here before.
+    pub fn note(&self, key: KeyId, owner: Owner, token: Option<Ticket>) -> Result<(), Refusal> {
+        let (mut pages, at) = (self.lock(), now());
+        if let Some(token) = &token {
+            pages.tokens.check("token", token)?;
+            pages.tokens.take(token.clone());
+        }
+        pages.entries.retain(|_, entry| entry.verified.counts(at));
+        let is_alike =
+            |entry: &Entry| entry.confirmed.is_none() && entry.verified.owner.origin() == owner.origin();
+        let alike = pages.entries.iter().filter(|(_, entry)| is_alike(entry));
+        let limit = if owner.host().is_some() { 1 } else { UNCONFIRMED };
+        if limit <= alike.clone().count()
+            && let Some((&oldest, _)) = alike.min_by_key(|(_, entry)| entry.verified.at)
+        {
+            pages.entries.remove(&oldest);
+        }
+        pages.entries.insert(key, Entry { verified: Verified { owner, at }, token, confirmed: None });
+        drop(pages);
+        self.save();
+        Ok(())
+    }
+
+    /// The fleet has refused a key.
+    pub fn forget(&self, key: KeyId) {
+        let was_known = self.lock().entries.remove(&key).is_some();
+        if was_known {
+            self.save();
+        }
+    }
+
+    /// Takes over what the fleet says. Keys that were `asked` about and are missing have ended.
+    pub fn merge(&self, excerpt: &Excerpt, asked: impl Fn(&KeyId) -> bool) {
+        let has_changed = self.lock().merge(excerpt, asked, now());
+        if has_changed {
+            self.save();
+        }
+    }
+
+    fn save(&self) {
+        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let text = serde_json::to_vec(&*self.lock()).map_err(io::Error::from);
+        // After a restart the fleet is asked again, so a failure is no reason to refuse a caller.
+        if let Err(error) = text.and_then(|text| atomicfile::replace(&self.file, &text, atomicfile::PUBLIC)) {
+            tracing::warn!(%error, file = %self.file.display(), "failed to save known keys and bans");
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Pages> {
+        self.pages.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Pages {
+    /// Returns whether anything is worth writing down.
+    fn merge(&mut self, excerpt: &Excerpt, asked: impl Fn(&KeyId) -> bool, now: WallTime) -> bool {
+        if self.cluster.as_ref() != Some(&excerpt.cluster) {
+            // Revisions of two clusters do not compare.
+            (self.cluster, self.revision) = (Some(excerpt.cluster.clone()), Revision(0));
+            self.former_bans = self.bans.clone();
+            self.entries
+                .values_mut()
+                .filter_map(|entry| entry.confirmed.as_mut())
+                .for_each(|at| *at = Revision(0));
+        }
+        let before = (self.entries.len(), self.tls_only);
+        // Members are not all equally far: an older word ends nothing that a newer one has confirmed.
+        let has_ended = |entry: &Entry| match entry.confirmed {
+            Some(at) => at <= excerpt.revision,
+            None if entry.verified.owner.host().is_none() => !entry.verified.counts(now),
+            None => !excerpt.keys.is_empty() && GRACE_MS < now.0.abs_diff(entry.verified.at.0),
+        };
+        self.entries.retain(|key, entry| excerpt.keys.contains_key(key) || !asked(key) || !has_ended(entry));
+        let mut has_changed = false;
+        if self.revision <= excerpt.revision {
+            (self.revision, self.tls_only) = (excerpt.revision, excerpt.tls_only);
+            has_changed = std::mem::replace(&mut self.bans, excerpt.bans.clone()) != excerpt.bans;
+            self.former_bans.retain(|ban| !excerpt.bans.contains(ban));
+        }
+        has_changed |= before != (self.entries.len(), self.tls_only);
+        for (key, verified) in excerpt.keys.iter().filter(|(_, verified)| verified.counts(now)) {
+            let is_news = |entry: &Entry| {
+                entry.confirmed.is_none_or(|at| at < excerpt.revision && entry.verified != *verified)
+            };
+            if self.entries.get(key).is_none_or(is_news) {
+                let confirmed = Some(excerpt.revision);
+                self.entries.insert(*key, Entry { verified: verified.clone(), token: None, confirmed });
+                has_changed = true;
+            }
+        }
+        has_changed
+    }
+}
+
+/// A time of day as keys and signed calls have it.
+#[must_use]
+pub fn wall_time(time: SystemTime) -> WallTime {
+    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    WallTime(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+}
+
+fn now() -> WallTime {
+    wall_time(SystemTime::now())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use model::key::PERSON_MS;
+
+    use super::*;
+
+    const HERE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1));
+    const THERE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 2));
+    const ONE: KeyId = KeyId([1; 32]);
+    const TWO: KeyId = KeyId([2; 32]);
+
+    fn host() -> Owner {
+        Owner::Host { host: "i-1".parse().unwrap(), address: HERE }
+    }
+
+    fn excerpt(cluster: &str, revision: u64, keys: &[KeyId]) -> Excerpt {
+        let keys = keys.iter().map(|key| (*key, Verified { owner: host(), at: WallTime(1) })).collect();
+        Excerpt {
+            cluster: cluster.parse().unwrap(),
+            revision: Revision(revision),
+            keys,
+            tls_only: false,
+            bans: BTreeSet::new(),
+        }
+    }
+
+    #[test]
+    fn a_host_counts_at_its_address_and_a_job_for_twelve_hours_and_its_token_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("keys.json");
+        let job = || Owner::Token { issuer: "ci".into(), claims: BTreeMap::new() };
+        let token = || Some(Ticket { ends: WallTime(9), number: "1".into() });
+        let book = Book::open(&file, "prod");
+        book.note(ONE, host(), None).unwrap();
+        book.note(TWO, job(), token()).unwrap();
+
+        let book = Book::open(&file, "prod");
+        assert!(book.get(ONE, HERE).is_some() && book.get(ONE, THERE).is_none());
+        assert!(book.get(TWO, THERE).is_some());
+        assert!(book.note(KeyId([3; 32]), job(), token()).is_err());
+        book.lock().entries.values_mut().for_each(|entry| entry.verified.at.0 -= PERSON_MS);
+        assert!(book.get(ONE, HERE).is_some() && book.get(TWO, HERE).is_none());
+        assert!(Book::open(&file, "staging").get(ONE, HERE).is_none());
+    }
+
+    #[test]
+    fn a_ban_outlasts_a_restart_and_an_older_excerpt() {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, ban) = (dir.path().join("keys.json"), Ban::Key(ONE));
+        Book::open(&file, "prod")
+            .merge(&Excerpt { bans: [ban.clone()].into(), ..excerpt("c1", 9, &[]) }, |_| true);
+        let book = Book::open(&file, "prod");
+        book.merge(&excerpt("c1", 8, &[]), |_| true);
+        assert!(book.has_ban(&ban));
+        book.merge(&excerpt("c1", 10, &[]), |_| true);
+        assert!(!book.has_ban(&ban));
+        book.merge(&Excerpt { bans: [ban.clone()].into(), ..excerpt("c1", 11, &[]) }, |_| true);
+        book.merge(&excerpt("c2", 1, &[]), |_| true);
+        assert_eq!(
+            Book::open(&file, "prod").remembered_bans(),
+            [ban].into(),
+            "an empty cluster does not erase it"
+        );
+    }
+
+    #[test]
+    fn the_fleet_has_the_last_word_on_a_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let book = Book::open(&dir.path().join("keys.json"), "prod");
+        let known = || [ONE, TWO].map(|key| book.get(key, HERE).is_some());
+        book.merge(&excerpt("c1", 9, &[ONE]), |_| true);
+        book.note(TWO, host(), None).unwrap();
+        book.merge(&excerpt("c1", 8, &[]), |_| true);
+        book.merge(&excerpt("c1", 10, &[]), |_| false);
+        assert_eq!(known(), [true, true], "neither a second key, an old word nor silence ends the first");
+        book.lock().merge(&excerpt("c1", 10, &[ONE]), |_| true, WallTime(now().0 + 2 * GRACE_MS));
+        assert_eq!(known(), [true, false]);
+        book.merge(&excerpt("r1", 1, &[]), |_| true);
+        assert_eq!(known(), [false, false]);
+    }
+}

@@ -1,0 +1,325 @@
+//! Who this end is, and whom it trusts. Its files are read again when they change.
+
+use std::{
+    fmt, fs,
+    path::{Path, PathBuf},
+    sync::{Arc, PoisonError, RwLock},
+    time::Duration,
+};
+
+use model::{HostId, fleet::Ban, key::KeyId};
+use serde::{Deserialize, Serialize};
+use tokio_rustls::rustls::{
+    ServerConfig,
+    pki_types::{CertificateDer, UnixTime},
+};
+
+use crate::{
+    expiry::{Expiries, Expiry},
+    files::{self, FilesError},
+    handshake,
+    introduction::Notary,
+    key::{Key, Purpose},
+    name::{Kind, Name, bare},
+    trust::{Distrust, Signed},
+};
+
+/// The last renewal is kept beside the key, in a file with this ending.
+const RENEWAL: &str = "renewal";
+
+/// What credentials are made of. At least one of `folder` and `own` is needed; a host has both while its fleet goes from one to the other.
+#[derive(Clone, Default)]
+pub struct Sources {
+    /// A folder with `ca.crt`, `tls.crt` and `tls.key`.
+    pub folder: Option<PathBuf>,
+    /// A key that no CA has signed.
+    pub own: Option<OwnKey>,
+    /// Proves whose that key is, and knows such keys of others.
+    pub notary: Option<Arc<dyn Notary>>,
+}
+
+/// A key that no CA has signed.
+#[derive(Debug, Clone)]
+pub struct OwnKey {
+    /// Its file, which is made if there is none.
+    pub file: PathBuf,
+    /// Whose it is.
+    pub name: Name,
+    /// A CA for those of the other kind: a host takes people's certificates from it, a person those of hosts.
+    pub ca: Option<PathBuf>,
+}
+
+/// A host's present key and its next one, each signed by the other: a host can hand over only its own name, and only to a key that it has.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Renewal {
+    pub(crate) keys: [KeyId; 2],
+    /// The certificate and the signature of each.
+    signed: [(Vec<u8>, Vec<u8>); 2],
+}
+
+impl Renewal {
+    fn new(old: &Key, new: &Key) -> Option<Self> {
+        let text = [old.id.0, new.id.0].concat();
+        let sign =
+            |key: &Key| Some((key.certified.cert.first()?.to_vec(), key.sign(Purpose::Renewal, &text)?));
+        Some(Self { keys: [old.id, new.id], signed: [sign(old)?, sign(new)?] })
+    }
+
+    /// The old key and the new one, if both have signed.
+    #[must_use]
+    pub fn keys(&self) -> Option<[KeyId; 2]> {
+        let text = self.keys.map(|key| key.0).concat();
+        let signers = self
+            .signed
+            .each_ref()
+            .map(|(certificate, signature)| Purpose::Renewal.signer(certificate, &text, signature));
+        (signers == self.keys.map(Some)).then_some(self.keys)
+    }
+}
+
+/// Who this end is, and whom it trusts. Clones share it, and what is read again.
+#[derive(Clone)]
+pub struct Credentials {
+    pub(crate) sources: Arc<Sources>,
+    /// Keys of agents that the user has named.
+    pub(crate) pinned: Arc<[KeyId]>,
+    loaded: Arc<RwLock<Arc<Loaded>>>,
+}
+
+/// What the files said when they were read last.
+pub(crate) struct Loaded {
+    pub(crate) name: Name,
+    pub(crate) certified: Option<(Key, Signed)>,
+    pub(crate) own: Option<Key>,
+    /// How that key came from the one before.
+    pub(crate) renewal: Option<Renewal>,
+    /// Of [`OwnKey::ca`].
+    pub(crate) others: Option<Signed>,
+    pub(crate) server: Arc<ServerConfig>,
+    expiries: Expiries,
+    texts: Vec<Vec<u8>>,
+}
+
+impl Credentials {
+    /// With the certificate in this folder.
+    ///
+    /// # Errors
+    /// See [`FilesError`].
+    pub fn open(folder: &Path) -> Result<Self, FilesError> {
+        Self::new(Sources { folder: Some(folder.to_owned()), ..Sources::default() })
+    }
+
+    /// Reads all that `sources` name.
+    ///
+    /// # Errors
+    /// See [`FilesError`].
+    pub fn new(sources: Sources) -> Result<Self, FilesError> {
+        let own = sources.own.as_ref().map(|own| Key::own(&own.file)).transpose()?;
+        let loaded = Arc::new(RwLock::new(Arc::new(sources.load(own)?)));
+        Ok(Self { sources: Arc::new(sources), pinned: Arc::default(), loaded })
+    }
+
+    /// The same, which takes agents with these keys for hosts of its fleet without a check.
+    #[must_use]
+    pub fn trusting(self, agents: Vec<KeyId>) -> Self {
+        Self { pinned: agents.into(), ..self }
+    }
+
+    /// Reads the files again. Says whether they had changed; where they cannot be used, what was read before stays.
+    ///
+    /// # Errors
+    /// See [`FilesError`].
+    pub fn refresh(&self) -> Result<bool, FilesError> {
+        if self.now().texts == self.sources.texts()? {
+            return Ok(false);
+        }
+        let mut loaded = self.loaded.write().unwrap_or_else(PoisonError::into_inner);
+        *loaded = Arc::new(self.sources.load(loaded.own.clone())?);
+        Ok(true)
+    }
+
+    /// This end's own name.
+    #[must_use]
+    pub fn name(&self) -> Name {
+        self.now().name.clone()
+    }
+
+    /// What signed calls and tokens call this end's fleet: as its certificate does, and as its own key does.
+    #[must_use]
+    pub fn fleets(&self) -> Vec<String> {
+        let mut fleets = vec![bare(&self.now().name.fleet).to_owned()];
+        fleets.extend(self.sources.own.iter().map(|own| bare(&own.name.fleet).to_owned()));
+        fleets.dedup();
+        fleets
+    }
+
+    /// The expiries within the warning period.
+    #[must_use]
+    pub fn expiries(&self) -> Expiries {
+        let Expiries { certificate, ca } = self.now().expiries;
+        Expiries { certificate: certificate.filter(|it| it.is_near()), ca: ca.filter(|it| it.is_near()) }
+    }
+
+    /// The expiries, including distant ones.
+    #[must_use]
+    pub fn all_expiries(&self) -> Expiries {
+        self.now().expiries
+    }
+
+    /// The keys that this end may show.
+    #[must_use]
+    pub fn keys(&self) -> Vec<KeyId> {
+        let now = self.now();
+        now.certified.iter().map(|(key, _)| key).chain(&now.own).map(|key| key.id).collect()
+    }
+
+    /// Refuses a banned key or host.
+    pub(crate) fn check_bans(&self, key: Option<KeyId>, host: Option<HostId>) -> Result<(), Distrust> {
+        let Some(notary) = &self.sources.notary else { return Ok(()) };
+        let mut subjects = key.map(Ban::Key).into_iter().chain(host.map(Ban::Host));
+        subjects.find(|ban| notary.book().has_ban(ban)).map_or(Ok(()), |ban| Err(Distrust::Banned(ban)))
+    }
+
+    /// Signs a call with the key that agents are shown.
+    #[must_use]
+    pub fn sign(&self, call: &[u8]) -> Option<Vec<u8>> {
+        self.now().first_key()?.sign(Purpose::Call, call)
+    }
+
+    /// The certificates of that key.
+    #[must_use]
+    pub fn chain(&self) -> Vec<Vec<u8>> {
+        self.now().first_key().iter().flat_map(|key| &key.certified.cert).map(|der| der.to_vec()).collect()
+    }
+
+    /// The name that a trusted CA gives a caller with these certificates.
+    ///
+    /// # Errors
+    /// None does.
+    pub fn certified(&self, chain: &[Vec<u8>]) -> Result<Name, Distrust> {
+        self.now().caller(&chain.iter().map(|der| CertificateDer::from(&der[..])).collect::<Vec<_>>())
+    }
+
+    /// The key that no CA has signed.
+    #[must_use]
+    pub fn own_key(&self) -> Option<KeyId> {
+        self.now().own.as_ref().map(|own| own.id)
+    }
+
+    /// How long ago that key was made.
+    #[must_use]
+    pub fn age(&self) -> Option<Duration> {
+        fs::metadata(&self.sources.own.as_ref()?.file).ok()?.modified().ok()?.elapsed().ok()
+    }
+
+    /// That key as its own successor, which ends the one before it.
+    #[must_use]
+    pub fn confirmation(&self) -> Option<Renewal> {
+        self.now().own.as_ref().and_then(|own| Renewal::new(own, own))
+    }
+
+    /// Makes the next key, and uses it from when `announce` says that others know it. Until then it waits on disk.
+    ///
+    /// # Errors
+    /// See [`FilesError`].
+    pub async fn renew<F: Future<Output = bool>>(
+        &self,
+        announce: impl FnOnce(Renewal) -> F,
+    ) -> Result<bool, FilesError> {
+        let Some(OwnKey { file, .. }) = &self.sources.own else { return Ok(false) };
+        let waiting = file.with_extension("next");
+        let next = Key::own(&waiting)?;
+        let Some(renewal) = self.now().own.as_ref().and_then(|own| Renewal::new(own, &next)) else {
+            return Ok(false);
+        };
+        let kept = file.with_extension(RENEWAL);
+        let text =
+            serde_json::to_vec(&renewal).map_err(|error| FilesError::malformed(&kept, error.to_string()))?;
+        if !announce(renewal).await {
+            return Ok(false);
+        }
+        atomicfile::replace(&kept, &text, atomicfile::PUBLIC)
+            .map_err(|source| FilesError::Write { path: kept, source })?;
+        let loaded = Arc::new(self.sources.load(Some(next))?);
+        let failed = |source| FilesError::Write { path: file.clone(), source };
+        fs::rename(&waiting, file).map_err(failed)?;
+        *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = loaded;
+        atomicfile::sync_parent(file).map_err(failed).map(|()| true)
+    }
+
+    /// Whether the fleet has ended plaintext.
+    #[must_use]
+    pub fn is_tls_only(&self) -> bool {
+        self.sources.notary.as_ref().is_some_and(|notary| notary.book().is_tls_only())
+    }
+
+    pub(crate) fn now(&self) -> Arc<Loaded> {
+        self.loaded.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Credentials({})", self.now().name)
+    }
+}
+
+impl Sources {
+    /// What others may change.
+    fn texts(&self) -> Result<Vec<Vec<u8>>, FilesError> {
+        let paths = self.folder.iter().flat_map(|folder| files::in_folder(folder));
+        paths.chain(self.own.iter().filter_map(|own| own.ca.clone())).map(|path| files::read(&path)).collect()
+    }
+
+    fn load(&self, own: Option<Key>) -> Result<Loaded, FilesError> {
+        // First: a file that changes from here on is read once more.
+        let texts = self.texts()?;
+        let found = self.folder.as_deref().map(files::folder).transpose()?;
+        let (name, certified) = found.map(|(name, key, signed)| (name, (key, signed))).unzip();
+        let name =
+            name.or_else(|| Some(self.own.as_ref()?.name.clone())).expect("sources have a folder or a key");
+        let others = self
+            .own
+            .as_ref()
+            .and_then(|own| Some(files::spare_ca(own.ca.as_ref()?, &own.name.fleet)))
+            .transpose()?;
+        let server =
+            handshake::server(certified.as_ref().map(|(key, _)| key), own.as_ref(), self.notary.is_some());
+        let renewal = self
+            .own
+            .as_ref()
+            .and_then(|own| serde_json::from_slice(&fs::read(own.file.with_extension(RENEWAL)).ok()?).ok());
+        let cas = self
+            .folder
+            .iter()
+            .map(|folder| folder.join("ca.crt"))
+            .chain(self.own.iter().filter_map(|own| own.ca.clone()));
+        let expiries = Expiries {
+            certificate: certified
+                .iter()
+                .flat_map(|(key, _)| &key.certified.cert)
+                .filter_map(Expiry::of)
+                .min(),
+            ca: cas.filter_map(|file| Expiry::of_cas(&files::certificates(&file).ok()?)).min(),
+        };
+        Ok(Loaded { name, certified, own, renewal, others, server, expiries, texts })
+    }
+}
+
+impl Loaded {
+    fn first_key(&self) -> Option<&Key> {
+        self.certified.as_ref().map(|(key, _)| key).or(self.own.as_ref())
+    }
+
+    /// The name that a trusted CA gives a caller.
+    pub(crate) fn caller(&self, chain: &[CertificateDer<'_>]) -> Result<Name, Distrust> {
+        let now = UnixTime::now();
+        let found = self.certified.as_ref().map(|(_, signed)| signed.caller(chain, now));
+        match (found, &self.others) {
+            (None | Some(Err(Distrust::AnotherCa)), Some(people)) => {
+                people.caller(chain, now)?.of_kind(Kind::Person)
+            }
+            (found, _) => found.unwrap_or(Err(Distrust::Unproven)),
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! This end's key: how it is made and renewed, and what it signs beside handshakes.
+
+use std::{fmt, fs, path::Path, sync::Arc};
+
+use model::key::KeyId;
+use rcgen::{CertificateParams, KeyPair};
+use sha2::{Digest as _, Sha256};
+use tokio_rustls::rustls::{
+    self,
+    crypto::aws_lc_rs,
+    pki_types::{CertificateDer, PrivateKeyDer},
+    sign::CertifiedKey,
+};
+use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert};
+
+use crate::{authority, files::FilesError};
+
+/// A private key, with the certificates that are shown for it.
+#[derive(Debug, Clone)]
+pub(crate) struct Key {
+    pub(crate) id: KeyId,
+    pub(crate) certified: Arc<CertifiedKey>,
+}
+
+/// What a signature is for. One for one purpose is none for another, nor for a handshake.
+#[derive(Debug, Clone, Copy)]
+pub enum Purpose {
+    /// A call that an agent may pass on.
+    Call,
+    /// A host's next key.
+    Renewal,
+}
+
+impl Purpose {
+    fn before(self, text: &[u8]) -> Vec<u8> {
+        let purpose = match self {
+            Self::Call => "deployinator call 1\0",
+            Self::Renewal => "deployinator renewal 1\0",
+        };
+        [purpose.as_bytes(), text].concat()
+    }
+
+    /// The key of this certificate, if it has signed the text.
+    #[must_use]
+    pub fn signer(self, certificate: &[u8], text: &[u8], signature: &[u8]) -> Option<KeyId> {
+        let (certificate, text) = (CertificateDer::from(certificate), self.before(text));
+        let own = EndEntityCert::try_from(&certificate).ok()?;
+        ALL_VERIFICATION_ALGS
+            .iter()
+            .find(|algorithm| own.verify_signature(**algorithm, &text, signature).is_ok())?;
+        key_of(&certificate)
+    }
+}
+
+/// The public key of a certificate.
+pub(crate) fn key_of(certificate: &CertificateDer<'_>) -> Option<KeyId> {
+    let own = EndEntityCert::try_from(certificate).ok()?;
+    Some(KeyId(Sha256::digest(own.subject_public_key_info().as_ref()).into()))
+}
+
+impl Key {
+    pub(crate) fn new(
+        chain: Vec<CertificateDer<'static>>,
+        key: PrivateKeyDer<'static>,
+    ) -> Result<Self, rustls::Error> {
+        let id = chain.first().and_then(key_of).ok_or(rustls::Error::NoCertificatesPresented)?;
+        Ok(Self {
+            id,
+            certified: Arc::new(CertifiedKey::from_der(chain, key, &aws_lc_rs::default_provider())?),
+        })
+    }
+
+    /// The key in this file, which is made if there is none. It signs its own certificate, because TLS wants one.
+    pub(crate) fn own(path: &Path) -> Result<Self, FilesError> {
+        let unfit = |error: &dyn fmt::Display| {
+            FilesError::malformed(path, format!("contains no usable key: {error}"))
+        };
+        if !path.exists() {
+            // Whole or not at all, and one for two commands that start together.
+            let draft = path.with_extension(format!("{:x}.new", rand::random::<u64>()));
+            let key = KeyPair::generate().map_err(|error| unfit(&error))?;
+            let written =
+                authority::write_new(&draft, &key.serialize_pem(), 0o600).map_err(std::io::Error::other);
+            // A host that came back from a power failure with another key would be refused.
+            let linked = written
+                .and_then(|()| fs::hard_link(&draft, path))
+                .and_then(|()| atomicfile::sync_parent(path));
+            let _ = fs::remove_file(&draft);
+            if !path.exists() {
+                linked.map_err(|source| FilesError::Write { path: path.into(), source })?;
+            }
+        }
+        let text =
+            fs::read_to_string(path).map_err(|source| FilesError::Read { path: path.into(), source })?;
+        let key = KeyPair::from_pem(&text).map_err(|error| unfit(&error))?;
+        let certificate = CertificateParams::default().self_signed(&key).map_err(|error| unfit(&error))?;
+        Self::new(vec![certificate.der().clone()], PrivateKeyDer::Pkcs8(key.serialize_der().into()))
+            .map_err(|error| unfit(&error))
+    }
+
+    pub(crate) fn sign(&self, purpose: Purpose, text: &[u8]) -> Option<Vec<u8>> {
+        let schemes = aws_lc_rs::default_provider().signature_verification_algorithms.supported_schemes();
+        self.certified.key.choose_scheme(&schemes)?.sign(&purpose.before(text)).ok()
+    }
+}

@@ -1,0 +1,97 @@
+//! The text of `--version`.
+//!
+//! It is a macro for a program's `main.rs`, so that a new commit recompiles only that file. A build script would recompile its whole package.
+
+use std::{
+    env,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use proc_macro::TokenStream;
+
+/// Names the commit in a build without git, such as that of Nix.
+const COMMIT_VARIABLE: &str = "DEPLOYINATOR_COMMIT";
+const COMMIT_DIGITS: usize = 7;
+/// A file of our repository. Sources that were copied into another one must not take its commit.
+const LANDMARK: &str = "crates/util/version/Cargo.toml";
+
+/// Expands to `"0.3.0 (1a2b3c4)"`, or to `"0.3.0"` if the commit is unknown.
+#[proc_macro]
+pub fn with_commit(_: TokenStream) -> TokenStream {
+    let folder = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default());
+    let (commit, files) = match env::var(COMMIT_VARIABLE) {
+        Ok(commit) => (Some(commit), Vec::new()),
+        Err(_) => head(&folder).map(|(commit, files)| (Some(commit), files)).unwrap_or_default(),
+    };
+    let text = text(env!("CARGO_PKG_VERSION"), commit.as_deref());
+    // Cargo rebuilds a target when a file that it includes, or a variable that it reads, has changed.
+    let tracked: String =
+        files.iter().map(|file| format!("const _: &[u8] = include_bytes!({file:?});")).collect();
+    let code = format!("{{ const _: Option<&str> = option_env!({COMMIT_VARIABLE:?}); {tracked} {text:?} }}");
+    code.parse().expect("strings are quoted as Rust reads them")
+}
+
+fn text(version: &str, commit: Option<&str>) -> String {
+    match commit.filter(|commit| !commit.is_empty()) {
+        Some(commit) => format!("{version} ({})", commit.get(..COMMIT_DIGITS).unwrap_or(commit)),
+        None => version.to_owned(),
+    }
+}
+
+/// The commit that is checked out, and the files of which one changes when it does.
+fn head(folder: &Path) -> Option<(String, Vec<String>)> {
+    let git = |words: &[&str]| {
+        let output = Command::new("git").arg("rev-parse").args(words).current_dir(folder).output().ok()?;
+        Some(String::from_utf8(output.stdout).ok().filter(|_| output.status.success())?.trim_end().to_owned())
+    };
+    if !Path::new(&git(&["--show-toplevel"])?).join(LANDMARK).is_file() {
+        return None;
+    }
+    // A packed branch has no file until its next commit, which the log of HEAD shows.
+    let branch = git(&["--symbolic-full-name", "HEAD"])?;
+    let files = ["HEAD", "logs/HEAD", &branch]
+        .map(|name| folder.join(git(&["--git-path", name]).unwrap_or_default()));
+    let files = files.iter().filter(|file| file.is_file()).filter_map(|file| file.to_str());
+    Some((git(&["HEAD"])?, files.map(str::to_owned).collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    fn git(folder: &Path, words: &str) {
+        let mut command = Command::new("git");
+        command.args(["-c", "user.name=a", "-c", "user.email=a@example.org"]).args(words.split(' '));
+        command.env("GIT_CONFIG_GLOBAL", "/dev/null").current_dir(folder);
+        assert!(command.output().unwrap().status.success(), "git {words}");
+    }
+
+    #[test]
+    fn the_commit_is_shortened_or_left_out() {
+        assert_eq!(text("0.3.0", Some("1a2b3c4d5e")), "0.3.0 (1a2b3c4)");
+        assert_eq!([text("0.3.0", None), text("0.3.0", Some(""))], ["0.3.0", "0.3.0"]);
+    }
+
+    #[test]
+    fn only_our_repository_gives_a_commit_and_the_next_one_changes_a_tracked_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = dir.path().join("crates/util/version");
+        fs::create_dir_all(&folder).unwrap();
+        assert_eq!(head(&folder), None, "there is no repository");
+        git(dir.path(), "init");
+        git(dir.path(), "commit --allow-empty -m one");
+        assert_eq!(head(&folder), None, "the repository is another project's");
+
+        fs::write(dir.path().join(LANDMARK), "").unwrap();
+        git(dir.path(), "pack-refs --all");
+        let (first, files) = head(&folder).unwrap();
+        let contents = || files.iter().map(|file| fs::read(file).unwrap()).collect::<Vec<_>>();
+        let before = contents();
+        git(dir.path(), "commit --allow-empty -m two");
+        assert_ne!(head(&folder).unwrap().0, first);
+        assert_ne!(contents(), before);
+    }
+}
