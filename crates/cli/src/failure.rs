@@ -1,4 +1,4 @@
-//! Why a command did not do what was asked.
+//! The error type of all commands.
 
 use std::io::Write as _;
 
@@ -8,14 +8,13 @@ use serde_json::json;
 
 use crate::render;
 
-/// What was tried on what, why it failed, and what to do.
+/// A command's error, with its exit code and advice.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Failure {
-    /// What the command ends with.
     pub(crate) exit: Exit,
-    /// What was tried, and why it failed.
+    /// The attempted action and the cause.
     pub(crate) text: String,
-    /// What to do.
+    /// The suggested next step.
     pub(crate) next: Option<String>,
 }
 
@@ -27,7 +26,7 @@ impl Failure {
     pub(crate) fn print(&self, json: bool) {
         if json {
             let text = json!({ "error": self.text, "next": self.next, "exit_code": self.exit.code() });
-            // The exit code says it all the same.
+            // If the write fails, the exit code still reports the failure.
             let _ = writeln!(std::io::stdout(), "{}", neutral_json(&redact(&text.to_string())));
             return;
         }

@@ -1,6 +1,6 @@
-//! The fleets that this user knows by name, in the user's own configuration: a file each in `fleets/`, and the name of the one in use in `fleet`.
+//! Saved fleets in the user's configuration directory: one file each in `fleets/`, and the default's name in `fleet`.
 //!
-//! Absent on purpose: any list of agents beyond those that were named. Each agent knows the others.
+//! Out of scope: agent discovery. Only the addresses that the user gave are stored, because each agent knows the others.
 
 use std::{
     env, fs,
@@ -13,33 +13,33 @@ use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
 
-/// What is kept of a fleet. Newer versions may keep more.
+/// A saved fleet. Unknown fields are ignored, because newer versions may add some.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Known {
-    /// Its agents, as `--agent` takes them.
+    /// Agent addresses, in the format of `--agent`.
     pub(crate) agents: Vec<String>,
-    /// What this user shows its agents, as `--tls` takes it.
+    /// The user's credentials, in the format of `--tls`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) tls: Option<String>,
 }
 
-/// How a file fails to be there.
+/// Errors that are treated as a missing file.
 const ABSENT: [ErrorKind; 3] = [ErrorKind::NotFound, ErrorKind::NotADirectory, ErrorKind::PermissionDenied];
 
-/// Where they are kept.
+/// The directory of saved fleets.
 pub(crate) struct Fleets {
     folder: PathBuf,
 }
 
 impl Fleets {
-    /// Those of this user; none where nobody knows where a user's configuration is.
+    /// Returns `None` if neither `XDG_CONFIG_HOME` nor `HOME` is an absolute path.
     pub(crate) fn of_user() -> Option<Self> {
         let named = |name: &str| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
         let base = named("XDG_CONFIG_HOME").or_else(|| Some(named("HOME")?.join(".config")))?;
         Some(Self::at(&base))
     }
 
-    /// Where this user's own keys for a fleet are, and those of its agents.
+    /// The directory for the user's private keys and the verified agent keys of a fleet.
     pub(crate) fn keys(&self, fleet: &str) -> PathBuf {
         self.folder.join("keys").join(fleet.replace('/', "_"))
     }
@@ -61,7 +61,7 @@ impl Fleets {
         self.folder.join("fleet")
     }
 
-    /// The names, in their order.
+    /// The names of the saved fleets, sorted.
     pub(crate) fn names(&self) -> Result<Vec<String>, Failure> {
         let folder = self.folder.join("fleets");
         let entries = match fs::read_dir(&folder) {
@@ -77,7 +77,6 @@ impl Fleets {
         Ok(names)
     }
 
-    /// A fleet by its name.
     pub(crate) fn get(&self, name: &str) -> Result<Known, Failure> {
         let file = self.file(name);
         let text = match fs::read_to_string(&file) {
@@ -98,7 +97,7 @@ impl Fleets {
         Failure::new(Exit::Usage, format!("unknown fleet {name:?}; known fleets: {known}"), Some(&next))
     }
 
-    /// Keeps a fleet under this name.
+    /// Saves a fleet, replacing any with the same name.
     pub(crate) fn add(&self, name: &str, known: &Known) -> Result<(), Failure> {
         let file = self.file(name);
         let text =
@@ -106,10 +105,10 @@ impl Fleets {
         write(&file, &format!("{text}\n"))
     }
 
-    /// Forgets one, and no longer asks it where none is named.
+    /// Deletes a fleet. If it was the default, clears the default.
     pub(crate) fn remove(&self, name: &str) -> Result<(), Failure> {
         let file = self.file(name);
-        // First, so that no command is left with a fleet in use that nobody knows.
+        // Clear the default first, so that it never refers to a deleted fleet.
         let was_used = self.used()?.as_deref() == Some(name);
         if was_used {
             fs::remove_file(self.in_use()).map_err(failed("remove", &self.in_use()))?;
@@ -121,25 +120,23 @@ impl Fleets {
         }
     }
 
-    /// The name of the fleet that is asked where none is named.
     pub(crate) fn used(&self) -> Result<Option<String>, Failure> {
         let file = self.in_use();
         match fs::read_to_string(&file) {
             Ok(name) => Ok(Some(name.trim().to_owned()).filter(|name| !name.is_empty())),
-            // Who can have no folder there, as many a service, has no fleet in use either.
+            // Service accounts often have no accessible home directory.
             Err(error) if ABSENT.contains(&error.kind()) => Ok(None),
             Err(error) => Err(failed("read", &file)(error)),
         }
     }
 
-    /// Has a fleet asked where none is named.
     pub(crate) fn make_used(&self, name: &str) -> Result<(), Failure> {
         self.get(name)?;
         write(&self.in_use(), &format!("{name}\n"))
     }
 }
 
-/// Written whole or not at all.
+/// Writes the file atomically, creating its directory if needed.
 fn write(file: &Path, text: &str) -> Result<(), Failure> {
     let made = fs::create_dir_all(file.parent().unwrap_or(file));
     made.and_then(|()| atomicfile::replace(file, text.as_bytes(), atomicfile::PUBLIC))

@@ -1,9 +1,9 @@
-//! The guide's page of holds, which is compiled in: so it is wherever the command line is.
+//! The guide's page on holds, embedded so that `explain` works offline.
 
-/// A section for each hold, by its name.
+/// Has one section per hold, headed by the hold's name.
 const PAGE: &str = include_str!("../../../docs/guide/holds.md");
 
-/// Every hold that has a section, with the words that `status` has for it.
+/// The name and status message of every documented hold.
 pub(crate) fn all() -> impl Iterator<Item = (&'static str, &'static str)> {
     sections().map(|(name, text)| {
         let said = text.lines().find_map(|line| line.strip_prefix("**Says:** `"));
@@ -11,7 +11,7 @@ pub(crate) fn all() -> impl Iterator<Item = (&'static str, &'static str)> {
     })
 }
 
-/// What a hold means and what to do about it, for a terminal. Its name may be typed with hyphens, spaces and capitals.
+/// Returns a hold's name and its section, formatted for a terminal. Ignores case, and accepts `-` or a space for `_`.
 pub(crate) fn explained(hold: &str) -> Option<(&'static str, String)> {
     let wanted = hold.trim().to_lowercase().replace(['-', ' '], "_");
     let (name, text) = sections().find(|(name, _)| *name == wanted)?;
@@ -23,7 +23,7 @@ fn sections() -> impl Iterator<Item = (&'static str, &'static str)> {
     sections.filter(|(name, _)| !name.contains(' '))
 }
 
-/// A terminal shows what a link is called.
+/// Replaces Markdown links with their labels.
 fn without_links(text: &str) -> String {
     let Some((before, after)) = text.split_once("](") else { return text.to_owned() };
     let (Some((plain, label)), Some((_, rest))) = (before.rsplit_once('['), after.split_once(')')) else {

@@ -1,9 +1,9 @@
 //! The command line, `deployinator`.
 //!
-//! Promise: its exit code is the truth ([`api::Exit`]), and an error says what was tried, why it failed and what to do
-//! next.
+//! Guarantees: the exit code reflects the outcome ([`api::Exit`]), and each error states the attempted action, the cause
+//! and the next step.
 //!
-//! Absent on purpose: a private way in. Everything goes through the public gRPC API, and any agent can be asked.
+//! Out of scope: private APIs. The CLI uses only the public gRPC API, and can connect to any agent.
 
 mod args;
 mod commands;
@@ -20,7 +20,7 @@ use clap::{CommandFactory as _, FromArgMatches as _};
 
 use self::args::Arguments;
 
-/// Runs the command line of this process.
+/// Parses the process's arguments, and runs the command.
 #[must_use]
 pub fn main(version: &'static str) -> ExitCode {
     let matches = Arguments::command().version(version).try_get_matches();
@@ -29,7 +29,7 @@ pub fn main(version: &'static str) -> ExitCode {
         Err(error) => {
             let error = args::explain(error);
             let code = if error.use_stderr() { api::Exit::Usage.code() } else { api::Exit::Done.code() };
-            // Nothing can be done about a terminal that is gone.
+            // There is nowhere to report a failed write.
             let _ = error.print();
             return ExitCode::from(code);
         }

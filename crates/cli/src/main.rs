@@ -1,4 +1,4 @@
-//! `deployinator`: what people and CI use.
+//! Entry point of the `deployinator` CLI.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! What agents are shown, and by what they are known: a certificate, or who somebody is at AWS.
+//! Turns `--tls` and `--oidc` into credentials that authenticate the user and verify the agents.
 
 use std::{
     env, fmt, fs,
@@ -19,22 +19,21 @@ use crate::{
     notary::{Account, GitHub, Token, UserNotary},
 };
 
-/// Keys of other profiles and jobs are deleted at this age, and so is what was learnt of agents so long ago.
+/// Cached agent keys, and the keys of other profiles and jobs, are deleted at this age.
 const LIFE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
-/// What agents are shown.
+/// The parsed value of `--tls`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Shown {
-    /// A certificate, with its key and the CA that is trusted.
+    /// A directory with a certificate, its key and the trusted CA.
     Folder(PathBuf),
-    /// Who this user is at AWS, for this cluster; its hosts may be known to have a role.
+    /// The user's AWS identity. If `role` is set, the cluster's hosts must have that role.
     Aws { cluster: Option<String>, role: Option<String> },
-    /// A token, to agents that have a certificate of this CA for this fleet.
+    /// A CA file that verifies the fleet's agents. The user authenticates with an OIDC token.
     Ca { fleet: String, file: PathBuf },
 }
 
 impl Shown {
-    /// Reads what `--tls` takes.
     pub(crate) fn read(text: &str) -> Self {
         let rest = match text.split_once(':') {
             Some(("aws", rest)) => rest,
@@ -50,7 +49,7 @@ impl Shown {
         Self::Aws { cluster: given(cluster), role: given(role) }
     }
 
-    /// The same as it is kept for a fleet: it is used from anywhere, and a cluster is taken to be called as the fleet is.
+    /// Prepares the value for saving: makes paths absolute, and defaults the cluster name to the fleet name.
     pub(crate) fn of_fleet(self, fleet: &str) -> Result<Self, Failure> {
         let absolute = |path: &Path| {
             std::path::absolute(path)
@@ -86,7 +85,7 @@ pub(crate) struct Login {
 }
 
 impl Login {
-    /// Gets ready to call agents.
+    /// Prefetches a token if one is needed, and returns the credentials.
     pub(crate) async fn prepare(self) -> Result<Credentials, Failure> {
         if let Some((notary, key)) = self.notary.zip(self.credentials.own_key()) {
             notary.prepare(key).await?;
@@ -99,7 +98,7 @@ impl Login {
     }
 }
 
-/// What a connection needs to show it. Agents with one of the `pinned` keys need no other check.
+/// Loads or creates the credentials. Agents with a `pinned` key are trusted without further checks.
 pub(crate) fn login(shown: &Shown, token: Option<Token>, pinned: &[KeyId]) -> Result<Login, Failure> {
     match (shown, &token) {
         (Shown::Folder(folder), None) => Ok(Login { credentials: of_folder(folder, pinned)?, notary: None }),
@@ -126,7 +125,7 @@ pub(crate) fn login(shown: &Shown, token: Option<Token>, pinned: &[KeyId]) -> Re
     }
 }
 
-/// A token is shown only to an agent that was checked.
+/// The error for `--oidc` without a suitable `--tls`. A token must never be sent to an unverified agent.
 pub(crate) fn unchecked_agents() -> Failure {
     let next =
         "add `--tls aws:CLUSTER/ARN` with the role of the hosts, or `--tls ca:FLEET:FILE` with their ca.crt";
@@ -140,7 +139,7 @@ fn of_folder(folder: &Path, pinned: &[KeyId]) -> Result<Credentials, Failure> {
     let credentials = Credentials::open(folder).map_err(|error| {
         usage(Chain(&error).to_string(), if error.is_expired_ca() { replace } else { next })
     })?;
-    // Agents that this user has checked by AWS are known without it.
+    // Also trust the agent keys that this user has verified through AWS, which works during an AWS outage.
     let mut agents = pinned.to_vec();
     for (fleets, fleet) in Fleets::of_user().iter().zip(credentials.fleets()) {
         let books =
@@ -167,7 +166,8 @@ fn of_key(
         tls::check_ca(ca)
             .map_err(|error| usage(Chain(&error).to_string(), "use the same ca.crt as the hosts"))?;
     }
-    // Agents remember who has a key, so another profile or job needs another one; and an agent that passed one check has not passed a stricter one.
+    // Agents bind a key to one identity, so each profile or job needs its own key. Verified agents are cached per
+    // `--tls` value, because passing one check does not imply passing a stricter one.
     let who = (
         &token,
         ["AWS_PROFILE", "AWS_ACCESS_KEY_ID", "AWS_ROLE_ARN"]
@@ -177,7 +177,7 @@ fn of_key(
         folder.join(format!("{:x}.key", hash(&who))),
         folder.join(format!("{:x}.json", hash(&shown.to_string()))),
     );
-    // The key in use may still count, and while STS is down no other one would.
+    // Keep the current key: agents may still accept it, and a new one cannot be proven while STS is down.
     let age = |file: &PathBuf| file.metadata().ok()?.modified().ok()?.elapsed().ok();
     for old in files(&folder).filter(|old| *old != file && age(old).is_some_and(|age| LIFE < age)) {
         let _ = fs::remove_file(old);
@@ -192,7 +192,7 @@ fn of_key(
     Ok(Login { credentials, notary: Some(notary) })
 }
 
-/// Only a name for a file: if another build gives another one, a key is proven again.
+/// Used only for file names. If another build hashes differently, the CLI just proves a new key.
 fn hash(value: &impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);

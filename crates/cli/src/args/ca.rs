@@ -1,4 +1,4 @@
-//! Certificates.
+//! Arguments of `ca`.
 
 use std::path::PathBuf;
 

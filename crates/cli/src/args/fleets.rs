@@ -1,4 +1,4 @@
-//! Fleets that are known by name.
+//! Arguments of `fleets`.
 
 use clap::{Args, Subcommand};
 

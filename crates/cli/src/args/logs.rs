@@ -50,7 +50,7 @@ fn time_ms(text: &str) -> Result<u64, &'static str> {
         "expected a duration with a unit (90s, 10m, 2h30m, 7d), a valid time in UTC (14:03, 2026-11-21, \
          \"2026-11-21 14:03:59\"), or one with an offset (2026-11-21T15:03:59+01:00)",
     )?;
-    // No line is older than 1970.
+    // Clamp times before the Unix epoch.
     Ok(u64::try_from(time.timestamp_millis()).unwrap_or(0))
 }
 
@@ -58,7 +58,7 @@ fn parse_time(text: &str, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
     if text == "now" {
         return Some(now);
     }
-    // journalctl's users write "-10m" and "10m ago".
+    // Accept journalctl's forms, "-10m" and "10m ago".
     let duration = text.strip_prefix('-').or_else(|| text.strip_suffix(" ago")).unwrap_or(text);
     if let Ok(ago) = humantime::parse_duration(duration) {
         return now.checked_sub_signed(TimeDelta::from_std(ago).ok()?);

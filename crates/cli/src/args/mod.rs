@@ -78,7 +78,7 @@ pub(crate) struct Common {
     pub(crate) fleet: Option<String>,
     /// Your credentials: a certificate folder from `ca person`, or `aws:CLUSTER` to use your AWS identity. Default:
     /// those of `--fleet`, then DEPLOYINATOR_TLS, then those of the default fleet.
-    // As above.
+    // Not clap's `env`, for the same reason as `--agent`.
     #[arg(long, global = true, display_order = 900, value_name = "FOLDER|aws:CLUSTER")]
     pub(crate) tls: Option<String>,
     /// Authenticate with an OIDC token, for CI. Verify the agents with `--tls aws:CLUSTER/ARN` or `--tls

@@ -1,4 +1,4 @@
-//! Every command that the programs and the pages name, parsed by the parser itself: what an engineer copies at night has to work.
+//! Checks that every command suggested in a message or in the docs is accepted by the parser.
 
 use std::{
     fs,
@@ -37,19 +37,20 @@ fn sources() -> Vec<PathBuf> {
 fn pages() -> Vec<PathBuf> {
     let mut found = vec![root().join("README.md")];
     files(&root().join("docs"), "md", &mut found);
-    // Decisions and changes name a verb for what it is; nobody types from them.
+    // Decision records mention commands by name only, without their arguments.
     found.retain(|path| !path.components().any(|part| part.as_os_str() == "adr"));
     found
 }
 
-/// What is between backquotes, on one line.
+/// Returns the spans between backticks. A span cannot cross lines.
 pub(super) fn quoted(text: &str) -> Vec<String> {
     text.lines()
         .flat_map(|line| line.split('`').skip(1).step_by(2).map(str::to_owned).collect::<Vec<_>>())
         .collect()
 }
 
-/// A Rust source as its strings come out: lines that a string continues are one, and what is put in has a name that fits everywhere.
+/// Approximates how a source file's strings are printed: joins continued lines, and replaces each format placeholder
+/// with `r1`, which is valid as any kind of name.
 fn told(source: &str) -> String {
     let mut out = String::new();
     let mut rest = source;
@@ -80,7 +81,7 @@ fn told(source: &str) -> String {
     told
 }
 
-/// The commands of a page's blocks of shell.
+/// Returns the commands in a page's fenced code blocks.
 fn shown(page: &str) -> Vec<String> {
     let page = page.replace("\\\n", " ");
     let (mut inside, mut found) = (false, Vec::new());
@@ -97,7 +98,7 @@ fn shown(page: &str) -> Vec<String> {
     found
 }
 
-/// The words of a command, quotes taken off. Of words that may stand for each other, the first.
+/// Splits a command into unquoted words. For alternatives such as `a|b`, keeps the first.
 fn words(command: &str) -> Vec<String> {
     let ends = [" #", "; ", " | ", " > ", " && "].iter().filter_map(|end| command.find(end)).min();
     let command = &command[..ends.unwrap_or(command.len())];
@@ -119,10 +120,10 @@ fn words(command: &str) -> Vec<String> {
     words.into_iter().map(one).map(|word| word.trim_matches(['[', ']']).to_owned()).collect()
 }
 
-/// Why the parser does not take it.
+/// Returns the parser's error, if it rejects the command.
 fn refusal(command: &str) -> Option<String> {
     let error = Arguments::try_parse_from(words(command)).err()?;
-    // Help is shown as an error.
+    // clap reports `--help` as an error.
     error.use_stderr().then(|| format!("`{command}`: {error}"))
 }
 
@@ -151,7 +152,7 @@ fn every_command_that_the_programs_name_is_one() {
     }
 }
 
-/// A verb without its program and arguments is no help to whoever reads it.
+/// A suggested command must include the program name, so that it can be pasted.
 #[test]
 fn what_the_programs_tell_to_do_is_told_whole() {
     let parser = Arguments::command();

@@ -1,11 +1,11 @@
-//! The options of commands against the table of calls: whoever owes a reason is asked for it before any agent is.
+//! Checks that a command requires `--reason` exactly if its API call does.
 
 use api::Call;
 use clap::CommandFactory as _;
 
 use super::Arguments;
 
-/// The commands that change something, and the call that each makes.
+/// Mutating commands and their API calls.
 const COMMANDS: [(&str, Call); 31] = [
     ("approve", Call::Approve),
     ("gate open", Call::OpenGate),

@@ -1,11 +1,10 @@
-//! No text of the programs has a word that only those know who build them: the number of a promise, the name of a call of the API, a page
-//! that is no more than a file of the repository.
+//! Checks that user-facing strings do not mention internals: guarantee numbers, RPC names or paths in the repository.
 
 use std::{fs, path::Path};
 
 use super::named::{files, root};
 
-/// The crates whose texts people get to read, on a terminal or in a log.
+/// Crates whose strings appear on a terminal or in a log.
 const SPEAKING: [&str; 16] = [
     "agent",
     "api",
@@ -25,7 +24,7 @@ const SPEAKING: [&str; 16] = [
     "web",
 ];
 
-/// The texts between quotes of a Rust source, without its comments and its tests.
+/// Returns the string literals of a source file, excluding comments and tests.
 fn literals(source: &str) -> Vec<String> {
     let source = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let (mut found, mut rest) = (Vec::new(), source);
@@ -47,7 +46,7 @@ fn literals(source: &str) -> Vec<String> {
     found
 }
 
-/// Where a quoted text ends.
+/// Returns the offset of the closing quote.
 fn end_of(text: &str) -> Option<usize> {
     let mut escaped = false;
     text.bytes().position(|byte| {
@@ -57,7 +56,7 @@ fn end_of(text: &str) -> Option<usize> {
     })
 }
 
-/// The calls of the public API whose names are no words of their own, such as `RemoveHost`.
+/// Returns the multi-word RPC names of the public API, such as `RemoveHost`.
 fn calls() -> Vec<String> {
     let proto = fs::read_to_string(root().join("proto/deployinator/v1/deployinator.proto")).expect("the API");
     let names = proto.lines().filter_map(|line| Some(line.trim().strip_prefix("rpc ")?.split_once('(')?.0));
@@ -105,7 +104,7 @@ fn no_text_has_a_word_that_only_its_authors_know() {
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
-/// What to do next is said where only the programs are installed.
+/// Advice must be usable on a machine that has no checkout of the repository.
 #[test]
 fn the_command_line_names_no_page_of_the_repository() {
     let mut sources = Vec::new();

@@ -138,7 +138,7 @@ pub(crate) struct Wait {
 }
 
 impl Wait {
-    /// How long to follow the rollout, if at all.
+    /// The point at which to stop waiting, or `None` to return immediately.
     pub(crate) fn until(&self) -> Option<Until> {
         self.until.or((self.wait || self.witness).then_some(Until::Done))
     }

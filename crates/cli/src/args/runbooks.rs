@@ -1,4 +1,4 @@
-//! The guide against the holds: each hold has a section that has its words, and names the verb that helps.
+//! Checks that the guide has a section for each hold, with its message and its suggested commands.
 
 use std::{collections::BTreeMap, fs};
 
@@ -11,7 +11,7 @@ use model::{
 
 use super::named::{PROGRAM, quoted, root};
 
-/// Every reason to wait, in a rollout and outside of one. Names are those of the pages.
+/// An example of every hold, with and without a rollout. The names match those in the guide.
 pub(super) fn holds() -> Vec<Hold> {
     let host: HostId = "h2".parse().expect("a name");
     let release = || "RELEASE".parse().expect("a name");
@@ -113,7 +113,7 @@ fn database_holds() -> Vec<Why> {
     ]
 }
 
-/// A new reason to wait does not compile before it is here. Give it an example above, and a page.
+/// Fails to compile when a hold is added. Add an example above and a section in the guide, then list it here.
 fn has_an_example(why: &Why) -> bool {
     match why {
         Why::LeaderLearning
@@ -150,7 +150,7 @@ fn page() -> String {
     fs::read_to_string(root().join("docs/guide/holds.md")).expect("the page of holds")
 }
 
-/// What the page says of one hold.
+/// Returns the guide's section for a hold.
 fn section(page: &str, name: &str) -> String {
     let (_, after) =
         page.split_once(&format!("\n## {name}\n")).unwrap_or_else(|| panic!("no section {name}"));
@@ -187,7 +187,7 @@ fn every_section_names_what_its_hold_tells_to_type() {
             quoted(&api::advised(&hold.ends_when())).iter().filter(|said| said.starts_with(PROGRAM))
         {
             let verb: Vec<&str> = command.split(' ').take_while(|word| is_of_a_verb(word)).collect();
-            // The command line shows the new name.
+            // The CLI rewrites this alias when it prints advice.
             let verb = verb.join(" ").replace("quarantine release", "quarantine lift");
             assert!(
                 section.contains(&format!("`{verb}")),
@@ -197,7 +197,7 @@ fn every_section_names_what_its_hold_tells_to_type() {
     }
 }
 
-/// Whether a word belongs to the name of a command, and is none of its arguments.
+/// Whether a word is part of a command's name, rather than an argument.
 fn is_of_a_verb(word: &str) -> bool {
     let arguments = ["h2", "errors", "freeze", "hours", "review", "retry", "succeeded|failed|retry"];
     word.chars().all(|c| c.is_ascii_lowercase()) && !arguments.contains(&word)

@@ -1,4 +1,4 @@
-//! Arguments of `system`. Most of its verbs are those of a service, with the service fixed.
+//! Arguments of `system`. Most subcommands reuse those of a service command, with the service fixed to `@system`.
 
 use clap::{Arg, Args, Subcommand};
 use model::ServiceName;

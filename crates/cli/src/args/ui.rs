@@ -1,4 +1,4 @@
-//! Arguments of the web page.
+//! Arguments of `ui`.
 
 use clap::Args;
 

@@ -23,7 +23,6 @@ pub(crate) struct Which {
 }
 
 impl Which {
-    /// The service, if one was named.
     pub(crate) fn name(self) -> Option<ServiceName> {
         self.named.or(self.service)
     }
@@ -41,7 +40,7 @@ pub(crate) struct Services {
 }
 
 impl Services {
-    /// The services that were named, in their order.
+    /// The service names, in command-line order.
     pub(crate) fn names(&self) -> Vec<ServiceName> {
         self.named.iter().chain(&self.service).cloned().collect()
     }
@@ -56,7 +55,7 @@ pub(crate) fn read_agents<'a>(
     agents.map(|agent| agent.parse().map_err(|error| format!("read {from}: {error}"))).collect()
 }
 
-/// The agents that were typed.
+/// Parses the values of `--agent`.
 pub(crate) fn typed_agents(typed: &[String]) -> Result<Vec<Address>, String> {
     let agents = read_agents("--agent", typed.iter().map(String::as_str))?;
     // An unset shell variable must not silently select the default fleet.
@@ -67,7 +66,7 @@ pub(crate) fn typed_agents(typed: &[String]) -> Result<Vec<Address>, String> {
     }
 }
 
-/// The agents that the environment lists.
+/// Parses the value of `DEPLOYINATOR_AGENTS`.
 pub(crate) fn listed_agents(environment: Option<String>) -> Result<Vec<Address>, String> {
     read_agents(AGENTS, environment.unwrap_or_default().split([',', ' ', '\n']))
 }

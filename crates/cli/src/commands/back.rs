@@ -1,6 +1,6 @@
-//! `rollback`: says where it goes, then goes there.
+//! `rollback`: prints the rollback plan, then executes it.
 //!
-//! The decision is made here from a status, and the leader carries it out only if no rollout has begun or ended since.
+//! The CLI plans from a status. The leader accepts the request only if no rollout has started or ended since then.
 
 mod database;
 mod joint;
@@ -102,7 +102,7 @@ async fn roll_back_one(context: &mut Context, service: ServiceName, args: Rollba
         if is_plain {
             check_no_push_since(&service, &history, decided_from.revision)?;
         }
-        // Another caller was first. Leaving the same release again is what this one meant; going one further back is not.
+        // Another caller won the race. Pin `from`, so that the retry does not roll back one release too far.
         from = from.or(meant.filter(|_| is_plain || quarantine));
         context.printer.going(&format!("{service} changed in the meantime"));
     }
@@ -125,13 +125,13 @@ fn check_no_push_since(
     Err(Failure::new(Exit::Rejected, text, Some(&next)))
 }
 
-/// A link such as `./result` stands for what `push` would send.
+/// Resolves a path such as `./result` to the source that `push` would send. Returns other text unchanged.
 pub(super) fn as_pushed(typed: String) -> String {
     let resolved = typed.contains('/').then(|| source::of(typed.as_ref(), None).ok());
     resolved.flatten().unwrap_or(typed)
 }
 
-/// The status first: its revision then covers the history too.
+/// Reads the status before the history, so that a check of the status's revision covers both.
 async fn read(
     context: &Context,
     service: &ServiceName,
@@ -171,7 +171,7 @@ async fn carry_out(
             Ok(PushResponse { rollout: active.id, joined: true, release: active.target.clone(), after: None })
         }
         Plan::Go(Way { to: Some(to), plain: false, .. }) => push(context, service, &to, by, basis).await,
-        // A raw roll back would abort the rollout under way, which is not what was decided.
+        // A plain `Rollback` request would abort the active rollout, which the plan does not call for.
         Plan::Go(Way { to: None, plain: false, .. }) => Err(nothing_before(service)),
         _ => Ok(context.client.rollback(service, by, basis).await?),
     }
@@ -195,7 +195,8 @@ fn push_by_id(service: &ServiceName, id: &str, by: Operator, basis: Option<Basis
     }
 }
 
-/// Pushes a release by its id. Agents of the first release take none: they are told where it came from, if it is still there.
+/// Pushes a release by id. Agents of 0.1.0 do not accept ids, so this falls back to the release's original source,
+/// provided that its content is unchanged.
 async fn push(
     context: &Context,
     service: &ServiceName,
@@ -206,7 +207,7 @@ async fn push(
     let Release { id, source, .. } = to;
     let push = push_by_id(service, id, by, basis);
     match context.client.push(push.clone()).await {
-        // Whoever takes it for a place says so of it; any other refusal is about the release.
+        // An old agent treats the id as a path, and prefixes its error with it. Any other rejection is final.
         Err(ClientError::Refused { reason, .. }) if reason.starts_with(&format!("{id}: ")) => (),
         answer => return Ok(answer?),
     }

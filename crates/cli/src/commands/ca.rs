@@ -1,4 +1,4 @@
-//! `ca`: certificates for those who have nobody else to make them.
+//! `ca`: creates a CA and issues certificates, for fleets without their own PKI.
 
 use std::{
     fmt::Display,

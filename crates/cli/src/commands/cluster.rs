@@ -1,4 +1,4 @@
-//! `cluster`: the group of agents itself.
+//! `cluster`: shows and administers the cluster of agents.
 
 use api::{Operation, v1};
 use model::HostId;

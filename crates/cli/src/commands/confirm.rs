@@ -19,7 +19,7 @@ pub(super) struct Override {
 }
 
 impl Override {
-    /// Prints the risk, and asks for confirmation unless it was given.
+    /// Prints the risk, and prompts unless `confirmed` is set.
     pub(super) fn confirm(&self, confirmed: bool) -> Result<(), Failure> {
         let Self { what, now, assumes, risk } = self;
         let asks = !confirmed && can_ask();
@@ -29,7 +29,7 @@ impl Override {
             return Err(Failure::new(Exit::Usage, text, Some(&next)));
         }
         let mut err = std::io::stderr().lock();
-        // A terminal that is gone cannot be told; what was said is recorded all the same.
+        // Write errors are ignored. The override is recorded in the event log regardless.
         let now = now.iter().map(|line| format!("  now: {line}"));
         let rest = [format!("  make sure that {assumes}"), format!("  effect: {risk}")];
         for line in [what.clone()].into_iter().chain(now).chain(rest) {
@@ -39,12 +39,12 @@ impl Override {
     }
 }
 
-/// Whether there is a terminal to ask at.
+/// Whether stdin and stderr are terminals.
 pub(super) fn can_ask() -> bool {
     std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
 }
 
-/// Goes on only if the answer is yes.
+/// Prompts, and fails unless the user types "yes".
 pub(super) fn ask(what: &str) -> Result<(), Failure> {
     let mut err = std::io::stderr().lock();
     let _ = write!(err, "type yes to continue: ");

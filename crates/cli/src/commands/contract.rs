@@ -33,7 +33,7 @@ pub(super) async fn contract(context: &mut Context, args: Contract) -> Result<u8
             let next = format!("check its result: `deployinator schema show {service}`");
             context.printer.done(&if args.wait.wait { done } else { done.next(next) });
         }
-        // It has already run, perhaps by its timer. The caller still wants the result.
+        // The contract has already run, perhaps on its timer. Still report its result.
         Err(ClientError::Refused { reason, .. })
             if args.wait.wait && generation.is_some() && reason.contains("bin/contract") => {}
         Err(error) => return Err(error.into()),

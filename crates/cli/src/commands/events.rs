@@ -1,4 +1,4 @@
-//! `events`.
+//! `events`: prints or follows the event log.
 
 use api::{Step, v1::events_response::Item};
 

@@ -1,4 +1,4 @@
-//! `explain`: what a hold means. Asks no agent.
+//! `explain`: prints the guide's section for a hold. Works offline.
 
 use api::Exit;
 

@@ -1,4 +1,4 @@
-//! Which agents are asked, and `fleets`, which gives them names.
+//! `fleets`: manages the saved fleets.
 
 use std::{env, os::unix::net::UnixStream};
 
@@ -38,7 +38,7 @@ pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &Common) ->
             let tls = shown(common).or_else(|| before.as_ref()?.tls.as_deref().map(Shown::read));
             let tls = tls.map(|shown| shown.of_fleet(&fleet)).transpose()?;
             if let Some(shown) = &tls {
-                // What is wrong with it is better known now.
+                // Validate the credentials before saving them.
                 login(shown, token(common)?, &[])?;
             }
             let tls = tls.map(|shown| shown.to_string());
@@ -77,12 +77,12 @@ pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &Common) ->
     Ok(Exit::Done.code())
 }
 
-/// The way to the agents to ask, with what was named to show them, else with that of the fleet.
+/// Builds the API client from the global options, the environment and the saved fleets.
 pub(super) async fn client(common: &Common) -> Result<Client, Failure> {
     let Known { agents, tls } = asked(common)?;
     let agents = args::read_agents("the agents", agents.iter().map(String::as_str)).map_err(misread)?;
     let of_fleet = tls.as_deref().map(Shown::read);
-    // What is typed goes first: a fleet's name, too.
+    // `--tls` and `--fleet` take precedence over the environment.
     let typed = common.tls.as_deref().map(Shown::read);
     let typed = typed.or_else(|| of_fleet.clone().filter(|_| common.fleet.is_some()));
     match typed.or_else(|| shown(common)).or(of_fleet) {
@@ -125,7 +125,7 @@ pub(super) fn shown(common: &Common) -> Option<Shown> {
     common.tls.clone().or_else(listed).as_deref().map(Shown::read)
 }
 
-/// The agents to ask: those that were typed, or of the fleet that was; else those of the environment, of the fleet in use, or this host's.
+/// Selects the agents. Precedence: `--agent`, `--fleet`, the environment, the default fleet, the local agent.
 pub(super) fn asked(common: &Common) -> Result<Known, Failure> {
     let only =
         |agents: Vec<Address>| Known { agents: agents.iter().map(ToString::to_string).collect(), tls: None };
@@ -152,7 +152,7 @@ pub(super) fn asked(common: &Common) -> Result<Known, Failure> {
     {
         return fleets.get(&fleet);
     }
-    // Whoever can open it needs no certificate.
+    // Prefer the Unix socket, which needs no certificate.
     let own = [args::DEFAULT_SOCKET, args::DEFAULT_AGENT];
     let own = if UnixStream::connect(own[0]).is_ok() { own[0] } else { own[1] };
     Ok(Known { agents: vec![own.to_owned()], tls: None })

@@ -1,4 +1,4 @@
-//! `watch`, and whatever waits for the end of a rollout.
+//! Follows a rollout, for `watch` and `--wait`.
 
 mod held;
 
@@ -27,7 +27,7 @@ pub(super) async fn watch(context: &mut Context, args: Watch) -> Result<u8, Fail
     follow(context, &what, timeout).await
 }
 
-/// The rollout and the service that are named, each once at most.
+/// Extracts the rollout and the service from the arguments. Fails if either is given twice.
 fn watched(
     of: Vec<Watched>,
     mut service: Option<ServiceName>,
@@ -51,12 +51,11 @@ fn watched(
     Ok((rollout, service))
 }
 
-/// What is followed.
 pub(super) struct What {
     pub(super) service: ServiceName,
-    /// The one under way, or else the last, when it is not said.
+    /// `None` selects the active rollout, or else the last one.
     pub(super) rollout: Option<RolloutId>,
-    /// Events after this one only.
+    /// Show only events after this cursor.
     pub(super) after: Option<Cursor>,
     pub(super) until: Until,
     /// Whether to act as the host's witness meanwhile.
@@ -64,13 +63,12 @@ pub(super) struct What {
 }
 
 impl What {
-    /// The command that follows it again.
+    /// The command that resumes this watch.
     fn again(&self) -> String {
         watching(&self.service, self.rollout) + if self.witness { " --witness" } else { "" }
     }
 }
 
-/// The command that follows a rollout.
 pub(super) fn watching(service: &ServiceName, rollout: Option<RolloutId>) -> String {
     match rollout {
         Some(rollout) => format!("deployinator watch {rollout} --service {service}"),
@@ -78,7 +76,7 @@ pub(super) fn watching(service: &ServiceName, rollout: Option<RolloutId>) -> Str
     }
 }
 
-/// Follows a rollout until it is as far as that, to the time-out, or to Ctrl-C. The rollout goes on without it.
+/// Follows a rollout until the `until` point, the timeout or Ctrl-C. The rollout itself is not affected.
 pub(super) async fn follow(
     context: &mut Context,
     what: &What,
@@ -92,7 +90,7 @@ pub(super) async fn follow(
     };
     let mut watch = context.client.watch(&what.service, what.rollout, what.after);
     if limit.is_some() {
-        // Whoever says how long to wait has said it for a lost quorum as well.
+        // An explicit timeout also replaces the default limit on waiting for a quorum.
         watch = watch.patient();
     }
     let mut missing = Missing { agent: Some("no agent has answered".to_owned()), quorum: None };
@@ -116,11 +114,11 @@ pub(super) async fn follow(
     Err(Failure::new(code, format!("watch {}: {why}", what.service), Some(&again)))
 }
 
-/// Why nobody can say how it goes, while that is so.
+/// The reasons why the rollout's status is currently unknown.
 struct Missing {
-    /// No agent has the stream open.
+    /// Set while no agent is connected.
     agent: Option<String>,
-    /// None that has it knows of a majority.
+    /// Set while the connected agent has no quorum.
     quorum: Option<String>,
 }
 
@@ -149,7 +147,7 @@ async fn to_the_end(
                     soaked = is_past_canary(&picture, rollout);
                     let holds = held::holds_of(&picture, rollout);
                     held_pictures = if held::needs_person(&holds) { held_pictures + 1 } else { 0 };
-                    // One picture can have the holds of the plan before an approval or a thaw.
+                    // Wait for a second snapshot: the first may still have holds from before an approval or a thaw.
                     if let Some(id) = rollout.filter(|_| what.until == Until::Held && 1 < held_pictures) {
                         context.printer.held(service, id, &holds, &watching(service, rollout));
                         return Ok(Exit::Halted.code());
@@ -189,16 +187,16 @@ fn under_way(status: &StatusResponse, service: &ServiceName) -> Option<RolloutId
     status.service(service.as_str())?.active.as_ref().map(Rollout::followed)
 }
 
-/// Whether the first wave has soaked and the rollout goes on. The event alone does not say so: a rollout that is over, was halted or is taken
-/// back has it among its events too, and ends with its own code.
+/// Whether the first wave has soaked and the rollout is continuing. The soak event is not enough: a rollout that has
+/// since ended, halted or rolled back has that event too, and must return its own exit code.
 ///
-/// The picture of a joint push has all its services, and each must have passed.
+/// For a joint push, the status contains all its services, and each must have passed.
 fn is_past_canary(status: &StatusResponse, rollout: Option<RolloutId>) -> bool {
     let has_passed = |service: &ServiceStatus| {
         let Some(active) = service.active.as_ref().filter(|it| Some(RolloutId(it.id)) == rollout) else {
             return false;
         };
-        // A phase that only newer agents know is one of a rollout that goes on.
+        // Treat an unknown phase from a newer agent as still in progress.
         let rolls = matches!(active.phase_word(), RolloutWord::Rolling | RolloutWord::Unspecified);
         // A service with a single wave has no wave soak, and waits for the later services.
         let is_through = active.joint.last().is_some_and(|last| *last != service.service)
@@ -209,7 +207,7 @@ fn is_past_canary(status: &StatusResponse, rollout: Option<RolloutId>) -> bool {
         let has_hold = |prefix| {
             service.holds.iter().any(|it| it.rollout == Some(active.id) && it.name.starts_with(prefix))
         };
-        // Alarms judge a wave after its soak. The planner checks them together with the next wave's gates.
+        // Alarms are evaluated after a wave's soak, together with the next wave's gates.
         let is_judged = service.whole_policy().alarms.is_empty() || has_hold("gate_");
         let has_soaked = 1 < active.waves || (active.waves == 1 && active.wave_soaked && is_judged);
         rolls && !may_skip_first_wave(active) && !has_hold("alarm_") && (has_soaked || is_through)

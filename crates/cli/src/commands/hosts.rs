@@ -1,4 +1,4 @@
-//! `hosts`: the fleet's machines, and what operators do to them.
+//! `hosts`: lists, drains, admits, excludes, includes and removes hosts.
 
 mod leaving;
 
@@ -69,7 +69,7 @@ async fn act(context: &mut Context, args: HostAct, goal: Goal) -> Result<u8, Fai
             done.next("check its progress: `deployinator status`".to_owned())
         }
     };
-    // A wait reads the status by itself.
+    // With `--wait`, the polling below reads the status.
     let now = if wait.wait {
         StatusResponse::default()
     } else {
@@ -93,14 +93,14 @@ async fn act(context: &mut Context, args: HostAct, goal: Goal) -> Result<u8, Fai
             if goal == Goal::Out { "parked" } else { "in service" },
         );
     } else if goal == Goal::Out && !migrating(&now, &host, &services).is_empty() {
-        // A caller who goes on to power the host off would cut the migration short.
+        // Wait even without `--wait`: the caller may power the host off next, which would interrupt the migration.
         waiting::until(context, host.as_str(), None, |status| Ok(migrating(status, &host, &services)))
             .await?;
     }
     Ok(0)
 }
 
-/// Asks for all services in one request, so that they take their slots together.
+/// Drains all services in one request, so that they acquire their slots together.
 async fn drain(
     context: &Context,
     services: &[ServiceName],
@@ -112,7 +112,7 @@ async fn drain(
         let request =
             DrainServicesRequest { services: names, by: Some(by.clone().into()), host: host.to_string() };
         match context.client.operate(Operation::DrainServices(request)).await {
-            // Older fleets, and callers with a role for some services only, ask for each service.
+            // Fall back to one request per service, for older fleets and for roles limited to some services.
             Err(ClientError::Refused { .. }) => (),
             answer => return Ok(answer?),
         }
@@ -155,7 +155,7 @@ fn pending(
     Ok(pending)
 }
 
-/// The services that are meant on a host, and how it stands with each.
+/// Returns the selected services on a host, and a status line for each.
 pub(super) async fn services(
     context: &Context,
     host: &HostId,
@@ -208,7 +208,7 @@ fn declared(
     Ok((services, now))
 }
 
-/// Asks the same for each service; says for which it was done when one is refused.
+/// Sends the operation for each service in turn. An error lists the services that had already succeeded.
 pub(super) async fn each(
     context: &Context,
     services: &[ServiceName],

@@ -1,4 +1,4 @@
-//! Text that a command is given, in a file or on standard input.
+//! Reads text from a file or from standard input.
 
 use std::{
     fs::File,
@@ -6,15 +6,14 @@ use std::{
     path::Path,
 };
 
-/// Most that is read, in bytes.
+/// Input beyond this size is ignored.
 const LIMIT_BYTES: u64 = 16 << 20;
 
-/// Whether this stands for standard input.
 pub(super) fn is_standard(path: &Path) -> bool {
     path == Path::new("-")
 }
 
-/// The whole text, in whatever encoding it is marked to be in.
+/// Reads the text, and decodes it according to its byte order mark.
 pub(super) fn text(path: &Path) -> Result<String, String> {
     let mut bytes = Vec::new();
     let read = match is_standard(path) {

@@ -43,7 +43,7 @@ fn has_manifest(root: &Path) -> bool {
         && manifest::read(root, nix_store) != Ok(Manifest::default())
 }
 
-/// Asks for the fleet level, unless no feature needs it.
+/// Fetches and checks the fleet level, unless `feature` is `None`.
 pub(super) async fn require(context: &Context, feature: Option<&str>) -> Result<(), Failure> {
     let Some(feature) = feature else { return Ok(()) };
     check(&context.client.status(None).await?, feature)

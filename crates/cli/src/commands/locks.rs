@@ -1,4 +1,4 @@
-//! `locks`: who holds which, and how one is freed whose holder does not.
+//! `locks`: lists and force-releases slots and migration locks.
 
 use api::{
     Exit, Operation,
@@ -29,7 +29,7 @@ async fn list(context: &mut Context, args: OneOrAll) -> Result<u8, Failure> {
 async fn break_it(context: &mut Context, args: Break) -> Result<u8, Failure> {
     let Break { host, migration: _, service, word } = args;
     let service = context.service(service).await?;
-    // Without a look at it there is nothing that somebody's word could be about.
+    // The status is required: the operator confirms breaking one specific grant.
     let now = super::only(context.client.status(Some(&service)).await?, &service);
     let lock = host.as_ref().map_or(Lock::Migration(true), |host| Lock::SlotOf(host.to_string()));
     let held = now.iter().flat_map(render::locks_of).find(|held| is_it(held, &lock));

@@ -1,4 +1,4 @@
-//! `logs`.
+//! `logs`: prints or follows the output of a service and its migrations.
 
 use std::{
     collections::BTreeSet,
@@ -68,7 +68,7 @@ pub(super) async fn logs(context: &mut Context, args: Logs) -> Result<u8, Failur
         if let Ok(ended) = tokio::time::timeout(time_left, session.print(context, &mut logs, true)).await {
             return ended.map(|()| 0);
         }
-        // Lines in the range may still be on their way, so a last request reads each host to its end.
+        // Lines in the range may still be in flight, so a final request reads the rest from each host.
         request = logs.continuation();
         session.away.clear();
     }
@@ -78,7 +78,7 @@ pub(super) async fn logs(context: &mut Context, args: Logs) -> Result<u8, Failur
         return Ok(0);
     }
     if !session.away.is_empty() {
-        // What there is, is shown; a script must not take it for all.
+        // The output is incomplete, and scripts must be able to detect that.
         return Ok(Exit::Unavailable.code());
     }
     if !session.found {
@@ -93,7 +93,6 @@ struct Session {
     filters_by_time: bool,
     /// Whether any line was printed.
     found: bool,
-    /// The hosts that are unreachable.
     away: BTreeSet<String>,
     /// The hosts that sent lines to which the time filter could not apply.
     unfiltered: BTreeSet<String>,
@@ -137,14 +136,14 @@ impl Session {
                 printer.log_unfiltered(service, &std::mem::take(&mut to_report));
             }
         }
-        // At the end, where it does not scroll out of sight.
+        // Warn last, so that the warning does not scroll out of view.
         printer.log_unfiltered(service, &to_report);
         Ok(())
     }
 }
 
-/// The id of the release that is meant, where it can be told. Agents take the beginning of one, and know nothing of what `status` makes of a
-/// store path.
+/// Expands an abbreviated release to its id, or else to an id prefix. Agents accept prefixes, but not the shortened
+/// store paths that `status` prints.
 async fn whole(context: &Context, service: &ServiceName, typed: String) -> String {
     let (now, history) = (context.look(service).await, context.client.history(service, 0).await);
     let Ok(history) = history else { return render::prefix(&typed).to_owned() };
@@ -152,7 +151,7 @@ async fn whole(context: &Context, service: &ServiceName, typed: String) -> Strin
     naming::release(known, &typed, "", "").unwrap_or_else(|_| render::prefix(&typed).to_owned())
 }
 
-/// A host that is reached, and was, is no news; nor is one that still is not.
+/// Records whether the host is reachable, and returns whether that changed.
 fn is_news(away: &mut BTreeSet<String>, host: &LogHost) -> bool {
     if host.reached { away.remove(&host.host) } else { away.insert(host.host.clone()) }
 }

@@ -1,4 +1,4 @@
-//! `migration`: which have run, and the end of one that nobody saw.
+//! `migration`: lists migrations, and resolves those that failed or whose result is unknown.
 
 use api::{
     Operation,
@@ -39,7 +39,7 @@ async fn show(context: &mut Context, args: MigrationShow) -> Result<u8, Failure>
     Ok(exit_of(&status))
 }
 
-/// Whoever has mistyped a name must not take it for an answer that there is nothing.
+/// The message for a filter that matches nothing. It differs from "no migrations", so that a typo is noticed.
 fn no_such(typed: &str, of: Option<&ServiceName>, status: &StatusResponse) -> String {
     if let Some(service) = of {
         return format!("{service} has no release {typed:?} with a migration");
@@ -60,7 +60,7 @@ async fn resolve(context: &mut Context, args: Resolve) -> Result<u8, Failure> {
     let releases = known().map(|known| &known.release).chain(contract.map(|it| &it.release));
     let release = naming::release(releases, &release, &what, &look)?;
     let known = known().filter(|known| known.release == release);
-    // The leader also gives the verdict to the migration first.
+    // Like the leader, resolve an open migration before the contract.
     let is_open = known.clone().filter_map(|known| known.state.as_ref()).any(MigrationState::needs_verdict);
     if let Some(contract) = contract.filter(|it| it.release == release && it.needs_verdict() && !is_open) {
         return resolve_contract(context, contract, verdict, &word).await;
@@ -97,7 +97,7 @@ async fn resolve_contract(
     verdict: args::Verdict,
     word: &OnYourWord,
 ) -> Result<u8, Failure> {
-    // It may be the contract of a partner of the service that was named.
+    // The contract may belong to a partner of the named service.
     let service: ServiceName = contract.service.parse().map_err(|error| naming::unknown(&error))?;
     let (verdict, risk) = match verdict {
         args::Verdict::Succeeded => (

@@ -55,14 +55,14 @@ use crate::{
     render::Printer,
 };
 
-/// What every command has.
+/// State shared by all commands.
 pub(crate) struct Context {
     pub(crate) client: Client,
     pub(crate) printer: Printer,
     pub(crate) json: bool,
 }
 
-/// Does what the arguments say, and returns the exit code.
+/// Runs the command, and returns its exit code.
 pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
     let json = arguments.is_json();
     let Arguments { common, command } = arguments;
@@ -78,7 +78,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
             | Command::Man(_)
     );
     let client = if asks_nobody { Client::new(Vec::new()) } else { fleets::client(&common).await? };
-    // These outputs are read back, so they escape text instead of replacing it.
+    // JSON and `policy show` must round-trip, so they escape control characters instead of replacing them.
     let is_exact = json || matches!(command, Command::Policy(Policy::Show(_)));
     let client = if is_exact { client } else { client.for_printing() };
     let mut context = Context { client, printer: Printer::new(common.output, common.color), json };
@@ -127,14 +127,14 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
 }
 
 impl Context {
-    /// How a service is, where that can be told; for what is said around an answer, never for the answer.
+    /// Fetches a service's status, ignoring errors. Use it only for supplementary output.
     async fn look(&self, service: &ServiceName) -> Option<ServiceStatus> {
         let status = self.client.status(Some(service)).await.ok()?;
         only(status, service)
     }
 }
 
-/// An old answer is an answer, but a script must not take it for the truth.
+/// A stale status is printed, but the exit code is non-zero so that scripts do not rely on it.
 fn exit_of(status: &StatusResponse) -> u8 {
     stale(status.stale)
 }
@@ -143,7 +143,7 @@ fn stale(stale: bool) -> u8 {
     if stale { Exit::Unavailable.code() } else { Exit::Done.code() }
 }
 
-/// Refuses to decide from a status that may be old.
+/// Fails if the status is stale.
 fn check_quorum(status: &StatusResponse, what: &str) -> Result<(), Failure> {
     if !status.stale {
         return Ok(());
@@ -152,12 +152,11 @@ fn check_quorum(status: &StatusResponse, what: &str) -> Result<(), Failure> {
     Err(Failure::new(Exit::Unavailable, text, Some(&api::refusal::without_majority(&status.missing))))
 }
 
-/// What an answer says of this service.
 fn only(status: StatusResponse, service: &ServiceName) -> Option<ServiceStatus> {
     status.services.into_iter().chain(status.system).find(|found| found.service == service.as_str())
 }
 
-/// Makes a request valid only in the state that this status shows. Fleets below level 3 cannot check that.
+/// Returns the precondition that ties a request to this status, or `None` below fleet level 3.
 fn basis(status: &StatusResponse, service: &ServiceName) -> Option<Basis> {
     let active = status.service(service.as_str())?.active.as_ref().map(|active| active.id);
     (LEVEL_3 <= status.fleet_level).then_some(Basis { revision: status.revision, active })
@@ -173,7 +172,7 @@ impl OnYourWord {
     }
 }
 
-/// Who asks; the user of this shell where that is not said, and a number where nothing is known.
+/// Returns `--by`, or else `$USER`, or else the numeric user id.
 fn named(by: Option<String>) -> String {
     let by = by.or_else(|| std::env::var("USER").ok()).unwrap_or_default();
     if by.is_empty() { format!("uid {}", rustix::process::getuid().as_raw()) } else { by }

@@ -1,4 +1,4 @@
-//! What somebody means who names half of it: the only service of a fleet, and a release by the beginning of its id.
+//! Resolves omitted service names and abbreviated release ids.
 
 use api::{
     Exit,
@@ -25,7 +25,7 @@ impl Context {
         Ok(if named.is_empty() { vec![self.service(None).await?] } else { named })
     }
 
-    /// The service that is meant: the one that was named, or else the only one that there is.
+    /// Returns the named service, or else the fleet's only service.
     pub(super) async fn service(&self, named: Option<ServiceName>) -> Result<ServiceName, Failure> {
         if let Some(named) = named {
             return Ok(named);
@@ -46,7 +46,7 @@ impl Context {
     }
 }
 
-/// A name that an agent gives, and that this version does not take for one.
+/// The error for an id from an agent that this version cannot parse.
 pub(super) fn unknown(error: &InvalidId) -> Failure {
     Failure::new(
         Exit::Unavailable,
@@ -55,19 +55,19 @@ pub(super) fn unknown(error: &InvalidId) -> Failure {
     )
 }
 
-/// Whether somebody who types this may mean that release: by the beginning of its id, or of what `status` prints of it.
+/// Whether `typed` is a prefix of the release's id, or of the short form that `status` prints.
 pub(super) fn fits(release: &str, typed: &str) -> bool {
     release.starts_with(typed) || short(release).starts_with(typed)
 }
 
-/// The one release that is meant, among those that are known here.
+/// Resolves `typed` to exactly one of the `known` release ids.
 pub(super) fn release<'a>(
     known: impl Iterator<Item = &'a String>,
     typed: &str,
     what: &str,
     look: &str,
 ) -> Result<String, Failure> {
-    // A store path is named by its last part.
+    // The id of a store path is its last component.
     let typed = typed.rsplit('/').find(|part| !part.is_empty()).unwrap_or(typed);
     let mut found: Vec<&String> = Vec::new();
     for release in known {
@@ -91,8 +91,8 @@ pub(super) fn release<'a>(
     }
 }
 
-/// The releases of a service that are meant by an id, by a git revision, or by the source that they were pushed from. A revision that
-/// was built twice names several; there is at least one.
+/// Finds a service's releases by id, git revision or source. Returns at least one, and several if a revision was built
+/// more than once.
 pub(super) fn known_releases<'a>(
     now: Option<&'a ServiceStatus>,
     history: &'a HistoryResponse,
@@ -122,7 +122,7 @@ fn is_source(release: &Release, typed: &str) -> bool {
         || typed.rsplit_once('/').is_some_and(|(_, name)| name == release.id)
 }
 
-/// The only one of these releases.
+/// Fails unless `found` has exactly one release.
 pub(super) fn only<'a>(found: &[&'a Release], typed: &str, what: &str) -> Result<&'a Release, Failure> {
     if let [only] = found {
         return Ok(only);
@@ -141,7 +141,7 @@ fn is_same_revision(recorded: &str, typed: &str) -> bool {
     (!typed.is_empty() && recorded == typed) || (is_hash(recorded) && is_hash(typed) && begin_alike())
 }
 
-/// Every release that a service has had a rollout to or from, the newest first.
+/// All releases in a service's history, newest first, followed by the deployed ones. May contain duplicates.
 pub(super) fn releases<'a>(
     now: Option<&'a ServiceStatus>,
     history: &'a HistoryResponse,

@@ -1,4 +1,4 @@
-//! `pack`: makes an archive of a release. No agent is asked.
+//! `pack`: creates a release archive. Works offline.
 
 use std::{
     fs::{self, File},
@@ -34,7 +34,7 @@ pub(super) fn pack(context: &mut Context, args: &Pack) -> Result<u8, Failure> {
         let text = "pack: the archive would be inside the directory being packed";
         return Err(Failure::new(Exit::Usage, text, Some("choose a path outside it with --to FILE")));
     }
-    // It is not known by its name before it is whole.
+    // Write to a temporary name, so that a partial archive never has the final one.
     let draft = folder.join(format!(".{}.{}.new", stem(&root), std::process::id()));
     let file = File::create(&draft).map_err(written(&draft))?;
     let mut meter = Meter::begin();
@@ -47,7 +47,7 @@ pub(super) fn pack(context: &mut Context, args: &Pack) -> Result<u8, Failure> {
         Ok(Archived { path, packed })
     });
     let archived = done.inspect_err(|_| {
-        // What went wrong first is the one to tell.
+        // Ignore a cleanup error, and report the original one.
         let _ = fs::remove_file(&draft);
     })?;
     super::scripts::warn(&root);
@@ -64,7 +64,6 @@ fn failure(error: NotARelease) -> Failure {
     }
 }
 
-/// The folder that a file is to lie in.
 fn around(file: &Path) -> PathBuf {
     file.parent().map(Path::to_owned).unwrap_or_default()
 }
@@ -73,7 +72,7 @@ fn here(folder: &Path) -> &Path {
     if folder.as_os_str().is_empty() { Path::new(".") } else { folder }
 }
 
-/// The name of the directory, as it can stand in an address.
+/// The directory's name, made safe for use in a URL.
 fn stem(root: &Path) -> String {
     let name = root.file_name().unwrap_or_default().to_string_lossy();
     let plain = |letter: char| letter.is_ascii_alphanumeric() || "-._".contains(letter);

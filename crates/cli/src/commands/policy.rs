@@ -1,4 +1,4 @@
-//! `policy`: how a service is rolled.
+//! `policy`: shows and sets a service's rollout policy.
 
 use std::path::Path;
 
@@ -52,7 +52,7 @@ async fn set(context: &mut Context, args: PolicySet) -> Result<u8, Failure> {
     Ok(0)
 }
 
-/// Reads a policy file; every problem in it is told at once.
+/// Reads a policy file, and reports all of its errors at once.
 pub(super) fn read(path: &Path) -> Result<Policy, Failure> {
     let named =
         if input::is_standard(path) { "standard input".to_owned() } else { path.display().to_string() };

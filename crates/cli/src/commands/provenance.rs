@@ -1,13 +1,13 @@
-//! Where a pushed release comes from: as the caller says, or else as the environment of a CI does.
+//! Collects the provenance of a release from the options and the CI environment.
 
 use model::fleet::Provenance;
 
 use crate::args::From;
 
-/// Most that is taken from the environment, in bytes: what nobody has asked for must not have a push refused.
+/// Environment values are truncated to this length, so that an auto-detected value cannot get a push rejected.
 const LIMIT_BYTES: usize = 512;
 
-/// What is said, and where it is not, what the environment says.
+/// Options take precedence over the environment.
 pub(super) fn of(said: From, environment: impl Fn(&str) -> Option<String>) -> Provenance {
     let variable = |name: &str| {
         let value = environment(name)?;

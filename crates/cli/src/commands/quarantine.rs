@@ -13,7 +13,7 @@ use crate::{
     render::{Done, some_of},
 };
 
-/// Hosts named in a sentence.
+/// Maximum number of hosts to list in a message.
 const HOSTS_SHOWN: usize = 6;
 
 pub(super) async fn run(context: &mut Context, args: Quarantine) -> Result<u8, Failure> {

@@ -20,9 +20,8 @@ use crate::{
     render::{self, Rebuilt, Saved},
 };
 
-/// How long the new cluster may take to answer before that is left to the one who asked.
+/// How long to wait for the rebuilt cluster to respond.
 const ANSWERS: Duration = Duration::from_secs(30);
-/// Time between two looks.
 const LOOK: Duration = Duration::from_millis(250);
 
 pub(super) async fn backup(context: &mut Context, args: Backup) -> Result<u8, Failure> {
@@ -47,7 +46,7 @@ pub(super) async fn backup(context: &mut Context, args: Backup) -> Result<u8, Fa
             context.printer.saved(&Saved { about, path });
         }
         None => {
-            // A reader who has gone wants no more of it, but must not believe that it is whole.
+            // A broken pipe is an error here, because the reader has a truncated backup.
             io::stdout().lock().write_all(&file).map_err(|error| {
                 Failure::new(Exit::Usage, format!("write the backup to standard output: {error}"), None)
             })?;
@@ -57,7 +56,7 @@ pub(super) async fn backup(context: &mut Context, args: Backup) -> Result<u8, Fa
     Ok(exit)
 }
 
-/// Writes the file whole or not at all, for its owner only: it names every host.
+/// Writes the file atomically. Only the owner may read it, because it lists every host.
 fn write(path: &Path, content: &[u8]) -> io::Result<()> {
     atomicfile::replace(path, content, atomicfile::PRIVATE)
 }
@@ -117,7 +116,7 @@ fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     Ok(file)
 }
 
-/// Waits until an agent that is known answers for the new cluster.
+/// Waits until an agent reports the new cluster with a quorum. Returns `false` on timeout.
 async fn answers(context: &Context, recovery: &ClusterRecoverResponse) -> bool {
     let deadline = Instant::now() + ANSWERS;
     let is_new = |cluster: &ClusterShowResponse| cluster.cluster == recovery.cluster && !cluster.stale;

@@ -1,4 +1,4 @@
-//! `push` and `restart`: what begins rollouts.
+//! `push`: deploys a release to one or more services.
 
 mod upload;
 
@@ -28,7 +28,7 @@ use crate::{
     render::{self, Meter},
 };
 
-/// Longest time in which no agent gets more of an archive.
+/// How long an archive download may make no progress.
 const FETCH_STALLS: Duration = Duration::from_secs(120);
 
 pub(super) async fn push(context: &mut Context, args: Push) -> Result<u8, Failure> {
@@ -123,7 +123,7 @@ async fn policy_changes(context: &Context, services: &[ServiceName], policy: Opt
     lines
 }
 
-/// Waits until an agent has fetched an archive: only then it knows which release that is.
+/// Waits until an agent has downloaded the archive, which it needs to determine the release id.
 async fn fetched(context: &Context, service: &ServiceName, source: &str) -> Result<(), Failure> {
     let mut meter = Meter::begin();
     let (mut most, mut since) = (0, Instant::now());
@@ -133,7 +133,7 @@ async fn fetched(context: &Context, service: &ServiceName, source: &str) -> Resu
         if most < so_far.bytes_done {
             (most, since) = (so_far.bytes_done, Instant::now());
         }
-        // One agent after the other may begin, and fail while the next one is asked.
+        // Without this limit, agents could take turns starting the download and failing, indefinitely.
         if FETCH_STALLS < since.elapsed() {
             let next = "push again with a single --agent to see the cause";
             return Err(Failure::new(
@@ -153,7 +153,7 @@ pub(super) async fn restart(context: &mut Context, args: Begin) -> Result<u8, Fa
     begun(context, &[service], pushed, &args.wait).await
 }
 
-/// Says what has begun, and follows it as far as that was asked for.
+/// Prints the accepted rollout, and follows it as far as `wait` specifies.
 pub(super) async fn begun(
     context: &mut Context,
     services: &[ServiceName],
@@ -161,14 +161,14 @@ pub(super) async fn begun(
     wait: &Wait,
 ) -> Result<u8, Failure> {
     let (service, until) = (services[0].clone(), wait.until());
-    // For programs a rollout that was joined is one like any other, with all its events.
+    // JSON output treats a joined rollout like any other, and includes all its events.
     let over = if pushed.joined && !context.json { over(context, &service, &pushed).await } else { None };
     match over {
         Some(_) => services.iter().for_each(|service| context.printer.runs_already(service, &pushed)),
         None => context.printer.begun(services, &pushed, until.is_some()),
     }
     let Some(until) = until else { return Ok(0) };
-    // Joined late: everything of the rollout that is kept is shown, but of one that is over only how it ended.
+    // For a joined rollout, show all retained events, or only the outcome if it has already ended.
     let what = What {
         service,
         rollout: Some(RolloutId(pushed.rollout)),
@@ -179,7 +179,7 @@ pub(super) async fn begun(
     follow(context, &what, wait.timeout).await
 }
 
-/// Where the events have got to, if the rollout that a push has joined is over: all hosts run the release already.
+/// Returns the current event cursor if the joined rollout has ended, which means that all hosts run the release.
 async fn over(context: &Context, service: &ServiceName, pushed: &PushResponse) -> Option<Cursor> {
     let status = context.client.status(Some(service)).await.ok().filter(|status| !status.stale)?;
     let now = status.service(service.as_str())?;

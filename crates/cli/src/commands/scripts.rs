@@ -1,6 +1,7 @@
 //! Finds scripts that would run code from outside their release.
 //!
-//! A Python venv names its interpreter by the absolute path where it was built. On a host that path is missing, or holds another build.
+//! A Python venv refers to its interpreter by the absolute path where it was built. On a host, that path is missing or
+//! contains another build.
 
 use std::{
     fs::{self, File},
@@ -11,12 +12,12 @@ use std::{
 
 use crate::render;
 
-/// Bytes read of each executable file.
+/// Number of bytes to read from each executable.
 const HEAD_BYTES: u64 = 1024;
-/// Scripts named in the warning.
+/// Maximum number of scripts to list in the warning.
 const NAMED: usize = 5;
 
-/// Warns, and never refuses: most such scripts are never run.
+/// Only warns, because most such scripts are never run.
 pub(super) fn warn(root: &Path) {
     if let Some(text) = warning(root) {
         render::warn(&text);
@@ -26,7 +27,7 @@ pub(super) fn warn(root: &Path) {
 fn warning(root: &Path) -> Option<String> {
     let mut found = Vec::new();
     search(root, Path::new(""), &mut found);
-    // Those that the release's own programs mention matter most.
+    // List the scripts that the release's entry points use first.
     let entry_points =
         ["bin/serve", "bin/migrate", "bin/apply"].map(|name| head(&root.join(name)).unwrap_or_default());
     let is_used = |script: &Path| {
@@ -44,7 +45,7 @@ fn warning(root: &Path) -> Option<String> {
     ))
 }
 
-/// Collects each script with its interpreter, both relative to `root`. Packing reports what cannot be read.
+/// Collects each script and its interpreter, relative to `root`. Skips unreadable files, which packing reports.
 fn search(root: &Path, folder: &Path, found: &mut Vec<(PathBuf, PathBuf)>) {
     for entry in fs::read_dir(root.join(folder)).into_iter().flatten().flatten() {
         let Ok(metadata) = entry.metadata() else { continue };
@@ -75,13 +76,14 @@ fn interpreter(root: &Path, script: &Path) -> Option<PathBuf> {
     paths.into_iter().find_map(|path| inside(root, path).or_else(|| moved(root, script, path)))
 }
 
-/// The folder may be named through a link; the interpreter itself is often a link that leads out of it.
+/// Resolves symlinks in the parent directory only, because the interpreter is often a symlink out of the release.
 fn inside(root: &Path, path: &Path) -> Option<PathBuf> {
     let resolved = path.parent()?.canonicalize().ok()?.join(path.file_name()?);
     Some(resolved.strip_prefix(root).ok()?.to_owned())
 }
 
-/// The folder was copied after the build: `venv/bin/shop` names `/build/venv/bin/python3`, and the release has `venv/bin/python3`.
+/// Detects a directory that was copied after the build: `venv/bin/shop` refers to `/build/venv/bin/python3`, and the
+/// release has `venv/bin/python3`.
 fn moved(root: &Path, script: &Path, path: &Path) -> Option<PathBuf> {
     let sibling = script.with_file_name(path.file_name()?);
     let is_copy =

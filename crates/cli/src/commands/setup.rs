@@ -1,7 +1,7 @@
 //! `setup`: turns hosts with SSH and systemd into a fleet, or adds them to one.
 //!
-//! Every host is inspected, and has run the programs, before any host is changed. The plan is derived from what the
-//! hosts have, so an interrupted run can simply be repeated. It does not upgrade agents or renew certificates.
+//! Before changing any host, it inspects all hosts and test-runs the programs there. The plan is derived from the hosts'
+//! state, so an interrupted run can be repeated. It does not upgrade agents or renew certificates.
 
 mod apply;
 mod cluster;
@@ -130,7 +130,7 @@ impl Run<'_> {
                 Failure { next: Some(next), ..failure }
             })
         }))?);
-        // The user may have stopped it on purpose.
+        // The user may have stopped the agent on purpose, so do not start it implicitly.
         if let Some(host) =
             hosts[names.len()..].iter().find(|host| !host.facts.is_running && self.is_member(&host.name()))
         {
@@ -161,7 +161,7 @@ impl Run<'_> {
         self.members.iter().flatten().any(|(member, _)| member == name)
     }
 
-    /// Does everything that can fail without leaving a host changed. Returns the TLS files of each host.
+    /// Runs the fallible steps that leave the hosts unchanged. Returns the TLS files of each host.
     fn prepare(&mut self, plans: &[HostPlan], programs: &[Program]) -> Result<Vec<TlsFiles>, Failure> {
         self.local.initialize()?;
         let issue = |plan: &HostPlan| {

@@ -13,7 +13,7 @@ use crate::{
 pub(super) fn completions(args: &Completions) -> u8 {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut Arguments::command(), "deployinator", &mut script);
-    // A pipe whose reader has gone is the reader's own affair.
+    // Ignore a broken pipe.
     let _ = io::Write::write_all(&mut io::stdout(), &script);
     Exit::Done.code()
 }

@@ -1,4 +1,5 @@
-//! `sign`: shows what is signed, and has `ssh-keygen` sign it. Private keys, passphrases and hardware keys are OpenSSH's business.
+//! `sign`: prints the statement, and signs it with `ssh-keygen`. OpenSSH handles private keys, passphrases and hardware
+//! keys.
 
 use std::{
     env,
@@ -31,7 +32,7 @@ pub(super) async fn sign(context: &mut Context, args: Sign) -> Result<u8, Failur
     let what = format!("sign {release} of {service}");
     let asked = StatementRequest { release: release.clone(), content: args.content.clone() };
     let told = context.client.statement(asked).await?;
-    // The text is made here, of checked parts: an agent cannot have anything signed but what is shown.
+    // Build the statement locally from validated fields, so that an agent cannot get anything else signed.
     let content = args.content.unwrap_or(told.content);
     signature::check_content(&content)
         .map_err(|problem| Failure::new(Exit::Usage, format!("{what}: {problem}"), None))?;
@@ -75,7 +76,7 @@ pub(super) async fn sign(context: &mut Context, args: Sign) -> Result<u8, Failur
     Ok(0)
 }
 
-/// The id of the release that is meant.
+/// Returns the id of the release to sign.
 fn meant(typed: Option<&str>, now: &ServiceStatus, rollouts: &[Rollout]) -> Result<String, Failure> {
     let what = format!("sign a release of {}", now.service);
     let look = format!("list past pushes: `deployinator history --service {}`", now.service);
@@ -112,7 +113,7 @@ fn show(statement: &Statement, now: &ServiceStatus, rollouts: &[Rollout]) {
     }
     eprintln!("unverified details, not covered by your signature:");
     for (name, value) in told.into_iter().filter(|(_, value)| !value.is_empty()) {
-        // The pusher wrote these: control characters could hide the statement.
+        // The pusher controls these values, and control characters could hide the statement.
         eprintln!("  {name} {}", model::output::neutral(value));
     }
     eprintln!("statement to sign:");
@@ -124,7 +125,7 @@ fn show(statement: &Statement, now: &ServiceStatus, rollouts: &[Rollout]) {
 fn keygen(key: &Path, statement: &Statement) -> io::Result<String> {
     let mut command = Command::new("ssh-keygen");
     command.args(["-q", "-Y", "sign", "-n", NAMESPACE, "-f"]).arg(key);
-    // Its standard input is a pipe, so on a desktop it would run `ssh-askpass`, which may not be installed.
+    // With a pipe as stdin, `ssh-keygen` on a desktop would run `ssh-askpass`, which may not be installed.
     let has_askpass = env::var_os("SSH_ASKPASS")
         .is_some_and(|program| !Path::new(&program).is_absolute() || Path::new(&program).is_file());
     if !has_askpass && env::var_os(ASKPASS_VARIABLE).is_none() && File::open("/dev/tty").is_ok() {

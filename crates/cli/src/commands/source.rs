@@ -1,5 +1,5 @@
-//! What a push names, as the agents are told it: an absolute path, or the address of an archive. Which of them it is to be, a directory or a
-//! store path, is for the agent's store to say.
+//! Resolves the source of a push to an absolute path or an archive URL. The agent's store decides whether a path is
+//! treated as a directory or as a Nix store path.
 
 use std::{
     fs,
@@ -14,10 +14,9 @@ use serde_json::Value;
 use super::input;
 use crate::failure::Failure;
 
-/// How many links a source may be away.
 const LINKS: usize = 40;
 
-/// The source that this argument means; `sha256` is that of an archive whose name does not have it.
+/// Resolves the source argument. `sha256` is the digest of an archive whose name does not contain it.
 pub(super) fn of(argument: &Path, sha256: Option<&str>) -> Result<String, Failure> {
     if let Some(address) = argument.to_str().filter(|address| Archive::is_named(address)) {
         let source = sha256.map_or(address.to_owned(), |digest| Archive::with_digest(address, digest));
@@ -46,8 +45,8 @@ pub(super) fn of(argument: &Path, sha256: Option<&str>) -> Result<String, Failur
     found.into_os_string().into_string().map_err(|_| failed("the path is not valid UTF-8".into()))
 }
 
-/// The agents' working directory is not ours, and our links are not theirs. A store path need not be on this machine, and is not followed: it
-/// is what it is.
+/// Makes a path absolute and resolves symlinks, because agents share neither with this process. Stops at a store path,
+/// which need not exist locally.
 pub(super) fn absolute(argument: &Path) -> Result<PathBuf, String> {
     let mut path = argument.to_owned();
     for _ in 0..LINKS {
@@ -56,7 +55,7 @@ pub(super) fn absolute(argument: &Path) -> Result<PathBuf, String> {
         }
         match fs::read_link(&path) {
             Ok(target) => path = path.parent().unwrap_or(Path::new("")).join(target),
-            // No link.
+            // Not a symlink.
             Err(_) => break,
         }
     }
@@ -66,7 +65,7 @@ pub(super) fn absolute(argument: &Path) -> Result<PathBuf, String> {
     })
 }
 
-/// Whether it looks like `…/HASH-NAME`, from the root on.
+/// Whether the path is absolute and ends in `HASH-NAME`.
 pub(super) fn is_store_path(path: &Path) -> bool {
     let is_letter = |byte: u8| b"0123456789abcdfghijklmnpqrsvwxyz".contains(&byte);
     let name = path.file_name().and_then(|name| name.to_str()).and_then(|name| name.split_once('-'));
@@ -77,7 +76,7 @@ pub(super) fn is_store_path(path: &Path) -> bool {
             .is_some_and(|(hash, name)| hash.len() == 32 && !name.is_empty() && hash.bytes().all(is_letter))
 }
 
-/// What was piped in: a path, as `nix build --print-out-paths` prints, or JSON.
+/// Parses the output of `nix build --print-out-paths` or `nix build --json`.
 fn piped(text: &str) -> Result<String, String> {
     let text = text.trim();
     if !text.starts_with('/') {
@@ -90,7 +89,7 @@ fn piped(text: &str) -> Result<String, String> {
     found.into_os_string().into_string().map_err(|_| "the path is not valid UTF-8".into())
 }
 
-/// The one store path that `nix build --json` says it has built.
+/// Extracts the single store path from the output of `nix build --json`.
 fn built(json: &str) -> Result<String, String> {
     if json.trim().is_empty() {
         return Err("it is empty".into());

@@ -8,7 +8,7 @@ use model::ServiceName;
 use super::{Context, exit_of};
 use crate::{args::Status, failure::Failure, render::StatusFeed};
 
-/// The pause between two queries grows by a second for each this many host rows, which the leader has to build.
+/// The poll interval grows by one second per this many host rows, to limit the load on the leader.
 const ROWS_PER_SECOND: usize = 250;
 const MAX_INTERVAL: Duration = Duration::from_secs(15);
 

@@ -37,7 +37,7 @@ pub(super) async fn pause(context: &mut Context, args: Of) -> Result<u8, Failure
     Ok(0)
 }
 
-/// What a pause leaves as it is.
+/// Describes the effect of the pause on the hosts.
 fn stays(now: &ServiceStatus) -> Vec<String> {
     let mut lines = vec!["its deadlines are suspended, and no other host starts updating".to_owned()];
     let changing: Vec<String> = now
@@ -89,7 +89,7 @@ pub(super) async fn abort(context: &mut Context, args: Abort) -> Result<u8, Fail
     let Abort { of: Of { which, by }, leave } = args;
     let service = context.service(which.name()).await?;
     let seen = context.client.status(Some(&service)).await.ok();
-    // Of two aborts at once, the second must not hit the roll back that the first has begun.
+    // With two concurrent aborts, the second must not abort the rollback that the first started.
     let basis = seen.as_ref().and_then(|seen| super::basis(seen, &service));
     let before = seen.and_then(|seen| super::only(seen, &service)?.active);
     let by = Some(operator(by).into());

@@ -1,4 +1,4 @@
-//! Serves the web page, and opens a browser.
+//! `ui`: serves the web page, and opens a browser.
 
 use std::{
     env,

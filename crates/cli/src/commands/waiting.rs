@@ -1,4 +1,4 @@
-//! Waits until hosts have left service or have joined it.
+//! Polls the status until hosts are in or out of service, or a contract has run.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -11,14 +11,13 @@ use tokio::time::{Instant, sleep};
 use super::Context;
 use crate::{failure::Failure, render::host_phase};
 
-/// Time between two status requests.
 const LOOK: Duration = Duration::from_millis(500);
-/// Longest time without an answer, when there is no time-out.
+/// Without `--timeout`, how long to wait while the fleet is unavailable.
 const NO_ANSWER: Duration = Duration::from_secs(60);
-/// Advice after an unfinished wait.
+/// Advice after a timeout or an interruption.
 const WAITS: &str = "see what is blocking it: `deployinator status`";
 
-/// Where a host is to be.
+/// The state to wait for: out of service or in service.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Goal {
     Out,
@@ -34,14 +33,14 @@ pub(super) struct Pending {
 }
 
 impl Goal {
-    /// None when the host is there.
+    /// Returns `None` if the host has reached the goal.
     pub(super) fn pending(self, service: &ServiceStatus, host: &HostStatus) -> Option<Pending> {
         let migrates = migrates(service, &host.host);
         let phase = host.phase();
         let has_nothing = host.current.is_none() && service.completed.is_none();
         let reached = match self {
             Self::Out if service.stopped.is_some() && phase.is_none() => host.current.is_none() && !migrates,
-            // A host that was let in again is still parked until it hears of that.
+            // A readmitted host stays in the `Parked` phase until it receives its new assignment.
             Self::Out => {
                 phase == Some(HostPhase::Parked)
                     && host.change.as_ref().is_some_and(|it| it.park)
@@ -79,13 +78,13 @@ fn after(words: &str) -> String {
     if words.is_empty() { String::new() } else { format!(": {words}") }
 }
 
-/// The failure when another operator has undone what is waited for.
+/// The error for a request that another operator reversed during the wait.
 pub(super) fn reversed(subject: &str, service: &str) -> Failure {
     let text = format!("wait for {subject}: another operator has reversed the request");
     Failure::new(Exit::Failed, text, Some(&format!("see who: `deployinator events --service {service}`")))
 }
 
-/// Reads the status until nothing is pending, and prints what changes meanwhile.
+/// Polls the status until nothing is pending, and prints each change.
 pub(super) async fn until(
     context: &mut Context,
     subject: &str,
@@ -154,31 +153,31 @@ fn is_passing(error: &ClientError) -> bool {
     )
 }
 
-/// When the fleet was heard of last.
+/// Tracks whether the fleet responds to status requests.
 struct Heard {
     at: Instant,
-    /// When the question was asked that has no answer yet.
+    /// When the in-flight request was sent.
     asked: Option<Instant>,
-    /// Why there is no current status, while that is so.
+    /// The error of the last request, if it failed.
     missing: Option<String>,
-    /// Without a time-out, the wait ends after [`NO_ANSWER`] without an answer.
+    /// Whether to fail after [`NO_ANSWER`] without a current status.
     gives_up: bool,
 }
 
 impl Heard {
-    /// Of a fleet that has just answered.
+    /// Assumes that the fleet has just responded.
     fn now(gives_up: bool) -> Self {
         Self { at: Instant::now(), asked: None, missing: None, gives_up }
     }
 
-    /// Why there is no current status: the last request failed, or the next answer is late.
+    /// Returns the reason why the status is unknown: the last request failed, or the current one is overdue.
     fn lacks(self) -> Option<String> {
         let waited = self.asked.map(|asked| asked.elapsed()).filter(|waited| LOOK <= *waited);
         let unanswered = || waited.map(|waited| format!("no answer for {:.1} s", waited.as_secs_f32()));
         self.missing.or_else(unanswered)
     }
 
-    /// Records a failed request; an error when there has been no answer for too long.
+    /// Records a failed request. Returns an error if the outage has lasted too long.
     fn nothing(&mut self, subject: &str, why: String) -> Result<(), Failure> {
         if self.gives_up && NO_ANSWER <= self.at.elapsed() {
             let text = format!("wait for {subject}: {why}; the request stays in effect");

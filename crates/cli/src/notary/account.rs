@@ -1,4 +1,4 @@
-//! Who the agents are, and who the person at this command line is, by what AWS says.
+//! Authenticates the user and the agents through AWS STS.
 
 use std::time::SystemTime;
 
@@ -11,7 +11,7 @@ use ports::fault::Chain;
 use tls::Binding;
 use tokio::sync::OnceCell;
 
-/// Knows this user and the fleet's instances by AWS.
+/// Proves the user's AWS identity, and verifies those of the fleet's instances.
 pub(crate) struct Account {
     cluster: ClusterId,
     hosts: Hosts,
@@ -19,16 +19,16 @@ pub(crate) struct Account {
     own: OnceCell<Caller>,
 }
 
-/// Which instances are taken for hosts of the fleet.
+/// The EC2 instances that are trusted as hosts of the fleet.
 enum Hosts {
-    /// Those with this role. Checking that needs no credentials.
+    /// Instances with this role. The check needs no AWS credentials.
     Of(config::Principal),
-    /// Those of the user's own account; with a role of this name, if one is given.
+    /// Instances in the user's own account, optionally restricted to a role name.
     Local(Option<String>),
 }
 
 impl Account {
-    /// For hosts with this role: a name, or an ARN.
+    /// `role` is the name or ARN of the hosts' IAM role.
     pub(crate) fn new(cluster: &str, role: Option<&str>) -> Result<Self, String> {
         let hosts = match role {
             Some(arn) if arn.starts_with("arn:") => {
@@ -44,7 +44,7 @@ impl Account {
         serde_json::to_string(&self.sign(&self.bound(binding)).await?).map_err(|error| error.to_string())
     }
 
-    /// The instance that has made this proof.
+    /// Verifies an agent's proof, and returns its instance id.
     pub(super) async fn verify(&self, proof: &str, binding: Binding) -> Result<HostId, String> {
         let proof: Proof = serde_json::from_str(proof).map_err(|error| format!("its proof: {error}"))?;
         let caller = self.session().await.1.verify(&proof, &self.bound(binding)).await;

@@ -49,7 +49,7 @@ impl GitHub {
         }
     }
 
-    /// A token for an agent that is waiting. During an outage the connection times out before the retries end, so the
+    /// Returns a token during a handshake. In a GitHub outage, the connection times out before the retries end, so the
     /// command reports "unavailable" and not a rejection.
     pub(super) async fn token(&self, audience: &str) -> Result<String, oidc::Error> {
         let prefetched = self.prefetched.lock().unwrap_or_else(PoisonError::into_inner).take();

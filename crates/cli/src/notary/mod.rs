@@ -1,4 +1,4 @@
-//! How a user without a certificate proves who it is, and checks an agent that has none.
+//! Authentication without certificates: proves the user's identity with AWS or OIDC, and verifies agents with AWS.
 
 #[cfg(feature = "aws")]
 mod account;
@@ -15,7 +15,7 @@ use crate::failure::Failure;
 
 #[cfg(not(feature = "aws"))]
 mod account {
-    /// There is none in this build.
+    /// Uninhabited stub for builds without the `aws` feature.
     pub(crate) enum Account {}
 
     impl Account {
@@ -33,12 +33,12 @@ mod account {
     }
 }
 
-/// Where a CI job has its OIDC token from.
+/// The source of a CI job's OIDC token.
 #[derive(Clone, Hash)]
 pub(crate) enum Token {
-    /// GitHub makes one for each audience. With what tells this job from others.
+    /// Requested from GitHub for each audience. Holds the job's request token, which identifies the job.
     GitHub(Option<String>),
-    /// It was in a variable.
+    /// Read from an environment variable.
     Given(String),
 }
 
@@ -55,24 +55,24 @@ impl FromStr for Token {
                 token.map(Self::Given).ok_or_else(|| "the variable is not set".into())
             }
             None if source == "github" => Ok(Self::GitHub(env::var("ACTIONS_ID_TOKEN_REQUEST_TOKEN").ok())),
-            // It is not repeated: it may be the token itself.
+            // Do not echo the value, which may be the token itself.
             None => Err("must be `github`, or `env:VARIABLE`".into()),
         }
     }
 }
 
-/// The notary of the command line.
+/// The CLI's implementation of [`Notary`].
 pub(crate) struct UserNotary {
     pub(crate) book: Book,
     pub(crate) fleet: String,
     pub(crate) token: Option<Token>,
     pub(crate) github: GitHub,
-    /// Unless agents are known by a CA.
+    /// `None` if agents are verified with a CA.
     pub(crate) aws: Option<Account>,
 }
 
 impl UserNotary {
-    /// Does the part of proving `key` that may take longer than an agent waits.
+    /// Prefetches the token for `key`, because that may take longer than an agent's handshake timeout.
     pub(crate) async fn prepare(&self, key: KeyId) -> Result<(), Failure> {
         match self.token {
             Some(Token::GitHub(_)) => self.github.prefetch(&tls::audience(&self.fleet, Some(key))).await,

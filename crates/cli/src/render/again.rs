@@ -1,16 +1,16 @@
-//! Commands that are suggested reach the fleet that this command has reached: they are printed with its `--fleet` or `--agent`.
+//! Adds this invocation's `--fleet` or `--agent` to suggested commands, so that they reach the same fleet.
 
 use std::{borrow::Cow, sync::OnceLock};
 
-/// How a command begins that can be typed.
+/// The prefix of a suggested command.
 const PROGRAM: &str = "`deployinator";
 
-/// How the fleet was named, as it can be typed again.
+/// The options that selected the fleet.
 static NAMED: OnceLock<String> = OnceLock::new();
 
-/// From now on what is suggested is typed like this.
+/// Sets the options to insert into all suggested commands.
 pub(crate) fn suggest_with(options: String) {
-    // A process runs one command.
+    // A process runs only one command, so the first value stays valid.
     let _ = NAMED.set(options);
 }
 
@@ -18,7 +18,7 @@ pub(super) fn suggested(text: &str) -> Cow<'_, str> {
     NAMED.get().map_or(Cow::Borrowed(text), |options| with(text, options).into())
 }
 
-/// Commands that ask no fleet are typed as they are.
+/// Inserts `options` into each suggested command, except `ca` and `fleets`, which work offline.
 fn with(text: &str, options: &str) -> String {
     let named = text.replace(&format!("{PROGRAM} "), &format!("{PROGRAM} {options} "));
     ["ca", "fleets"].iter().fold(named, |named, verb| {

@@ -1,4 +1,4 @@
-//! The schema floor, backups and contract of a service, for people.
+//! Text output for a service's schema floor, backups and contract.
 
 use std::fmt::Write as _;
 
@@ -10,7 +10,7 @@ use super::{
     text::{seconds, tail},
 };
 
-/// One line for each fact that is known.
+/// One line each for the floor, partners, last backup and contract, if present.
 pub(crate) fn database_lines(database: &Database) -> Vec<String> {
     let Database { floor, raised_by, floor_backup, last_backup, partners, contract, .. } = database;
     let mut lines = Vec::new();

@@ -1,19 +1,19 @@
-//! What was done, on the word of an operator.
+//! The output of a successful mutating command.
 
 use model::{HostId, Revision, RolloutId, ServiceName};
 use serde_json::{Value, json};
 
 use super::paint::Paint;
 
-/// What was done, what stays as it is, and how to go on.
+/// A command's result, with details and a suggested next step.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Done {
-    /// As it is called on the command line: "hosts drain".
+    /// The command's name, such as "hosts drain".
     pub(crate) verb: &'static str,
     pub(crate) services: Vec<ServiceName>,
     pub(crate) revision: Option<Revision>,
     pub(crate) rollout: Option<RolloutId>,
-    /// The roll back that it caused.
+    /// The rollback that the command started.
     pub(crate) rollback: Option<RolloutId>,
     pub(crate) host: Option<HostId>,
     pub(crate) release: Option<String>,
@@ -34,14 +34,14 @@ impl Done {
         Self { verb, services, revision: Some(revision), ..Self::default() }
     }
 
-    /// Adds a line; the first one says what was done.
+    /// Appends a line. The first line is the summary.
     #[must_use]
     pub(crate) fn says(mut self, line: impl Into<String>) -> Self {
         self.says.push(line.into());
         self
     }
 
-    /// How to go on.
+    /// Sets the suggested next step.
     #[must_use]
     pub(crate) fn next(self, next: impl Into<String>) -> Self {
         Self { next: next.into(), ..self }

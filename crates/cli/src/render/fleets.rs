@@ -1,4 +1,4 @@
-//! Fleets that are known by name.
+//! The output of `fleets list`.
 
 use serde_json::{Value, json};
 

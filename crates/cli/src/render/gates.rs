@@ -66,7 +66,7 @@ fn hold_json(service: &str, hold: &Hold) -> Value {
 }
 
 impl Printer {
-    /// Prints each gate hold once. Reaching a gate is not an event, so a CI log would otherwise fall silent without a reason.
+    /// Prints each gate hold once. Reaching a gate emits no event, so a CI log would otherwise stop without explanation.
     pub(crate) fn gate_holds(&mut self, all: &[(&str, &Hold)]) {
         if self.live.is_some() {
             return;
@@ -93,7 +93,7 @@ impl Printer {
         again: &str,
     ) {
         if let Some(live) = &mut self.live {
-            // The picture has the same holds.
+            // Clear the live view, which shows the same holds.
             live.draw("");
         }
         self.leave();

@@ -1,13 +1,13 @@
-//! How well a service is on a host, in one line. Each word is more than the one before: up, ready, healthy, in service.
+//! A one-line summary of a service's health on a host, from weakest to strongest: up, ready, healthy, in service.
 
 use api::v1::{Health, HostStatus, Instance, Probe};
 
 use super::{paint::Paint, text::seconds};
 
-/// The balancer's word for a host that gets requests.
+/// The balancer state of a host that receives requests.
 const IN_SERVICE: &str = "in service";
 
-/// What is known of a host's service; none where nothing is, or where nothing is to run. With `all`, also of one that is as it should be.
+/// Returns `None` if the health is unknown or nothing is deployed, and for a fully healthy host unless `all` is set.
 pub(super) fn line(host: &HostStatus, all: bool, paint: Paint) -> Option<String> {
     let health = host.health.as_ref().filter(|health| !health.instances.is_empty())?;
     let idle = health.up() == 0 && host.current.is_none() && host.change.is_none();
@@ -64,7 +64,7 @@ fn down_words(number: usize, instance: &Instance) -> String {
 }
 
 fn ready(health: &Health, paint: Paint) -> Option<String> {
-    // In backticks, a service's own words could be laid out as a suggested command.
+    // Replace backticks, so that a service's status text cannot be rendered as a suggested command.
     let said =
         health.status.as_ref().map(|status| format!(" ({})", status.replace('`', "'"))).unwrap_or_default();
     match health.ready {

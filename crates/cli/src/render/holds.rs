@@ -1,4 +1,4 @@
-//! Why a service waits: each reason once, with all its hosts. Holds that need a person come first.
+//! Renders a service's holds, grouped by reason. Holds that need a person come first.
 
 use std::fmt::Write as _;
 
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::holds;
 
-/// Hosts of one hold that are named.
+/// Maximum number of additional hosts to list per hold.
 const NAMED: usize = 6;
 
 pub(super) fn lines(all: &[Hold], how: How, text: &mut String) {
@@ -30,7 +30,7 @@ pub(super) fn lines(all: &[Hold], how: How, text: &mut String) {
         line(format!("  {label} {} ({}{ends})", reason(&group), seconds(hold.lasted_ms)));
         // A person can shorten some waits that would end by themselves, such as the one for a silent host in staging.
         let can_shorten = hold.remedies.iter().any(|remedy| remedy.call != "Abort");
-        // Every rollout watches its alarms, and should not invite an override each time.
+        // Watching alarms is routine, so do not suggest an override for it.
         let has_advice = needs_person || (can_shorten && hold.name != "alarm_watch");
         if how.whole || has_advice {
             line(format!("    until {}", hold.ends_when));

@@ -1,4 +1,4 @@
-//! The hosts of a service: a line each, or one for all that are alike where there are many.
+//! Renders a service's hosts, one per line. In a large fleet, hosts in the same state share a line.
 
 use std::fmt::Write as _;
 
@@ -20,7 +20,7 @@ use super::{
     text::{failed, seconds, some_of},
 };
 
-/// The steps of a change, as marks.
+/// The phases shown in a host's progress indicator.
 const STEPS: [HostPhase; 6] = [
     HostPhase::Draining,
     HostPhase::Stopping,
@@ -30,14 +30,13 @@ const STEPS: [HostPhase; 6] = [
     HostPhase::Soaking,
 ];
 
-/// More hosts than these are told in groups where they can be.
+/// Hosts are grouped if a service has more than this many.
 const FOLD_ABOVE: usize = 12;
-/// So many hosts make a group.
 const ALIKE: usize = 3;
-/// Hosts of a group that are named.
+/// Maximum number of hosts to list per group.
 const NAMED: usize = 4;
 
-/// A line, and who it is about.
+/// The output line of a host or a group of hosts.
 struct Line<'a> {
     hosts: Vec<&'a HostStatus>,
     name: String,
@@ -49,7 +48,7 @@ pub(super) fn lines(service: &ServiceStatus, how: How, text: &mut String) {
     let width = lines.iter().map(|line| columns(&line.name)).max().unwrap_or(0);
     for line in &lines {
         let told = shortened(&format!("  {}  {}", pad(&line.name, width), line.text));
-        // In a watch each host keeps to one line, which is cut.
+        // A watch truncates each host to one line instead of wrapping it.
         let _ = writeln!(
             text,
             "{}",
@@ -69,7 +68,7 @@ pub(super) fn lines(service: &ServiceStatus, how: How, text: &mut String) {
     }
 }
 
-/// Hosts in one state share a line: those that wait or are done would push off the screen those that something happens to.
+/// Groups idle hosts in the same state, so that they do not push the changing hosts off the screen.
 fn folded(service: &ServiceStatus, how: How) -> Vec<Line<'_>> {
     let mut lines: Vec<Line<'_>> = Vec::new();
     let folds = !how.all && FOLD_ABOVE < service.hosts.len();
@@ -109,7 +108,7 @@ fn is_quiet(host: &HostStatus) -> bool {
     host.change.is_none()
 }
 
-/// What is said of a host, but for its name.
+/// A host's line, without its name.
 pub(super) fn host_words(host: &HostStatus, service: &ServiceStatus, paint: Paint) -> String {
     let none = if service.is_system() { system::ORIGINAL } else { "-" };
     let release = host.current.as_ref().map_or_else(|| none.to_owned(), |release| short(&release.id));
@@ -145,7 +144,7 @@ pub(super) fn availability(host: &HostStatus, paint: Paint) -> String {
     if host.availability() == Availability::In { paint.good(&word) } else { paint.bad(&word) }
 }
 
-/// "staging 12 of 40 paths, 80.0 of 200.0 MB", of all of them together; what is not known is left out.
+/// The hosts' combined progress, such as "staging 12 of 40 paths, 80.0 of 200.0 MB". Omits unknown totals.
 fn staging_words(hosts: &[&HostStatus], paint: Paint) -> String {
     let staging: Vec<&Staging> = hosts.iter().filter_map(|host| host.staging.as_ref()).collect();
     if staging.is_empty() {
@@ -167,7 +166,7 @@ fn is_parked(host: &HostStatus) -> bool {
     host.phase() == Some(HostPhase::Parked)
 }
 
-/// What a host does, or why it does nothing.
+/// Describes the host's current activity, or the reason why it is idle.
 fn doing(host: &HostStatus, active: Option<&Rollout>, paint: Paint) -> Option<String> {
     let target = active.and_then(|active| active.target.as_ref()).map(|target| &*target.id);
     let is_reboot = active.is_some_and(|active| active.reboot.is_some());
@@ -246,7 +245,7 @@ fn change_words(change: &Change, is_system: bool, is_reboot: bool, paint: Paint)
     format!("→ {to}{} {phase}{since}", marks.unwrap_or_default())
 }
 
-/// The end of the output is worth its lines while somebody has to decide about it; after that one line is enough.
+/// Includes the output tail if the rollout is halted or targets the failed release. Otherwise returns one line.
 fn failure_words(service: &ServiceStatus, failure: &HostFailure, paint: Paint) -> String {
     let active = service.active.as_ref();
     let target = active.and_then(|active| active.target.as_ref()).map(|target| &target.id);

@@ -1,6 +1,6 @@
-//! For programs: answers as the protocol has them, in the shapes that the first release gave them. docs/json.md shows them.
+//! JSON output, as documented in docs/json.md: protocol messages, adapted to stay compatible with 0.1.0.
 //!
-//! A field that is not named here is there by its own name. So a new one needs nothing, and what programs read stays as it is.
+//! Fields that are not mentioned here pass through unchanged, so a new protocol field needs no code.
 
 mod events;
 
@@ -19,7 +19,7 @@ use serde_json::{Map, Value, json};
 
 type Object = Map<String, Value>;
 
-/// An answer as the protocol has it.
+/// Serializes a protocol message unchanged.
 pub(super) fn plain(message: &impl Serialize) -> Object {
     match serde_json::to_value(message) {
         Ok(Value::Object(fields)) => fields,
@@ -27,7 +27,7 @@ pub(super) fn plain(message: &impl Serialize) -> Object {
     }
 }
 
-/// The same with these fields in place of those that it had, or without them where they are nothing here.
+/// Overrides fields. A value of `None` removes the field.
 fn with<const N: usize>(mut fields: Object, others: [(&str, Option<Value>); N]) -> Value {
     for (name, value) in others {
         match value {
@@ -42,7 +42,7 @@ fn each<T>(items: &[T], write: impl Fn(&T) -> Value) -> Option<Value> {
     Some(items.iter().map(write).collect())
 }
 
-/// One that may be absent, which is written as null.
+/// Serializes an optional value, with `null` for `None`.
 fn maybe<T>(item: Option<&T>, write: impl Fn(&T) -> Value) -> Option<Value> {
     Some(item.map_or(Value::Null, write))
 }
@@ -51,7 +51,7 @@ fn named(rollout: Option<u64>) -> Option<Value> {
     Some(json!(rollout.map(|rollout| RolloutId(rollout).to_string())))
 }
 
-/// Why an answer may be old, in one field.
+/// Serializes a response, merging its staleness fields into `stale`.
 fn dated(answer: &(impl Dated + Serialize)) -> Object {
     let mut fields = plain(answer);
     fields.retain(|name, _| name != "stale_reason" && name != "missing");
@@ -138,7 +138,7 @@ fn service(service: &ServiceStatus) -> Value {
     with(
         plain(service),
         [
-            // `policy show` prints it.
+            // Only `policy show` prints the policy.
             ("policy", None),
             ("condition", Some(service.capacity().condition.word().into())),
             ("needs_person", Some(service.needs_person().into())),
@@ -165,7 +165,7 @@ fn host(host: &HostStatus) -> Value {
     with(plain(host), [("health", maybe(host.health.as_ref(), health))])
 }
 
-/// Each service's own list, below its name.
+/// Builds a map from service name to that service's items.
 fn by_service<T>(
     status: &StatusResponse,
     name: &str,
@@ -212,7 +212,7 @@ pub(super) fn policies(status: &StatusResponse) -> Value {
     json!({ "policies": policies, "system": system, "stale": status.why_stale() })
 }
 
-/// With the deadlines in an object of their own.
+/// Nests the deadlines in a `deadlines` object.
 fn policy(policy: &v1::Policy) -> Value {
     let (mut keys, mut deadlines) = (Object::new(), Object::new());
     for (key, value) in plain(policy) {
@@ -293,7 +293,7 @@ pub(super) fn preview(preview: &PreviewPushResponse) -> Value {
 fn migration_ahead(ahead: &v1::MigrationAhead) -> Value {
     let mut fields = plain(ahead);
     let is = fields.remove("word").unwrap_or_default();
-    // It is said only where it runs.
+    // Omit the fields that are set only if the migration runs.
     fields.retain(|_, value| !value.is_null());
     with(fields, [("is", Some(is))])
 }
@@ -308,7 +308,7 @@ pub(super) fn log_lines(service: &str, of: &LogLines) -> Vec<Value> {
 
 pub(super) fn log_gap(service: &str, gap: &LogGap) -> Value {
     let from = gap.from.clone().unwrap_or_default();
-    // The largest offset lies behind all of an attempt, and is no number that every program can read.
+    // `u64::MAX` marks the end of an attempt. It becomes `null`, because some JSON parsers cannot represent it.
     let place = |place: &LogPlace| json!({ "attempt": place.attempt, "offset": (place.offset != u64::MAX).then_some(place.offset) });
     json!({
         "item": "gap",
@@ -322,7 +322,7 @@ pub(super) fn log_gap(service: &str, gap: &LogGap) -> Value {
     })
 }
 
-/// How far a rollout is, or how it ended.
+/// The rollout's phase, or its outcome if it has ended.
 fn state(rollout: &v1::Rollout) -> String {
     let phase = rollout.phase.clone().unwrap_or_default();
     match phase.word() {
@@ -331,7 +331,7 @@ fn state(rollout: &v1::Rollout) -> String {
     }
 }
 
-/// As programs read a word: "not_needed".
+/// Converts to snake case, such as "not_needed".
 fn snake(word: &str) -> Value {
     word.replace(' ', "_").into()
 }

@@ -1,4 +1,4 @@
-//! What is listed for people: hosts, migrations, quarantines, the cluster.
+//! Text output for hosts, migrations, quarantines and the cluster.
 
 use std::fmt::Write as _;
 
@@ -21,7 +21,7 @@ use super::{
     text::{seconds, tail},
 };
 
-/// What is put before an answer that may be old, with what helps.
+/// The banner and advice that precede a stale response. Empty if the response is current.
 pub(super) fn stale(answer: &impl Dated, paint: Paint) -> String {
     let mut text = marked(answer, paint);
     if let Some(stale) = answer.why_stale() {
@@ -31,7 +31,7 @@ pub(super) fn stale(answer: &impl Dated, paint: Paint) -> String {
     text
 }
 
-/// That an answer may be old.
+/// The banner for a stale response, without advice.
 pub(super) fn marked(answer: &impl Dated, paint: Paint) -> String {
     let Some(stale) = answer.why_stale() else { return String::new() };
     let who = answer.answered_by();
@@ -65,7 +65,7 @@ fn hosts_table(cluster: &ClusterShowResponse, status: &StatusResponse, paint: Pa
         "level",
         if wide { "services" } else { "" },
     ]);
-    // The fleet goes by what all of them know: whoever knows less holds the others back.
+    // Highlight hosts below the highest level, because they hold back the fleet level.
     let newest = cluster.hosts.iter().map(|host| host.level).max().unwrap_or_default();
     for host in &cluster.hosts {
         let heard = match host.quiet_ms {
@@ -102,7 +102,7 @@ fn on_host(service: &ServiceStatus, host: &str, paint: Paint) -> Option<String> 
     Some(format!("{} {}", service.service, stands(service.host(host)?, paint)))
 }
 
-/// A host of a service in a few words: availability, release, and what is special about it.
+/// Summarizes a service on a host: availability, release, and any change, exclusion or drain.
 fn stands(host: &HostStatus, paint: Paint) -> String {
     let none = if host.system.is_some() { system::ORIGINAL } else { "(not deployed)" };
     let release = host.current.as_ref().map_or_else(|| none.to_owned(), |release| short(&release.id));
@@ -121,13 +121,12 @@ fn stands(host: &HostStatus, paint: Paint) -> String {
     text
 }
 
-/// How a service stands on a host, as a sentence.
+/// A plain-text summary of a service on a host, for confirmation prompts.
 pub(crate) fn host_sentence(service: &ServiceStatus, host: &HostStatus) -> String {
     let silent = host.silent_ms.map(|silent| format!(", silent for {}", seconds(silent))).unwrap_or_default();
     format!("{} for {}: {}{silent}", host.host, service.service, stands(host, Paint { colored: false }))
 }
 
-/// What is known of a migration, in one line.
 pub(crate) fn migration_line(known: &Migration) -> String {
     let of = known.host.as_ref().map(|host| format!(" on {host}")).unwrap_or_default();
     format!("migration of {}{of}: {}", known.release, program_state(known.state.as_ref()))

@@ -1,4 +1,4 @@
-//! A picture at the end of the terminal that is redrawn in place, with lines scrolling above it.
+//! A live view at the bottom of the terminal. It is redrawn in place, while other lines scroll above it.
 
 use std::{io::Write as _, os::fd::AsFd};
 
@@ -6,10 +6,10 @@ use rustix::termios::tcgetwinsize;
 
 use super::paint::{columns, cut, has_command};
 
-/// Width where the terminal does not say.
+/// Used if the terminal does not report its size.
 const WIDTH: usize = 100;
 
-/// What is drawn now.
+/// The frame that is currently on screen.
 #[derive(Debug, Default)]
 pub(crate) struct Live {
     picture: String,
@@ -17,14 +17,14 @@ pub(crate) struct Live {
 }
 
 impl Live {
-    /// Prints a line above the picture.
+    /// Prints a line above the live view.
     pub(crate) fn print_above(&mut self, line: &str) {
         let text = format!("{}{line}\n", self.erase());
         let picture = self.paint();
         write(&format!("{text}{picture}"));
     }
 
-    /// Draws another picture in place of the one before.
+    /// Replaces the current frame.
     pub(crate) fn draw(&mut self, picture: &str) {
         if self.picture == picture {
             return;
@@ -35,7 +35,7 @@ impl Live {
         write(&format!("{erase}{picture}"));
     }
 
-    /// Leaves the picture where it is.
+    /// Stops redrawing, and leaves the last frame on screen.
     pub(crate) fn leave(&mut self) {
         self.picture.clear();
         self.drawn = 0;
@@ -51,10 +51,10 @@ impl Live {
         let mut text = String::new();
         self.drawn = 0;
         for line in self.picture.lines() {
-            // The terminal wraps a command by itself, and it can still be pasted.
+            // Let the terminal wrap a command, so that it can still be pasted.
             let line = if has_command(line) { line.to_owned() } else { cut(line, width) };
             let rows = columns(&line).div_ceil(width).max(1);
-            // Higher than the screen it could not be erased again.
+            // A frame taller than the screen could not be erased.
             if height.saturating_sub(2) < self.drawn + rows {
                 break;
             }
@@ -66,7 +66,7 @@ impl Live {
     }
 }
 
-/// Columns of the terminal that is written to, if it is one.
+/// The width of stdout, if it is a terminal.
 pub(super) fn width() -> Option<usize> {
     columns_of(std::io::stdout())
 }
@@ -86,6 +86,6 @@ pub(super) fn size() -> (usize, usize) {
 
 pub(super) fn write(text: &str) {
     let mut out = std::io::stdout().lock();
-    // A terminal that is gone cannot be told.
+    // There is nowhere to report a failed write.
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
 }

@@ -1,4 +1,4 @@
-//! The locks of a service: who holds them, what the holder does, and what would free them.
+//! The output of `locks list`: each lock's holder, state and release condition.
 
 use api::{
     Dated as _,
@@ -14,7 +14,7 @@ use super::{
     text::{date, seconds},
 };
 
-/// One lock that is held.
+/// A held slot or migration lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Lock {
     pub(crate) service: String,
@@ -22,24 +22,23 @@ pub(crate) struct Lock {
     pub(crate) program: Option<String>,
     pub(crate) holder: String,
     pub(crate) fence: Fence,
-    /// What the holder goes to, or whose migration it runs.
+    /// The release that the holder is deploying or migrating.
     pub(crate) release: Option<String>,
     pub(crate) since_ms: Option<u64>,
-    /// What the holder does now, in words.
+    /// A description of the holder's current activity.
     pub(crate) does: String,
-    /// How long the leader has not heard from the holder, when that is too long.
+    /// Time since the holder's last status report, if the holder is silent.
     pub(crate) silent_ms: Option<u64>,
-    /// What would free it.
+    /// The condition that releases the lock.
     pub(crate) ends_when: String,
 }
 
 impl Lock {
-    /// What it is, in two words at most.
     pub(super) fn kind(&self) -> &'static str {
         if self.program.is_some() { "migration" } else { "slot" }
     }
 
-    /// How it stands, as a sentence.
+    /// A one-line description, for the confirmation prompt.
     pub(crate) fn sentence(&self) -> String {
         let since = self.since_ms.map(|since| format!(" since {} UTC", date(since))).unwrap_or_default();
         let silent = match self.silent_ms {
@@ -50,7 +49,6 @@ impl Lock {
     }
 }
 
-/// The locks of a service that are held.
 pub(crate) fn locks_of(service: &ServiceStatus) -> Vec<Lock> {
     let silent_ms = |host: &str| service.host(host).and_then(|found| found.silent_ms);
     let ends = |host: &str, otherwise: &str| {
@@ -95,7 +93,7 @@ pub(crate) fn locks_of(service: &ServiceStatus) -> Vec<Lock> {
     migration.chain(slots).collect()
 }
 
-/// The hold that says most about a holder.
+/// The most informative hold for a lock's holder.
 fn hold_of<'a>(holds: &'a [Hold], host: &str) -> Option<&'a Hold> {
     let of_host =
         |name: &&str| holds.iter().find(|hold| hold.name == **name && hold.host.as_deref() == Some(host));

@@ -1,4 +1,4 @@
-//! What programs wrote: a label before each line tells whose it is.
+//! The output of `logs`. Each line is prefixed with its origin.
 
 use std::{collections::BTreeSet, fmt::Write as _};
 
@@ -18,16 +18,12 @@ use super::{
     paint::{Paint, pad},
 };
 
-/// Columns of a time.
 const TIME: usize = 24;
-/// Columns of a release's name.
 const RELEASE: usize = 12;
-/// Columns of an attempt's number.
 const ATTEMPT: usize = 4;
-/// Columns of what kind of output it is.
 const KIND: usize = 8;
 
-/// How wide hosts' names have been so far, so that lines stand below each other; and which hosts have several instances.
+/// Layout state that keeps labels aligned: the widest host name so far, and the hosts with several instances.
 #[derive(Debug, Default)]
 pub(super) struct Columns {
     host: usize,
@@ -73,14 +69,14 @@ impl Printer {
         self.write(&text);
     }
 
-    /// Where output stands on a host.
+    /// Records whether the host runs several instances.
     pub(crate) fn log_places(&mut self, host: &LogHost) {
         if host.places.iter().any(|place| 0 < place.instance % LogSpot::BESIDE) {
             self.columns.several.insert(host.host.clone());
         }
     }
 
-    /// A host is not reached, or is again. Beside the lines, as it is none of them.
+    /// Reports a change in a host's reachability. Text goes to stderr, to keep it separate from the log lines.
     pub(crate) fn log_host(&mut self, service: &ServiceName, host: &LogHost, follow: bool) {
         if self.json {
             let reason = (!host.reached).then_some(&host.reason);
@@ -109,7 +105,7 @@ impl Printer {
         eprintln!("(lost {}: {}; trying another agent)", attempt.address, attempt.reason);
     }
 
-    /// No agent answers at present. Beside the lines, too.
+    /// Reports that no agent is responding. Text goes to stderr.
     pub(crate) fn log_waits(&mut self, waits: &Waits) {
         if self.json {
             return self.nobody_says(waits);
@@ -133,7 +129,7 @@ impl Printer {
         );
     }
 
-    /// Names the range as it was understood, which reveals a mistaken time zone.
+    /// Reports that no line matched. Includes the parsed time range, which reveals a mistaken time zone.
     pub(crate) fn log_nothing(
         &mut self,
         service: &ServiceName,

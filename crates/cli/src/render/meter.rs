@@ -1,4 +1,4 @@
-//! How far something is that takes long, on standard error: nobody has to read past it in what a command answers.
+//! A progress meter. It writes to stderr, to keep stdout clean.
 
 use std::{
     io::{IsTerminal as _, Write as _},
@@ -7,11 +7,11 @@ use std::{
 
 use model::StageProgress;
 
-/// Time between two words on a terminal, where each takes the place of the last, and in a log.
+/// Minimum time between updates. On a terminal, each update overwrites the previous one.
 const ON_TERMINAL: Duration = Duration::from_millis(200);
 const IN_LOG: Duration = Duration::from_secs(10);
 
-/// Says how far something is, unless it is over soon.
+/// Shows the progress of an operation, unless it ends within the first interval.
 pub(crate) struct Meter {
     on_terminal: bool,
     told: Instant,
@@ -22,13 +22,13 @@ impl Meter {
         Self { on_terminal: std::io::stderr().is_terminal(), told: Instant::now() }
     }
 
-    /// What has been done with so much of it.
+    /// Shows byte progress. `done` is a verb such as "uploaded".
     pub(crate) fn show(&mut self, done: &str, so_far: StageProgress) {
         let bar = if self.on_terminal { bar(so_far) } else { String::new() };
         self.say(&format!("{bar}{}", words(done, so_far)));
     }
 
-    /// Shows a state that has no size.
+    /// Shows a message without a progress bar.
     pub(crate) fn say(&mut self, text: &str) {
         if self.told.elapsed() < if self.on_terminal { ON_TERMINAL } else { IN_LOG } {
             return;
@@ -61,7 +61,7 @@ fn words(done: &str, StageProgress { bytes_done, bytes, .. }: StageProgress) -> 
 
 fn write(text: &str) {
     let mut out = std::io::stderr().lock();
-    // A terminal that is gone cannot be told.
+    // There is nowhere to report a failed write.
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
 }
 

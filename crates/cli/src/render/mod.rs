@@ -1,4 +1,4 @@
-//! What people and programs see.
+//! Text and JSON output.
 
 mod access;
 mod again;
@@ -62,13 +62,13 @@ use crate::{
     fleets::Known,
 };
 
-/// A line for people who see errors, broken where their terminal ends.
+/// Redacts, sanitizes and wraps a line for stderr.
 pub(crate) fn for_errors(line: &str) -> String {
     let line = output::neutral_lines(&output::redact(line));
     output::without_commands(&laid_out(&line, live::columns_of(std::io::stderr()), 4)).into_owned()
 }
 
-/// Text for people: short ids, and on a terminal wrapped lines, with each suggested command on its own.
+/// Shortens ids. On a terminal, also wraps lines and puts each suggested command on its own line.
 fn laid_out(text: &str, width: Option<usize>, indent: usize) -> String {
     // Agents suggest the old name, because the command lines of 0.1.0 and 0.2.0 know no other.
     let renamed = |line: &str| {
@@ -81,7 +81,7 @@ fn laid_out(text: &str, width: Option<usize>, indent: usize) -> String {
 
 /// Prints a warning to standard error.
 pub(crate) fn warn(text: &str) {
-    // A warning that cannot be shown stops nothing.
+    // A failure to print a warning is not fatal.
     let _ = writeln!(std::io::stderr(), "{}", for_errors(&format!("warning: {text}")));
 }
 
@@ -97,14 +97,14 @@ pub(crate) struct RollbackPlan {
     pub(crate) warnings: Vec<String>,
 }
 
-/// An archive that was written.
+/// The result of `pack`.
 pub(crate) struct Archived {
     pub(crate) path: PathBuf,
     pub(crate) packed: dirstore::Packed,
 }
 
-/// Prints what a command has to say: text in colour on a terminal with a picture that is redrawn in place, plain lines in a pipe, or
-/// JSON, one object a line.
+/// Prints command output: coloured text with a live view on a terminal, plain text in a pipe, or one JSON object per
+/// line.
 pub(crate) struct Printer {
     json: bool,
     paint: Paint,
@@ -138,7 +138,7 @@ impl Printer {
         }
     }
 
-    /// A line of what goes on; on a terminal what is too long goes on `indent` columns further in.
+    /// Prints a progress line. On a terminal, continuation lines are indented by `indent`.
     fn line_in(&mut self, text: &str, indent: usize) {
         self.line(&laid_out(text, live::width().filter(|_| !self.json), indent));
     }
@@ -151,19 +151,19 @@ impl Printer {
         }
     }
 
-    /// A reader who has gone wants no more, which is no reason to end a wait with another exit code.
+    /// Records a write error instead of failing, so that a closed pipe does not change the exit code of a wait.
     fn write(&mut self, text: &str) {
         let text = if self.json { output::neutral_json(text) } else { output::without_commands(text) };
         let written = writeln!(std::io::stdout(), "{text}");
         self.unread |= written.is_err();
     }
 
-    /// Whether the reader has gone.
+    /// Whether a write to stdout has failed.
     pub(crate) fn is_unread(&self) -> bool {
         self.unread
     }
 
-    /// Prints one answer: as one object, or as text.
+    /// Prints a result as JSON or as text.
     fn answer(&mut self, json: impl FnOnce() -> Value, text: impl FnOnce(Paint) -> String) {
         let text = if self.json { json().to_string() } else { laid_out(&text(self.paint), live::width(), 4) };
         self.write(text.trim_end());
@@ -200,7 +200,7 @@ impl Printer {
         self.answer(|| locks::json(status), |paint| locks::text(status, paint));
     }
 
-    /// The migrations; people read `none` where there is none.
+    /// `none` is the text to print if there are no migrations.
     pub(crate) fn migrations(&mut self, status: &StatusResponse, none: &str) {
         self.answer(|| json::migrations(status), |paint| lists::migrations(status, none, paint));
     }
@@ -217,7 +217,7 @@ impl Printer {
         self.answer(|| json::cluster(cluster), |paint| lists::cluster(cluster, paint));
     }
 
-    /// People get the name alone: scripts put it in the next command.
+    /// Text output is only the path, so that scripts can pass it to the next command.
     pub(crate) fn packed(&mut self, archived: &Archived) {
         let Archived { path, packed } = archived;
         let dirstore::Packed { sha256, bytes, release } = packed;
@@ -241,7 +241,7 @@ impl Printer {
         );
     }
 
-    /// The fleets that have a name here, and the one that is asked where none is named.
+    /// Prints the saved fleets, and marks the default.
     pub(crate) fn fleets(&mut self, fleets: &[(Result<Known, Failure>, String)], used: Option<&str>) {
         self.answer(|| fleets::json(fleets, used), |paint| fleets::text(fleets, used, paint));
     }
@@ -250,7 +250,7 @@ impl Printer {
         self.answer(|| done.json(), |paint| done.text(paint));
     }
 
-    /// What a host that is waited for waits for itself.
+    /// Prints the reason why a host has not reached the awaited state.
     pub(crate) fn waits(&mut self, host: &str, service: &str, why: &str) {
         let host = Some(host).filter(|host| !host.is_empty());
         let json = || json!({ "item": "waits", "host": host, "service": service, "text": why });
@@ -258,7 +258,7 @@ impl Printer {
         self.answer(json, |paint| format!("{subject}: {}", paint.busy(why)));
     }
 
-    /// A host, or else a whole service, has reached the state that was waited for.
+    /// Reports that a host, or a whole service if `host` is `None`, has reached the awaited state.
     pub(crate) fn reached(&mut self, host: Option<&HostId>, services: &[ServiceName], state: &str) {
         let json = || json!({ "item": "reached", "host": host, "services": services, "state": state });
         let subject =
@@ -274,7 +274,7 @@ impl Printer {
         self.answer(json, |_| text.iter().chain(warnings).cloned().chain(end).collect::<Vec<_>>().join("\n"));
     }
 
-    /// The first wave has soaked, and nobody waits for the rest.
+    /// Ends a watch with `--until canary`.
     pub(crate) fn canary(&mut self, service: &ServiceName, rollout: Option<RolloutId>, again: &str) {
         self.leave();
         let json = || {
@@ -299,19 +299,19 @@ impl Printer {
         }
     }
 
-    /// What is about to be done, or has changed by the way. Programs read it from the answer.
+    /// Prints a progress message. JSON output omits it.
     pub(crate) fn going(&mut self, text: &str) {
         if !self.json {
             self.line_in(text, 4);
         }
     }
 
-    /// Like [`Self::going`], but too important to drop: beside JSON it goes to standard error.
+    /// Like [`Self::going`], but with JSON output the message goes to stderr.
     pub(crate) fn notice(&mut self, text: &str) {
         if self.json { warn(text) } else { self.going(text) }
     }
 
-    /// A push of what all hosts run.
+    /// Reports that all hosts already run the pushed release.
     pub(crate) fn runs_already(&mut self, service: &ServiceName, pushed: &PushResponse) {
         let release = pushed.release.as_ref().map_or("this release", |release| &release.id);
         let text = format!(
@@ -359,7 +359,7 @@ impl Printer {
         self.line(&format!("(lost {}: {}; trying another agent)", attempt.address, attempt.reason));
     }
 
-    /// Nobody can say how it goes at present.
+    /// Reports that the status is temporarily unavailable.
     pub(crate) fn nobody_says(&mut self, waits: &api::Waits) {
         let api::Waits { reason, lasted, left } = waits;
         if self.json {
@@ -387,12 +387,12 @@ impl Printer {
         }
     }
 
-    /// Leaves the terminal as it was found, with the last picture on it.
+    /// Ends the live view, leaving its last frame on screen, and flushes stdout.
     pub(crate) fn leave(&mut self) {
         if let Some(live) = &mut self.live {
             live.leave();
         }
-        // A pipe whose reader has gone is the reader's own affair.
+        // Ignore a broken pipe.
         let _ = std::io::stdout().flush();
     }
 }

@@ -1,10 +1,10 @@
-//! Colours, where they are wanted.
+//! Colours, wrapping and truncation of terminal text.
 
 pub(super) use api::format::GUTTER;
 /// The start of a suggested command.
 const COMMAND: &str = "deployinator ";
 
-/// Paints text, or leaves it as it is.
+/// Applies ANSI colours, if enabled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Paint {
     pub(crate) colored: bool,
@@ -36,7 +36,7 @@ impl Paint {
     }
 }
 
-/// How many columns a text takes: escape sequences take none.
+/// The display width of a text, ignoring escape sequences.
 pub(crate) fn columns(text: &str) -> usize {
     let mut escaped = false;
     text.chars()
@@ -54,7 +54,7 @@ pub(crate) fn columns(text: &str) -> usize {
         .count()
 }
 
-/// Cuts a text to so many columns, and ends its colours.
+/// Truncates a text to `width` columns, and resets its colours.
 pub(crate) fn cut(text: &str, width: usize) -> String {
     if columns(text) <= width {
         return text.to_owned();
@@ -77,8 +77,7 @@ pub(crate) fn cut(text: &str, width: usize) -> String {
     out
 }
 
-/// Breaks lines that are wider than the terminal at spaces, and indents the rest. A suggested command gets a line of its own, as does a word
-/// that is too long.
+/// Wraps lines at spaces, and indents continuation lines. A suggested command or an overlong word gets its own line.
 pub(crate) fn wrap(text: &str, width: Option<usize>, indent: usize) -> String {
     let Some(width) = width.filter(|width| indent + 20 < *width) else { return text.to_owned() };
     text.split('\n').map(|line| wrap_line(line, width, indent)).collect::<Vec<_>>().join("\n")
@@ -89,7 +88,7 @@ fn wrap_line(line: &str, width: usize, indent: usize) -> String {
     if (columns(line) <= width && !suggests) || command(line.trim_start()).is_some() {
         return line.to_owned();
     }
-    // Without the gutter, the rest of a program's output would pass for our own text.
+    // Repeat the gutter, so that wrapped program output cannot be mistaken for the CLI's own.
     let gutter = if line.contains(GUTTER) { format!("{GUTTER} ") } else { String::new() };
     let (mut out, mut used, mut fresh) = (String::new(), 0, true);
     for word in words(line) {
@@ -120,14 +119,14 @@ fn wrap_line(line: &str, width: usize, indent: usize) -> String {
     out
 }
 
-/// A suggested command without its backticks and the punctuation after it, and the escape sequences that follow.
+/// Splits a backticked command into its text and its trailing escape sequences. Drops trailing punctuation.
 fn command(word: &str) -> Option<(&str, &str)> {
     let (command, rest) = word.strip_prefix('`').filter(|rest| rest.starts_with(COMMAND))?.split_once('`')?;
     let colors = rest.trim_start_matches([',', ';', '.']);
     (columns(colors) == 0).then_some((command, colors))
 }
 
-/// Makes the commands that [`wrap`] set apart ready to copy: no backticks, and no more indentation than fits the terminal.
+/// Prepares the commands that [`wrap`] isolated for copying: removes backticks, and reduces the indentation to fit.
 pub(super) fn copyable(text: &str, width: Option<usize>) -> String {
     let Some(width) = width else { return text.to_owned() };
     let bare = |line: &str| {
@@ -155,7 +154,7 @@ fn words(line: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Fills a text up to so many columns.
+/// Pads a text with spaces to `width` columns.
 pub(crate) fn pad(text: &str, width: usize) -> String {
     format!("{text}{}", " ".repeat(width.saturating_sub(columns(text))))
 }

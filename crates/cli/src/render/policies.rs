@@ -1,4 +1,4 @@
-//! A policy as the file that makes it.
+//! Renders a policy as TOML, and the difference between two policies.
 
 mod tables;
 
@@ -25,7 +25,7 @@ impl Printer {
     }
 }
 
-/// The policies of the services: one is a file as it is; several have their services' names before them.
+/// Renders each policy below a comment with its service's name. For one service, the output is a valid policy file.
 fn files(status: &StatusResponse) -> String {
     let mut text = String::new();
     if let Some(stale) = status.why_stale() {
@@ -43,9 +43,9 @@ fn files(status: &StatusResponse) -> String {
     text
 }
 
-/// What is another in the second policy, key by key.
+/// One line for each key that differs.
 pub(crate) fn changes(before: &Policy, after: &Policy) -> Vec<String> {
-    // A policy from a status has been through this filter.
+    // A policy from a status is already sanitized, so sanitize both before comparing.
     let [before, after] = [before, after].map(|policy| {
         let mut policy = policy.clone();
         policy.neutralize();
@@ -57,7 +57,7 @@ pub(crate) fn changes(before: &Policy, after: &Policy) -> Vec<String> {
     pairs.map(|((key, before), (_, after))| format!("{key}: {before} → {after}")).chain(tables).collect()
 }
 
-/// Each key as the file has it, below which table it may stand.
+/// The policy's dotted keys and their TOML values.
 fn keys(policy: &Policy) -> Vec<(String, String)> {
     let (mut table, mut keys) = (String::new(), Vec::new());
     for line in fixed_keys(policy).lines() {
@@ -70,7 +70,7 @@ fn keys(policy: &Policy) -> Vec<(String, String)> {
     keys
 }
 
-/// The whole policy, every key with its value, as `policy set` takes it.
+/// The complete policy, in the format that `policy set` accepts.
 fn file(policy: &Policy) -> String {
     fixed_keys(policy) + &tables::text(policy)
 }
@@ -81,7 +81,7 @@ fn time(ms: Option<u64>) -> String {
 
 /// The keys that every policy has, one per line.
 fn fixed_keys(policy: &Policy) -> String {
-    // An agent gives every key but `wave`.
+    // Agents set every count except `wave`.
     let count = Option::<u32>::unwrap_or_default;
     let hosts = |percent: Option<u32>, number: Option<u32>| {
         percent.map(|percent| format!("\"{percent}%\"")).or(number.map(|number| number.to_string()))
@@ -106,7 +106,7 @@ fn fixed_keys(policy: &Policy) -> String {
     let _ = writeln!(text, "rollback_parallel = {}", count(policy.rollback_parallel));
     let _ = writeln!(text, "settle = {}", time(policy.settle_ms));
     let _ = writeln!(text, "stop_grace = {}", time(policy.stop_grace_ms));
-    // Older command lines refuse these keys, so they are written only where they matter.
+    // Older CLIs reject these keys, so they are commented out if they have the default value.
     text.push_str(if policy.beside == Some(false) { "beside = false\n" } else { "# beside = true\n" });
     text.push_str(if policy.order() == HostOrder::Zone {
         "order = \"zone\"\n"

@@ -1,4 +1,4 @@
-//! What a push would do, for people.
+//! The text output of `push --dry-run`.
 
 use std::fmt::Write as _;
 
@@ -18,15 +18,15 @@ use super::{
     text::some_of,
 };
 
-/// Turns of one wave that people get to see one by one.
+/// Maximum number of batches to list per wave.
 const TURNS_SHOWN: usize = 12;
-/// Hosts of one list that people get to see by name.
+/// Maximum number of hosts per list.
 const HOSTS_SHOWN: usize = 12;
 
 pub(crate) fn text(ahead: &PreviewPushResponse, paint: Paint) -> String {
     let all = || [ahead].into_iter().chain(&ahead.also);
     let plans: String = all().map(|it| plan(it, paint)).collect();
-    // A service that already runs the release says nothing about the end of the push.
+    // Take the outcome from a service that would change, not from one that already runs the release.
     let changing = all().find(|it| !it.waves.is_empty()).unwrap_or(ahead);
     format!("{plans}{}\n{}", end(changing, paint), paint.faint("nothing was changed (dry run)"))
 }

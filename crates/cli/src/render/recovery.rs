@@ -1,4 +1,4 @@
-//! Backups, and clusters that are rebuilt.
+//! The output of `cluster backup` and `cluster recover`.
 
 use std::path::PathBuf;
 
@@ -13,14 +13,14 @@ pub(crate) struct Saved {
     pub(crate) path: PathBuf,
 }
 
-/// A cluster that was rebuilt, or what that would do.
+/// The result of a recovery or its dry run.
 pub(crate) struct Rebuilt {
     pub(crate) recovery: ClusterRecoverResponse,
-    /// The new cluster answers.
+    /// Whether the new cluster has responded.
     pub(crate) answers: bool,
 }
 
-/// What a backup is, in a line or two.
+/// Describes a backup. A second line warns if it is stale.
 pub(crate) fn saved(about: &Backup) -> String {
     let voters: Vec<&str> = about.voters.iter().map(|voter| voter.host.as_str()).collect();
     let mut text = format!(
@@ -38,7 +38,7 @@ pub(crate) fn saved(about: &Backup) -> String {
     text
 }
 
-/// What would be lost, line by line, for who is about to confirm it.
+/// Describes the data that a recovery would lose, for the confirmation prompt.
 pub(crate) fn what_is_lost(would: &ClusterRecoverResponse) -> Vec<String> {
     let ClusterRecoverResponse { host, revision, acknowledged, .. } = would;
     let mut lines = Vec::new();
@@ -93,7 +93,7 @@ pub(super) fn saved_text(Saved { about, path }: &Saved, paint: Paint) -> String 
     )
 }
 
-/// How to go on.
+/// The suggested next steps.
 pub(super) fn next(Rebuilt { recovery, answers }: &Rebuilt) -> Vec<String> {
     if recovery.cluster.is_empty() {
         return vec!["to rebuild the cluster, run the same command without --dry-run".into()];

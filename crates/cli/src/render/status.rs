@@ -1,4 +1,4 @@
-//! The status: for `status`, and as the picture of a watch.
+//! The text output of `status`, also used as the live view of a watch.
 
 use std::fmt::Write as _;
 
@@ -20,20 +20,20 @@ use super::{
     text::{self, date, some_of},
 };
 
-/// Releases in quarantine that are told, the newest first; they never expire.
+/// Maximum number of quarantined releases to list, newest first. Quarantines never expire, so they accumulate.
 const QUARANTINES: usize = 3;
-/// Hosts named in a notice.
+/// Maximum number of hosts to list per notice.
 const NAMED: usize = 6;
 
-/// How a status is told.
+/// Options for rendering a status.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct How {
     pub(crate) paint: Paint,
-    /// Columns of the terminal, which longer lines are wrapped to; none in a pipe.
+    /// The width to wrap at, or `None` in a pipe.
     pub(crate) width: Option<usize>,
-    /// A line for each host, however many there are.
+    /// Show one line per host, even in a large fleet.
     pub(crate) all: bool,
-    /// With everything that helps to decide; else so that it fits the end of a screen.
+    /// Include details and advice. The live view omits them to fit the screen.
     pub(crate) whole: bool,
 }
 
@@ -91,7 +91,7 @@ pub(super) fn notices(status: &StatusResponse, how: How) -> String {
     text
 }
 
-/// The picture of a watch.
+/// Renders the live view of a watch.
 pub(crate) fn watched(status: &StatusResponse, paint: Paint, width: Option<usize>) -> String {
     let stale = lists::marked(status, paint);
     let how = How { paint, width, all: false, whole: false };
@@ -175,7 +175,7 @@ pub(super) fn headline(service: &ServiceStatus, paint: Paint) -> String {
     format!("{name}  {} {what}  {phase}{paused}  {done} of {all} hosts{next}\n", RolloutId(active.id))
 }
 
-/// Where a rollout goes from, to, and why.
+/// Describes a rollout's kind, and its source and target releases.
 fn moves(rollout: &Rollout, completed: &str, none: &str) -> String {
     let target = rollout.target.as_ref().map_or_else(|| none.to_owned(), |release| short(&release.id));
     match rollout.kind() {
@@ -201,7 +201,6 @@ pub(super) fn progress(rollout: &Rollout) -> (usize, usize) {
     (counted.clone().filter(|part| part.state() == PartState::Changed).count(), counted.count())
 }
 
-/// One line about the channel that is followed.
 fn channel_line(channel: &Channel, how: How) -> String {
     let Channel { url, release, refused, trouble } = channel;
     if let Some(why) = trouble {
@@ -249,7 +248,7 @@ pub(super) fn details(service: &ServiceStatus, how: How, text: &mut String) {
     line(&format!("rollout slots: {} ({held})", slots.limit));
     gates::lines(service, paint).iter().for_each(|gate| line(gate));
     service.database.iter().flat_map(super::database_lines).for_each(|fact| line(&fact));
-    // A failure from before the last good push is history.
+    // Hide failures that predate the last successful push.
     let (mut quarantine, old): (Vec<_>, Vec<_>) = service
         .quarantine
         .iter()

@@ -1,4 +1,4 @@
-//! The parts of screens in which the system differs from a service.
+//! Output that is specific to system releases.
 
 use api::{
     Condition,
@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::{Printer, paint::Paint};
 
-/// Stands for the system that a host had before its first release.
+/// Label for the system that a host had before its first release.
 pub(super) const ORIGINAL: &str = "(original)";
 
 pub(super) const STEPS: [HostPhase; 4] =
@@ -25,13 +25,13 @@ impl Printer {
     }
 }
 
-/// The name of a phase of a system change, or else of a service's.
+/// The display name of a phase. System changes have their own names.
 pub(super) fn phase(phase: i32, is_system: bool) -> String {
     let own = HostPhase::try_from(phase).ok().and_then(HostPhase::system_label).filter(|_| is_system);
     own.map_or_else(|| super::host_phase(phase), str::to_owned)
 }
 
-/// The phase of a host's change. If the system holds a service's slot, this says so.
+/// The phase of a host's change, with a prefix if a system change holds the service's slot.
 pub(super) fn step(host: &HostStatus) -> String {
     match &host.change {
         Some(change) if change.for_system => format!("system change: {}", phase(change.phase, true)),

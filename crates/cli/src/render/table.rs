@@ -1,8 +1,8 @@
-//! Columns that fit what is in them.
+//! Text tables with automatic column widths.
 
 use super::paint::{Paint, columns, pad};
 
-/// A table of text, with lines below rows where there is more to say.
+/// A table with optional notes below its rows.
 pub(super) struct Table {
     head: Vec<String>,
     lines: Vec<Line>,
@@ -26,7 +26,7 @@ impl Table {
         self.lines.is_empty()
     }
 
-    /// A line of its own, below the row before.
+    /// Adds a note below the previous row.
     pub(super) fn note(&mut self, text: &str) {
         self.lines.push(Line::Note(text.to_owned()));
     }

@@ -1,4 +1,4 @@
-//! Lines for people.
+//! Text output for events, rollouts and history.
 
 use std::{fmt::Write as _, time::Duration};
 
@@ -19,10 +19,10 @@ use super::{
     table::Table,
 };
 
-/// Lines of a failed process's output that are shown.
+/// Number of output lines to show for a failed process.
 const TAIL_LINES: usize = 15;
 
-/// Where the sentence of an event begins.
+/// The column at which an event's message starts.
 pub(crate) const EVENT_INDENT: usize = 29;
 
 /// Time of day in UTC: "14:03:59.120".
@@ -39,7 +39,7 @@ pub(crate) fn date(at_ms: u64) -> String {
         .replace('Z', "")
 }
 
-/// The name of a host's phase on screens. JSON has the API's own.
+/// The display name of a host's phase. JSON output uses the API's name.
 pub(crate) fn host_phase(phase: i32) -> String {
     match HostPhase::try_from(phase) {
         Ok(HostPhase::Steady) => PhaseKind::Steady.label().to_owned(),

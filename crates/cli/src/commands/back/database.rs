@@ -21,7 +21,7 @@ pub(super) fn check(seen: Seen, plan: &Plan) -> Result<(), Failure> {
     }
 }
 
-/// The leader enforces the floor. This predicts its refusal, in the same words.
+/// The leader enforces the floor. This check reports the same error earlier.
 fn check_floor(seen: Seen, now: &ServiceStatus, target: &Release) -> Result<(), Failure> {
     let generation = target.generation();
     let Some(database) = now.database.as_ref().filter(|it| generation < it.floor) else { return Ok(()) };
@@ -36,11 +36,12 @@ fn check_floor(seen: Seen, now: &ServiceStatus, target: &Release) -> Result<(), 
     Err(Failure { exit: Exit::Rejected, text: format!("roll back {}: {why}", seen.service), next })
 }
 
-/// A rollback may be sent as a push, which stops all hosts if the policy says so and the target's migration has yet to run.
+/// A rollback may be sent as a push. That would stop all hosts if the policy sets `downtime` and the target's migration
+/// has not run.
 fn check_no_downtime(now: &ServiceStatus, target: &Release) -> Result<(), Failure> {
     let has_run =
         now.migrations.iter().any(|it| it.release == target.id && it.word() == MigrationWord::Succeeded);
-    // A partner's policy counts too, and this status does not have it.
+    // A partner's policy may also set `downtime`, but this status does not include it.
     let may_stop =
         now.whole_policy().downtime || now.database.as_ref().is_some_and(|it| !it.partners.is_empty());
     if has_run || !target.migrates || !may_stop {

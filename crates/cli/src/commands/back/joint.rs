@@ -1,4 +1,4 @@
-//! `rollback` of several services. Each is planned alone, and one request must carry out all plans.
+//! `rollback` of several services. Each is planned separately, and a single request must execute all plans.
 
 use api::{Exit, v1::PushRequest};
 use model::ServiceName;
@@ -32,7 +32,7 @@ pub(super) async fn rollback(
     for service in services {
         histories.push(context.client.history(service, 0).await?);
     }
-    // A failed joint push leaves some services rolling back, while those that it never changed are already there.
+    // After a failed joint push, some services are rolling back, and the unchanged ones already run the target.
     let returning = services.iter().filter_map(|it| status.service(it.as_str())?.active.as_ref());
     let mut returning = returning.filter(|it| it.is_rollback() && to.is_none() && from.is_none());
     let destination = returning.find_map(|it| it.target.as_ref());
@@ -126,7 +126,8 @@ fn check_agree(plans: &[Planned]) -> Result<(), Failure> {
     ))
 }
 
-/// A joint push of a release with a migration or a schema joins the services' databases. A rollback must not do that as a side effect.
+/// A joint push of a release with a migration or a schema makes the services partners. A rollback must not do that as a
+/// side effect.
 fn check_same_database(plans: &[Planned]) -> Result<(), Failure> {
     let [(first, Plan::Go(Way { to: Some(to), .. })), others @ ..] = plans else { return Ok(()) };
     let partners = first.now.and_then(|now| now.database.as_ref()).map_or(&[][..], |it| &it.partners);

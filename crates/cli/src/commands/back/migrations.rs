@@ -1,4 +1,4 @@
-//! The migrations that a roll back crosses. None of them is undone.
+//! Finds the migrations that ran after the rollback target. A rollback does not undo them.
 
 use api::v1::{MigrationWord, Release, Rollout};
 use model::RolloutId;
@@ -6,22 +6,22 @@ use model::RolloutId;
 use super::{plan::Seen, way::goes_back};
 use crate::render::{date, short};
 
-/// A migration that ran after the target of a roll back was first pushed.
+/// A migration that ran after the rollback target was first pushed.
 pub(super) struct Crossed<'a> {
     pub(super) release: &'a str,
-    /// The first rollout to its release.
+    /// The first rollout of `release`.
     rollout: &'a Rollout,
     state: MigrationWord,
 }
 
-/// Oldest first.
+/// Returns the migrations that ran after `target`, oldest first.
 pub(super) fn crossed<'a>(seen: Seen<'a>, target: &Release) -> Vec<Crossed<'a>> {
     let mut firsts: Vec<(&Release, &Rollout)> = Vec::new();
     for rollout in seen.history.rollouts.iter().rev() {
         let is_new = |release: &&Release| firsts.iter().all(|(known, _)| known.id != release.id);
         firsts.extend(rollout.target.as_ref().filter(is_new).map(|release| (release, rollout)));
     }
-    // A target that came before the kept history is older than all of it.
+    // If the target predates the retained history, every migration in the history counts.
     let oldest = seen.history.rollouts.last();
     let precedes =
         oldest.and_then(|oldest| oldest.before.as_ref()).is_some_and(|before| before.id == target.id);
@@ -36,7 +36,7 @@ pub(super) fn crossed<'a>(seen: Seen<'a>, target: &Release) -> Vec<Crossed<'a>> 
         .collect()
 }
 
-/// None if it never started.
+/// Returns the state of the release's migration, or `None` if it never started.
 fn state(seen: Seen, release: &Release) -> Option<MigrationWord> {
     use MigrationWord::{Failed, Running, Succeeded, Unknown};
     let known = seen.now.iter().flat_map(|now| &now.migrations).filter(|known| known.release == release.id);

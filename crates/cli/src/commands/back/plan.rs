@@ -9,7 +9,7 @@ use model::{RolloutId, ServiceName};
 use super::way::{Way, goes_back, way};
 use crate::{commands::naming, failure::Failure, render::short};
 
-/// The state that the decision is made from.
+/// The input for planning a rollback.
 #[derive(Clone, Copy)]
 pub(super) struct Seen<'a> {
     pub(super) service: &'a ServiceName,
@@ -19,13 +19,13 @@ pub(super) struct Seen<'a> {
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Plan<'a> {
-    /// The service has left this release already.
+    /// Do nothing: the service no longer runs this release.
     Left(&'a Release),
-    /// This rollout does what is asked for.
+    /// Follow this rollout, which already has the requested effect.
     Join(&'a Rollout),
     /// Abort this rollout.
     GiveUp(&'a Rollout),
-    /// Begin a rollout.
+    /// Start a new rollout.
     Go(Way),
 }
 
@@ -40,12 +40,12 @@ impl<'a> Seen<'a> {
             .any(|hold| hold.rollout == Some(rollout.id) && hold.gate.is_some() && hold.name != "alarm_watch")
     }
 
-    /// The active rollout, unless it only waits at its start.
+    /// The active rollout, unless it is held before its first wave and a rollback would drop it.
     pub(super) fn running(self) -> Option<&'a Rollout> {
         self.active().filter(|_| self.waiting().is_none())
     }
 
-    /// The release that a plain `rollback` leaves.
+    /// The release that a plain `rollback` replaces.
     pub(super) fn present(self) -> Option<&'a Release> {
         self.running().map_or(self.now?.completed.as_ref(), |active| active.target.as_ref())
     }
@@ -53,20 +53,20 @@ impl<'a> Seen<'a> {
     pub(super) fn plan(self, to: Option<&str>, from: Option<&str>) -> Result<Plan<'a>, Failure> {
         match (from, to, self.running()) {
             (Some(from), ..) => self.leave(from, to),
-            // Asked again, the fleet would give up this one, and go to the release that it comes from.
+            // A second request would abort this rollback, and restore the release that it is replacing.
             (None, None, Some(active)) if goes_back(active) => Ok(Plan::Join(active)),
             (None, None, Some(active)) => Ok(Plan::GiveUp(active)),
             (None, ..) => Ok(Plan::Go(way(self.service, self.now, self.history, to)?)),
         }
     }
 
-    /// The release that `--from` names.
+    /// Resolves the value of `--from`.
     pub(super) fn named(self, typed: &str) -> Result<&'a Release, Failure> {
         let Self { service, now, history } = self;
         let what = format!("roll back {service}");
         let look = format!("list past releases: `deployinator history {service}`");
         let named = naming::known_releases(now, history, typed, &what, &look)?;
-        // Of several builds of one revision, the one in use is meant.
+        // If a git revision has several builds, prefer the deployed one.
         let running =
             now.into_iter().flat_map(|now| now.hosts.iter().filter_map(|host| host.current.as_ref()));
         let mut in_use = self.present().into_iter().chain(running);
@@ -94,7 +94,7 @@ impl<'a> Seen<'a> {
         let drops_waiting = is_it(completed) && self.waiting().is_some();
         match self.active() {
             Some(active) if !is_it(active.target.as_ref()) && !drops_waiting => {
-                // If it fails, the service goes back to the release before it.
+                // If the active rollout fails, the service returns to its previous release.
                 let may_return = !active.is_rollback() && is_it(active.before.as_ref());
                 match to {
                     _ if !still_runs && !may_return => Ok(Plan::Left(from)),
@@ -107,7 +107,7 @@ impl<'a> Seen<'a> {
                         );
                         refuse(why, format!("see why: `deployinator status {service}`"))
                     }
-                    // It could wait for days, while a rollback is never held.
+                    // Do not join it: a gate can hold it for days, whereas a rollback ignores gates.
                     None if self.is_held_at_gate(active) => {
                         let why = format!(
                             "{} would replace {}, but is held at a gate",
@@ -131,7 +131,7 @@ impl<'a> Seen<'a> {
             }
             Some(active) if !is_it(completed) && to.is_none() => Ok(Plan::GiveUp(active)),
             None if !is_it(completed) && !still_runs => Ok(Plan::Left(from)),
-            // Only some hosts run it, after `abort --leave` or a failed roll back.
+            // Only some hosts run the release, after `abort --leave` or a failed rollback.
             None if !is_it(completed) && to.is_none() => Ok(Plan::Go(Way {
                 from: Some(from.id.clone()),
                 to: completed.cloned(),
@@ -141,7 +141,6 @@ impl<'a> Seen<'a> {
         }
     }
 
-    /// Says what the plan does.
     pub(super) fn describe(self, plan: &Plan) -> Vec<String> {
         let service = self.service;
         match plan {
@@ -184,7 +183,7 @@ impl<'a> Seen<'a> {
         }
     }
 
-    /// The warning that the plan drops a held rollout.
+    /// Returns a warning if the plan drops a held rollout.
     pub(super) fn dropped(self, plan: &Plan) -> Option<String> {
         let held = self.waiting().filter(|_| matches!(plan, Plan::Go(Way { to: Some(_), .. })))?;
         let (id, release) = (RolloutId(held.id), name(held.target.as_ref()));
@@ -205,7 +204,8 @@ impl<'a> Seen<'a> {
         text
     }
 
-    /// The notice for a plain `rollback` after a rollout that failed: it goes back one release further than its caller may expect.
+    /// Returns a notice if the last push was already rolled back. A plain `rollback` then goes back one release further
+    /// than the caller may expect.
     pub(super) fn already_back(self) -> Option<String> {
         let waiting = self.waiting().map(|it| it.id);
         let mut rollouts =
@@ -224,7 +224,7 @@ impl<'a> Seen<'a> {
 }
 
 impl Plan<'_> {
-    /// The release that the service ends on.
+    /// The release that the service runs afterwards.
     pub(super) fn target(&self) -> Option<&Release> {
         match self {
             Plan::Left(_) => None,
@@ -234,7 +234,7 @@ impl Plan<'_> {
         }
     }
 
-    /// The word for programs.
+    /// The value of `action` in JSON output.
     pub(super) fn word(&self) -> &'static str {
         match self {
             Plan::Left(_) => "nothing",
@@ -257,7 +257,7 @@ mod tests {
         Some(Release { id: id.into(), ..Release::default() })
     }
 
-    /// The plan of `--from` after r1 and r2 have completed, with hosts on these releases and this rollout under way.
+    /// Plans `--from` after r1 and r2 have completed, given each host's release and the active rollout.
     fn leaves(from: &str, hosts: &str, active: Option<(RolloutKind, &str)>) -> String {
         let mut history = history("r1 r2");
         let active = active.map(|(kind, to)| Rollout {

@@ -1,7 +1,7 @@
 //! `rollback --quarantine`.
 //!
-//! The fleet does both in one request if it chooses the target itself. Any other rollback is a push, and the fleet does not
-//! quarantine its last completed release, so the command waits for the rollback and then asks for the quarantine.
+//! If the leader chooses the target, one request both rolls back and quarantines. Any other rollback is sent as a push.
+//! The last completed release cannot be quarantined, so the CLI then waits for the rollback before it quarantines.
 
 use api::{Exit, v1::PushResponse};
 use model::{ServiceName, fleet::Operator};
@@ -24,7 +24,7 @@ pub(super) async fn check(context: &Context, args: &Rollback) -> Result<(), Fail
     level::require(context, Some("--quarantine")).await
 }
 
-/// Adds the release to quarantine to the plan that is shown.
+/// Chooses the release to quarantine, and adds it to the printed plan.
 pub(super) fn choose(
     seen: Seen,
     plan: &Plan,
@@ -65,14 +65,14 @@ pub(super) fn choose(
     Ok(())
 }
 
-/// Whether the fleet's own rollback carries out the plan, and quarantines the chosen release.
+/// Whether a single `RollbackAndQuarantine` request executes the plan and quarantines the chosen release.
 pub(super) fn is_atomic(seen: Seen, plan: &Plan, shown: &RollbackPlan) -> bool {
     seen.present().is_some_and(|present| shown.quarantine.as_ref() == Some(&present.id))
         && (matches!(plan, Plan::GiveUp(active) if 0 < active.waves)
             || matches!(plan, Plan::Go(way) if way.plain))
 }
 
-/// Quarantines the chosen releases, which their services have left.
+/// Quarantines the chosen releases. Call it only after their services have been rolled back.
 pub(super) async fn add(context: &mut Context, plans: &[RollbackPlan], by: &Operator) -> Result<(), Failure> {
     for plan in plans {
         if let Some(release) = &plan.quarantine {
@@ -83,7 +83,8 @@ pub(super) async fn add(context: &mut Context, plans: &[RollbackPlan], by: &Oper
     Ok(())
 }
 
-/// Quarantines once the fleet allows it: at once after an abort, otherwise when the rollback has ended. Returns 0 only if both have succeeded.
+/// Quarantines immediately after an abort, and otherwise when the rollback has ended. Returns 0 only if both the
+/// rollback and the quarantine succeed.
 pub(super) async fn after_rollback(
     context: &mut Context,
     services: &[ServiceName],

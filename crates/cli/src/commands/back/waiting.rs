@@ -1,4 +1,4 @@
-//! Recognizes a rollout that waits at its start. No host runs its release, so aborting it would roll nothing back.
+//! Detects a rollout that is held before its first wave. No host runs its release, so an abort would roll nothing back.
 
 use api::v1::{GatePoint, GateState, GateStatus, Hold, Release, Rollout, RolloutWord};
 
@@ -23,7 +23,7 @@ impl<'a> Seen<'a> {
                 || is_staging && rollout.gates.iter().any(will_hold))
     }
 
-    /// The active rollout, if a rollback drops it and then leaves the last completed release.
+    /// The active rollout, if a rollback should drop it and replace the last completed release instead.
     pub(super) fn waiting(self) -> Option<&'a Rollout> {
         let now = self.now?;
         let completed = now.completed.as_ref()?;
@@ -31,7 +31,7 @@ impl<'a> Seen<'a> {
             let done = self.history.rollouts.iter().filter(|it| it.exit_code() == Some(0));
             done.filter_map(|it| it.target.as_ref()).chain([completed]).any(|it| it.id == release.id)
         };
-        // If a superseded push has left its canary behind, that is the release to leave.
+        // If a canary of a superseded push is still running, the rollback must replace that release instead.
         let hosts = now.hosts.iter().filter(|host| host.parked.is_none() && host.excluded.is_none());
         let is_untouched = hosts.filter_map(|host| host.current.as_ref()).all(has_completed);
         // A pause would hold the rollback too.

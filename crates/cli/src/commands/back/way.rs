@@ -1,7 +1,7 @@
-//! The release that a roll back goes to.
+//! Chooses the target release of a rollback.
 //!
-//! The fleet goes back through what has completed by the time of its completion. After a first roll back that would be the release that was
-//! just rolled away from; so a second one goes on to what was there before, and is asked for by name.
+//! By default, the leader picks the most recently completed release before the current one. After a rollback, that is
+//! the release that was just rolled back. A second rollback therefore skips it, and names an older target explicitly.
 
 use api::{
     Exit,
@@ -11,7 +11,7 @@ use model::ServiceName;
 
 use crate::{commands::naming, failure::Failure, render::short};
 
-/// Whether a rollout goes back: by itself, or as an operator asked.
+/// Whether a rollout is a rollback, either automatic or requested by an operator.
 pub(super) fn goes_back(rollout: &Rollout) -> bool {
     let is_marked = |target: &Release| {
         rollout
@@ -24,13 +24,13 @@ pub(super) fn goes_back(rollout: &Rollout) -> bool {
         || rollout.target.as_ref().is_some_and(is_marked)
 }
 
-/// Where a roll back goes.
+/// The source and target releases of a rollback.
 #[derive(Debug, PartialEq)]
 pub(super) struct Way {
     pub(super) from: Option<String>,
-    /// None where no more is known here than that nothing was rolled away from: the fleet says what was before.
+    /// `None` if the history has no candidate. The leader then chooses the target.
     pub(super) to: Option<Release>,
-    /// It is where the fleet goes by itself.
+    /// Whether the leader would choose the same target, so that a plain `Rollback` request is enough.
     pub(super) plain: bool,
 }
 
@@ -65,7 +65,7 @@ pub(super) fn way(
         let next = format!("name a target: `deployinator rollback {service} --to RELEASE`");
         return Err(Failure::new(Exit::Rejected, text, Some(&next)));
     }
-    // During a rollout the fleet would give that one up, and go to the release before it.
+    // During a rollout, a plain request would abort that rollout instead.
     let plain = active.is_none() && to.map(|to| &to.id) == by_itself.map(|release| &release.id);
     Ok(Way { from, to: to.cloned(), plain })
 }
@@ -76,12 +76,12 @@ struct Past<'a> {
     present: Option<&'a Release>,
     /// Earlier releases, the newest last, except those that were rolled back.
     before: Vec<&'a Release>,
-    /// All but the present one, by the time of their last completion, as the fleet goes back through them.
+    /// All releases except the current one, ordered by their last completion. The leader uses this order.
     completed: Vec<&'a Release>,
 }
 
 impl<'a> Past<'a> {
-    /// Of rollouts, the newest first.
+    /// `rollouts` must be sorted newest first.
     fn of(rollouts: &'a [Rollout]) -> Self {
         let (mut before, mut completed): (Vec<&Release>, Vec<&Release>) = Default::default();
         let done = |rollout: &&Rollout| rollout.exit_code() == Some(0) && !rollout.is_rollback();
@@ -92,7 +92,7 @@ impl<'a> Past<'a> {
             let at = before.iter().position(|known| known.id == target.id);
             match at {
                 Some(at) if goes_back => before.truncate(at),
-                // It is from a time that is not kept: all that is known came after it.
+                // The target predates the retained history, so all known releases were rolled back.
                 None if goes_back && !is_known => before.clear(),
                 Some(at) => drop(before.remove(at)),
                 None => (),

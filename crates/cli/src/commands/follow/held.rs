@@ -3,8 +3,8 @@
 use api::v1::{Hold, RolloutWord, StatusResponse};
 use model::RolloutId;
 
-/// Holds that end soon, and may decide the outcome: nobody should be asked to approve a canary that an alarm is about to
-/// roll back.
+/// Short-lived holds that may decide the outcome. Waiting for them avoids asking for approval of a canary that an alarm
+/// is about to roll back.
 const IN_PROGRESS: [&str; 8] = [
     "alarm_firing",
     "alarm_unknown",
@@ -16,8 +16,8 @@ const IN_PROGRESS: [&str; 8] = [
     "wave_soak",
 ];
 
-/// The holds of a rollout, of its rollback, and of whatever it waits behind, each with its service. None if it is halted,
-/// because the watch then ends with a fuller report.
+/// Returns the holds of a rollout, of its rollback, and of the rollout or contract ahead of it, each with its service.
+/// Empty if the rollout is halted, because the watch then ends with a fuller report.
 pub(super) fn holds_of(status: &StatusResponse, rollout: Option<RolloutId>) -> Vec<(&str, &Hold)> {
     let Some(RolloutId(id)) = rollout else { return Vec::new() };
     let mut holds = Vec::new();

@@ -1,4 +1,4 @@
-//! `hosts exclude` and `hosts remove`: a host counts no more, or is no more, on somebody's word.
+//! `hosts exclude` and `hosts remove`. Both override safety checks, and require confirmation.
 
 use api::{
     Operation,
@@ -88,14 +88,14 @@ fn effect_on_system(status: &StatusResponse, host: &HostId) -> Option<&'static s
     }
 }
 
-/// Losing the only host that has kept a system halts its rollout too.
+/// Removing the only host that has passed its trial also halts a system rollout.
 async fn has_system_halted(context: &Context, before: &StatusResponse) -> bool {
     let phase = |system: Option<&ServiceStatus>| Some(system?.active.as_ref()?.phase_word());
     phase(before.system.as_ref()) == Some(RolloutWord::Rolling)
         && phase(context.look(&ServiceName::system()).await.as_ref()) == Some(RolloutWord::Halted)
 }
 
-/// Whether its agent is known to be there.
+/// Whether the host's agent is known to be reporting to the leader.
 async fn is_heard_of(context: &Context, host: &HostId) -> bool {
     let Ok(cluster) = context.client.cluster().await else { return false };
     let host = host.as_str();

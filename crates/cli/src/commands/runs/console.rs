@@ -78,7 +78,7 @@ async fn watch_terminal(input: &mpsc::Sender<Input>) -> io::Result<()> {
     loop {
         let send_size = async {
             if let Some(size) = window() {
-                // The output reports a closed connection.
+                // A closed connection is reported by the output stream.
                 let _ = input.send(Input::Resize(size)).await;
             }
             resized.recv().await

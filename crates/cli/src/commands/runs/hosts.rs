@@ -12,7 +12,7 @@ const CONNECT_DIRECTLY: &str =
 pub(super) struct Hosts {
     client: Client,
     service: ServiceName,
-    /// The host that answered at a configured address. It is called there, because that may be a tunnel.
+    /// The host that responded at a configured address. That address is reused, because it may be a tunnel.
     connected: (String, Client),
     all: Option<Vec<HostStatus>>,
 }
@@ -65,7 +65,7 @@ impl Hosts {
     }
 }
 
-/// Replaces the usual advice, that any agent will do.
+/// Replaces the default advice to try another agent, which does not apply to runs.
 pub(super) fn failure(error: ClientError) -> Failure {
     match error {
         ClientError::Unreachable { .. } => Failure { next: Some(CONNECT_DIRECTLY.into()), ..error.into() },

@@ -1,4 +1,4 @@
-//! `run` and `runs`. Agents do not forward these calls, so each goes directly to its host.
+//! `runs`: lists and stops commands started by `run`, and prints their output.
 
 mod console;
 mod hosts;
@@ -104,7 +104,7 @@ fn host_of(run: &str) -> Result<&str, Failure> {
     run.rsplit_once('.').map(|(host, _)| host).ok_or_else(invalid)
 }
 
-/// Returns 0 only if the command is known to have finished by itself with 0.
+/// Returns 0 only if the command is known to have exited with 0 without being stopped.
 fn exit_code(status: &v1::RunStatus) -> Result<u8, Failure> {
     let failure =
         |exit, text, next| Err(Failure::new(exit, format!("run {} {text}", status.run), Some(next)));

@@ -87,7 +87,7 @@ pub(super) fn install(ssh: &Ssh, plan: &HostPlan, tls: &TlsFiles) -> Result<(), 
     Ok(())
 }
 
-/// Starts, reloads or restarts the agent, as needed. A restarted member of a working cluster is waited for.
+/// Starts, reloads or restarts the agent, as needed. Waits for a restarted cluster member to rejoin.
 pub(super) fn activate(ssh: &Ssh, plan: &HostPlan, is_member: bool) -> Result<(), Failure> {
     let socket = plan.settings.agent.state_dir.join("agent.sock").display().to_string();
     let requests = Requests::single("activate", if is_member { &socket } else { "" });

@@ -165,7 +165,7 @@ impl LocalState {
         Ok(authority)
     }
 
-    /// Creates the CA and the user's certificate, unless an earlier run has.
+    /// Creates the CA and the user's certificate, unless they exist.
     pub(super) fn initialize(&self) -> Result<(), Failure> {
         self.save()?;
         let (ca, admin) = (self.ca_folder(), self.admin_folder());
@@ -199,7 +199,7 @@ impl LocalState {
     }
 }
 
-/// Two first runs at the same time would each form a cluster.
+/// Prevents concurrent runs, which could each form a cluster.
 fn lock(folder: &Path) -> Result<File, Failure> {
     DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed("create", folder))?;
     let file = File::create(folder.join("lock")).map_err(failed("lock", folder))?;

@@ -1,7 +1,7 @@
 //! Decides what to change on each host, without I/O.
 //!
-//! A new host lists the whole fleet, and its `bootstrap_expect` is the size of that list. So it could form a cluster
-//! only with the consent of every existing host, and those tell it to join theirs.
+//! A new host lists the whole fleet, and its `bootstrap_expect` is the size of that list. It therefore cannot form a
+//! second cluster: it would need every existing host, and those direct it to the existing cluster.
 
 mod checks;
 #[cfg(test)]
@@ -65,13 +65,13 @@ pub(super) enum Refresh {
 #[derive(Debug)]
 pub(super) struct HostPlan {
     pub(super) host: Host,
-    /// Its configuration after the changes.
+    /// The host's configuration after the changes.
     pub(super) settings: Settings,
     pub(super) units: Vec<(&'static str, &'static str)>,
     pub(super) accounts: BTreeSet<String>,
     /// Configuration files to write, in order.
     pub(super) files: Vec<(String, String)>,
-    /// The host whose shared files it gets.
+    /// The host from which the shared files are copied.
     pub(super) copied_from: Option<HostId>,
     pub(super) refresh: Option<Refresh>,
     pub(super) warnings: Vec<String>,
@@ -175,7 +175,7 @@ impl Planner<'_> {
     ) -> Result<(), Failure> {
         let Setup { service: Some(name), port, probe, user, .. } = self.args else { return Ok(()) };
         let value = |keys: &[&str]| files.value(&[&["service", name.as_str()], keys].concat());
-        // On a new host, a file of the user's that sets no account only adds to the service's own file.
+        // On a new host, a user-provided file that sets no account supplements the generated service file.
         let is_partial = host.is_new()
             && host.facts.files.value(&["service", name.as_str()]).is_some()
             && value(&["user"]).is_none();

@@ -10,12 +10,12 @@ const NAMES: [&str; 3] = ["deployinatord", "deployinatord-keeper", "deployinator
 
 pub(super) struct Program {
     pub(super) name: &'static str,
-    /// As `uname -m` prints it; `None` for an uncommon one, which only the trial run on the host checks.
+    /// The architecture, as `uname -m` prints it. `None` if unrecognized; only the test run on the host checks it then.
     pub(super) processor: Option<&'static str>,
     pub(super) content: Vec<u8>,
 }
 
-/// Reads them from `folder`, or from the folder of this program.
+/// Reads the programs from `folder`, or else from the directory of the current executable.
 pub(super) fn load(folder: Option<&Path>) -> Result<Vec<Program>, Failure> {
     let next = "install all programs with `cargo install --locked --path packaging` on Linux, or name a folder \
                 with Linux builds: `--programs FOLDER`";

@@ -1,4 +1,4 @@
-//! `system pack`: adds an index of NixOS systems to the local Nix store. No agent is asked.
+//! `system pack`: adds an index of NixOS systems to the local Nix store. Does not contact an agent.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,4 @@
-//! `--witness`: shows a fleet's only host that it can still be reached.
+//! `--witness`: confirms that a fleet's only host is still reachable during a system change.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -29,7 +29,7 @@ pub(crate) async fn check(context: &Context, service: &ServiceName, is_witness: 
     Ok(())
 }
 
-/// For commands that set a rollout going, and have no `--witness`.
+/// Warns if a witness is needed. Used by commands that start or unblock a rollout but have no `--witness`.
 pub(crate) async fn remind(context: &Context, service: &ServiceName) {
     if service.is_system() && is_needed(context, service).await {
         crate::render::warn(
@@ -43,7 +43,7 @@ async fn is_needed(context: &Context, system: &ServiceName) -> bool {
         && context.client.witness(WitnessRequest::default()).await.is_ok()
 }
 
-/// Returns each nonce of the host over a new connection. Errors are expected while it switches, and the watch reports them.
+/// Echoes each nonce to the host over a new connection. Errors are expected during the switch; the watch reports them.
 pub(crate) async fn serve(client: Client) -> Infallible {
     loop {
         let nonce =

@@ -1,4 +1,4 @@
-//! The difference between two statuses, as text. The passing of time is not a change.
+//! Renders the difference between two statuses, ignoring timers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +15,7 @@ use crate::render::{
     status::{self, How},
 };
 
-/// The status without the values that differ from one query to the next while nothing happens.
+/// Clears the fields that change between queries even in an idle fleet.
 pub(super) fn comparable(status: &StatusResponse) -> StatusResponse {
     let mut status =
         StatusResponse { revision: 0, cursor: None, answered_by: String::new(), ..status.clone() };
@@ -44,7 +44,7 @@ fn clear_timers(service: &mut ServiceStatus) {
     }
 }
 
-/// Hosts put countdowns into their sentences: "up to 1m 5s left", "retrying in 400ms".
+/// Removes countdowns from host messages, such as "up to 1m 5s left" or "retrying in 400ms".
 fn without_durations(text: &str) -> String {
     let is_duration =
         |word: &&str| humantime::parse_duration(word.trim_end_matches([',', ';', ':', ')'])).is_ok();

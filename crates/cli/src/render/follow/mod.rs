@@ -15,7 +15,7 @@ use super::{
     text::date,
 };
 
-/// Shows one status after another.
+/// Renders successive statuses.
 pub(crate) struct StatusFeed<'a> {
     printer: &'a mut Printer,
     how: How,
@@ -64,7 +64,7 @@ impl<'a> StatusFeed<'a> {
         self.is_unavailable = true;
     }
 
-    /// Asks the kernel too: with a quiet fleet, no write would ever find that `| grep -m1` has exited.
+    /// Also polls stdout: an idle fleet causes no writes, so the exit of `| grep -m1` would go unnoticed.
     pub(crate) fn has_reader(&self) -> bool {
         let stdout = std::io::stdout();
         let mut watched = [PollFd::new(&stdout, PollFlags::empty())];

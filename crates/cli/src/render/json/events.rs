@@ -47,7 +47,7 @@ pub(super) fn detail(event: &Event) -> Value {
         Some(Detail::AlarmFired(alarm)) => json!({ "alarm": alarm }),
         Some(Detail::Floor(generation)) => json!({ "generation": generation }),
         Some(Detail::LevelRaised(level)) => json!({ "level": level }),
-        // Messages have their own fields, below their name.
+        // Other variants serialize as a message nested under the variant's name. Unwrap it.
         Some(other) => {
             let mut named = plain(other);
             let fields = named.values_mut().next().filter(|fields| fields.is_object()).map(Value::take);

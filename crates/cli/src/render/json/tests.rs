@@ -1,4 +1,4 @@
-//! What programs read of events and rollouts has the shapes that the fleet itself writes them in.
+//! Checks that the JSON output of events matches the model's own serialization.
 
 use api::v1::event::Detail;
 use model::{

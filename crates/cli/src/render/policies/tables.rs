@@ -84,6 +84,6 @@ fn quoted(text: &str) -> String {
     if output::without_commands(&output::neutral_lines(&value)) == value {
         return value;
     }
-    // These escapes of JSON are also TOML's.
+    // These JSON escapes are also valid in TOML.
     output::neutral_json(&serde_json::Value::from(text).to_string()).into_owned()
 }

@@ -4,7 +4,8 @@ use model::fleet::Operator;
 
 use super::*;
 
-/// What completed, the oldest first: a push of `a`, a roll back to `<a`, a push to go back to `!a`, a push of `?a` that takes something back.
+/// Builds a history of completed rollouts, oldest first. `a` is a push, `<a` a rollback, `!a` a rollback sent as a push,
+/// and `?a` an ordinary push whose reason resembles that of a rollback.
 pub(in crate::commands::back) fn history(words: &str) -> HistoryResponse {
     let (word, outcome) = (RolloutWord::Ended.into(), Outcome::Completed.into());
     let over = v1::RolloutPhase { word, outcome, ..Default::default() };

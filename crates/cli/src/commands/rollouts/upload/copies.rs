@@ -18,9 +18,9 @@ use crate::{
 const REQUIRED_COPIES: usize = 3;
 const RECENT_ROLLOUTS: u32 = 4;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The limit of the total time in which no host is receiving. Hosts retry at least every 30 s.
+/// Maximum total time during which no host is receiving. Hosts retry at least every 30 s.
 const IDLE_LIMIT: Duration = Duration::from_secs(45);
-/// A new leader knows of no upload for a moment.
+/// Grace period before an upload counts as lost. A new leader takes a moment to learn about uploads.
 const LOST_AFTER: Duration = Duration::from_secs(3);
 
 impl Upload {

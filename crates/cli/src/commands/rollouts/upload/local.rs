@@ -77,7 +77,7 @@ impl Local {
             .collect()
     }
 
-    /// Packs what the plan asks for into a temporary file. Also returns a text such as "14 of 3668 files".
+    /// Packs the parts that the plan requests into a temporary file. Also returns a summary such as "14 of 3668 files".
     pub(super) async fn pack(&self, plan: &v1::PlanUploadResponse) -> Result<(File, String), Failure> {
         let parcel = tempfile::tempfile_in(&self.scratch).map_err(scratch_failure)?;
         let (to, progress) = (parcel.try_clone().map_err(scratch_failure)?, meter("packed"));

@@ -14,20 +14,20 @@ use ports::store::Target;
 use self::{local::Local, send::SendError};
 use crate::{args::Push, commands::source::is_store_path, failure::Failure, render};
 
-/// How often to start over, at another host if the first one is gone.
+/// Maximum number of upload attempts. A retry uses another host if the first one is down.
 const MAX_ATTEMPTS: usize = 3;
 
 /// How the hosts get a release.
 pub(super) enum Delivery {
-    /// They read the source themselves.
+    /// The hosts read the source directly.
     InPlace,
-    /// The same, because an upload is not possible. `local` is the id of this machine's copy, if that is a valid release.
+    /// Like `InPlace`, but because an upload is not possible. `local` is the id of the local copy, if it is valid.
     NotUploaded { why: String, local: Option<ReleaseId> },
-    /// One upload for each service, because each accepts its own.
+    /// One upload per service, because uploads are accepted per service.
     Uploaded(Vec<Upload>),
 }
 
-/// A local release, and the service that it is for.
+/// The upload of a local release for one service.
 pub(super) struct Upload {
     client: Client,
     service: ServiceName,
@@ -123,8 +123,8 @@ impl Delivery {
         if let Self::Uploaded(uploads) = self { uploads } else { &mut [] }
     }
 
-    /// Warns if the hosts have other content at the pushed path than this machine. It is no error, because earlier versions never read
-    /// the local copy.
+    /// Warns if the hosts' content at the pushed path differs from the local copy. This is only a warning, for
+    /// compatibility with older CLIs, which do not read the local copy.
     pub(super) fn warn_if_different(&self, pushed: Option<&v1::Release>) {
         if let (Self::NotUploaded { why, local }, Some(pushed)) = (self, pushed)
             && local.as_ref().is_none_or(|local| local.as_str() != pushed.id)
@@ -136,7 +136,7 @@ impl Delivery {
         }
     }
 
-    /// Adds to a refused push why nothing was uploaded.
+    /// If the push was rejected, appends the reason why nothing was uploaded.
     pub(super) fn explain(&self, error: api::ClientError) -> Failure {
         let failure = Failure::from(error);
         match self {
@@ -154,7 +154,6 @@ impl Upload {
         Self { client, service, source, local, members: Vec::new(), force: false, summary: String::new() }
     }
 
-    /// The source for the push.
     pub(super) fn pushed_source(&self) -> String {
         self.local.id.upload_source()
     }
@@ -176,7 +175,7 @@ impl Upload {
         Ok(plan)
     }
 
-    /// Returns the plan that it has followed.
+    /// Uploads the release without its members, and returns the upload plan.
     async fn run_alone(&mut self) -> Result<v1::PlanUploadResponse, Failure> {
         let (service, release) = (self.service.to_string(), self.local.id.to_string());
         let request = v1::PlanUploadRequest {

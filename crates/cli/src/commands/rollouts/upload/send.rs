@@ -1,4 +1,4 @@
-//! Sends a packed release in chunks, and resumes after a cut.
+//! Sends a packed release in chunks, and resumes after a lost connection.
 
 use std::{
     fmt,
@@ -27,7 +27,7 @@ const NETWORK_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 pub(super) enum SendError {
-    /// The receiving host is unreachable, but another one may do.
+    /// The receiving host is unreachable. The caller may retry with another host.
     Unreachable(Failure),
     Final(Failure),
 }
@@ -41,7 +41,7 @@ impl From<io::Error> for SendError {
 /// The size of a finished upload.
 pub(super) struct Sent {
     bytes: u64,
-    /// The part that the host had from an earlier attempt.
+    /// Bytes that the host already had from an earlier attempt.
     resumed_at: u64,
 }
 

@@ -35,7 +35,7 @@ pub(super) fn platform(host: &Host, programs: &[Program]) -> Result<(), Failure>
             "make it writable; on NixOS, use the NixOS module",
         ));
     }
-    // They would reject the configuration that setup writes.
+    // These versions would reject the configuration that setup writes.
     if let Some(version) = facts.version.as_ref().filter(|it| it.contains(" 0.1.") || it.contains(" 0.2.")) {
         return Err(refusal(
             host,
@@ -186,7 +186,7 @@ pub(super) fn missing_accounts(host: &Host, settings: &Settings) -> Result<BTree
         let cause = if !is_portable {
             "the name is not valid for an account"
         } else if facts.groups.contains(user) {
-            // Joining it could grant privileges, as with `docker` or `admin`.
+            // Joining the group could grant privileges, as with `docker` or `admin`.
             "a group of that name exists"
         } else if !facts.has_useradd {
             "useradd is not installed"
