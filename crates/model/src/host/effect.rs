@@ -2,13 +2,11 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use super::{
-    batches::Instances,
-    event::{ReportId, Ticket},
-    ledger::Ledger,
-    sides::Side,
+use super::{Instances, Ledger, ReportId, Side, Ticket};
+use crate::{
+    Fence, Release, ReleaseId,
+    fleet::{Report, TaskStep},
 };
-use crate::{Fence, Release, ReleaseId, fleet::TaskStep, fleet::command::Report};
 
 /// One thing to do. Those with a ticket may begin in any order, and are answered later by the event named; every one of them must be
 /// answered within a deadline of its own, with a fault if need be.

@@ -8,7 +8,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{FaultKind, Observation, TargetHealth};
-use crate::{Fence, ReleaseId, Revision, fleet::assignment::ServiceAssignment};
+use crate::{Fence, ReleaseId, Revision, fleet::ServiceAssignment};
 
 /// Names one asynchronous effect. An answer with a ticket that is no longer waited for is dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

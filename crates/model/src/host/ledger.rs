@@ -7,17 +7,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    batches::Batches,
-    event::ReportId,
-    phase::{Phase, Step},
-    sides::Sides,
-};
+use super::{Batches, Phase, ReportId, Sides, Step};
 use crate::{
     Fence, Incarnation, Policy, Release, ReleaseId, Revision,
-    fleet::{
-        Order, assignment::ServiceAssignment, command::Report, host::PhaseKind, service::COMPLETED_KEPT,
-    },
+    fleet::{Order, PhaseKind, Report, ServiceAssignment, service::COMPLETED_KEPT},
 };
 
 /// Releases whose migration is remembered, for the case that the cluster forgets it in a recovery.

@@ -5,58 +5,43 @@
 //! [`Ledger`] and from what it observes, never from memory (P8).
 //! Absent on purpose: I/O, clocks, randomness, async. The agent calls [`Host::handle`] and carries out the [`Effect`]s.
 
-mod ahead;
-pub mod batches;
-mod call;
-mod changing;
-pub mod combine;
-pub mod effect;
-pub mod event;
-mod frozen;
-pub mod health;
-mod judging;
-pub mod ledger;
-mod life;
-mod migrating;
-mod monitors;
-mod outside;
-pub mod phase;
-mod registering;
-mod reports;
-mod restarts;
-mod retiring;
-mod seen;
-mod sides;
-pub mod sighting;
+mod beside;
+mod change;
+mod effect;
+mod event;
+mod instances;
+pub mod ledger; // TEMP: make private
+mod migration;
+mod observation;
+mod reporting;
+mod retries;
 mod staging;
-mod steady;
-mod suspension;
+mod steady_state;
 #[cfg(test)]
 mod tests;
-mod timing;
 
 use std::time::Duration;
 
-use ahead::Ahead;
-use call::{Call, Calls};
-use monitors::{Monitor, Monitors};
-use reports::Reports;
-use seen::{Seen, Wait};
-use staging::Staging;
-
-pub use batches::Instances;
-pub use effect::Effect;
-pub use event::{Answer, Denied, Event, FaultSeen, Miss, Outlook, ReportId, Ticket};
-pub use health::Health;
-pub use ledger::{Ledger, Stored};
-pub use outside::{Exit, FaultKind, MigrationRun, Observation, Process, TargetHealth};
-pub use phase::{Phase, Step};
-pub use retiring::{Other, Retirement};
-pub use sides::{Side, Sides};
-pub use sighting::Sighting;
-pub use suspension::{Presence, ServiceStatus};
-
-use crate::{Policy, Release, Revision, Timestamp, fleet::assignment::ServiceAssignment};
+pub use self::{
+    beside::{Other, Retirement, Side, Sides},
+    change::{Phase, Presence, ServiceStatus, Step, Why},
+    effect::Effect,
+    event::{Answer, Denied, Event, FaultSeen, Miss, Outlook, ReportId, Ticket},
+    instances::{Batches, Instances, merge_observations},
+    ledger::{Change, Freezes, Ledger, MigrationNote, MigrationProgress, Stored, Unanswered},
+    observation::{Exit, FaultKind, MigrationRun, Observation, Process, TargetHealth},
+    reporting::{Health, Instance, Probe, Sighting},
+};
+use self::{
+    change::{Ahead, Suspension},
+    instances::{Monitor, Monitors},
+    observation::{Seen, Wait},
+    reporting::Reports,
+    retries::{Call, Calls},
+    staging::Staging,
+    steady_state::Watch,
+};
+use crate::{Policy, Release, Revision, Timestamp, fleet::ServiceAssignment};
 
 /// Most that is kept of a program's output in a report, in bytes.
 pub const TAIL_LIMIT_BYTES: usize = 16 * 1024;
@@ -103,9 +88,9 @@ pub struct Host {
     staging: Staging,
     ahead: Ahead,
     reports: Reports,
-    watch: steady::Watch,
-    migration: migrating::Run,
-    suspension: suspension::Suspension,
+    watch: Watch,
+    migration: migration::Run,
+    suspension: Suspension,
 }
 
 impl Host {
@@ -128,9 +113,9 @@ impl Host {
             staging: Staging::default(),
             ahead: Ahead::default(),
             reports: Reports::default(),
-            watch: steady::Watch::default(),
-            migration: migrating::Run::default(),
-            suspension: suspension::Suspension::default(),
+            watch: Watch::default(),
+            migration: migration::Run::default(),
+            suspension: Suspension::default(),
         }
     }
 
@@ -379,4 +364,17 @@ pub(crate) fn words(duration: Duration) -> String {
         () if 0 < seconds => two(seconds, "s", ms % 1000, "ms"),
         () => format!("{ms}ms"),
     }
+}
+
+// TEMP: old paths
+pub mod batches {
+    pub use super::Batches;
+}
+// TEMP
+pub mod combine {
+    pub use super::merge_observations as observation;
+}
+// TEMP
+pub mod health {
+    pub use super::{Health, Instance, Probe};
 }

@@ -3,10 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Host,
-    call::{STAGE_BACKOFF, jittered},
-    effect::Effect,
-    event::{FaultSeen, Ticket},
+    Effect, FaultSeen, Host, Ticket,
+    retries::{STAGE_BACKOFF, jittered},
 };
 use crate::{Release, ReleaseId, Timestamp, fleet::ServiceAssignment};
 

@@ -4,7 +4,7 @@ use super::{
     process::{Behaviour, GOOD},
     *,
 };
-use crate::{fleet::command::Report, host::Outlook};
+use crate::{fleet::Report, host::Outlook};
 
 fn of_host(why: &str) -> Outlook {
     Outlook { host: Some(why.to_owned()), ..Outlook::default() }

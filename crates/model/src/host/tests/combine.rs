@@ -1,7 +1,7 @@
 //! Several instances as one process.
 
 use super::fence;
-use crate::host::{Exit, Observation, Process, combine::observation};
+use crate::host::{Exit, Observation, Process, merge_observations};
 
 /// Parses one keeper's state: `-` is stopped, `a2` is release a running under fence 2, and `!a2` has exited. A number
 /// after `/` is the keeper's newest fence, if that differs.
@@ -48,7 +48,7 @@ fn keepers(text: &str) -> Vec<Observation> {
 
 /// The merged state, in the same notation.
 fn seen(keepers: &str, present: usize) -> String {
-    match observation(&self::keepers(keepers), present).process {
+    match merge_observations(&self::keepers(keepers), present).process {
         Process::Stopped => "-".to_owned(),
         Process::Running { release, fence, .. } => format!("{release}{}", fence.revision.0),
         Process::Exited { release, fence, .. } => format!("!{release}{}", fence.revision.0),
@@ -83,24 +83,24 @@ fn one_beyond_the_number_counts_only_while_it_runs() {
     assert_eq!(seen("a1 - -", 1), "a1", "two more are wanted from the next start on");
     assert_eq!(seen("a1 - a1", 1), "a1", "what runs there is not hidden");
     assert_eq!(seen("- a1 -/2", 1), "a1");
-    let one = observation(&keepers("a1 - -"), 1);
+    let one = merge_observations(&keepers("a1 - -"), 1);
     assert_eq!(one.instances, [], "a single one is no list");
-    let two = observation(&keepers("a1 - a1"), 1);
+    let two = merge_observations(&keepers("a1 - a1"), 1);
     assert_eq!(two.instances.len(), 2);
 }
 
 #[test]
 fn the_count_of_changes_and_the_newest_fence_are_of_all() {
     let all = keepers("a1/5 -/3 -");
-    let before = observation(&all, 3);
+    let before = merge_observations(&all, 3);
     assert_eq!((before.change, before.fence), (12, Some(fence(5))));
-    assert_eq!(observation(&all, 1).change, 12, "it does not fall with their number");
+    assert_eq!(merge_observations(&all, 1).change, 12, "it does not fall with their number");
 }
 
 #[test]
 fn restarts_are_counted_together_and_ready_is_all_are() {
     let mut all = keepers("a1 a1");
-    let first = |all: &[Observation]| match observation(all, 2).process {
+    let first = |all: &[Observation]| match merge_observations(all, 2).process {
         Process::Running { restarts, ready, status, pid, .. } => (restarts, ready, status, pid),
         other => panic!("{other:?}"),
     };

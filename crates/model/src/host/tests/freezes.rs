@@ -6,7 +6,7 @@ use super::{
     *,
 };
 use crate::{
-    fleet::command::{Cause, Report},
+    fleet::{Cause, Report},
     host::{Effect, Event},
 };
 

@@ -4,7 +4,7 @@ use super::{
     process::{Behaviour, GOOD},
     *,
 };
-use crate::fleet::command::{Cause, MigrationEnd, Report};
+use crate::fleet::{Cause, MigrationEnd, Report};
 
 /// Carries a change to `phase`, freezes the agent for so long, and lets it go on to the end.
 fn frozen(phase: PhaseKind, length: Duration, good: Behaviour) -> World {

@@ -4,10 +4,7 @@ use super::{
     process::{Behaviour, GOOD},
     *,
 };
-use crate::host::{
-    Health, Process,
-    health::{Instance, Probe},
-};
+use crate::host::{Health, Instance, Probe, Process};
 
 fn health(world: &World) -> Health {
     world.host.sighting(world.now).health

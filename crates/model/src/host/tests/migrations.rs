@@ -2,11 +2,8 @@
 
 use super::*;
 use crate::{
-    fleet::{
-        assignment::MigrationGrant,
-        command::{MigrationEnd, Report},
-    },
-    host::{Exit, MigrationRun, ledger::MigrationProgress},
+    fleet::{MigrationEnd, MigrationGrant, Report},
+    host::{Exit, MigrationProgress, MigrationRun},
 };
 
 fn end(world: &World) -> Option<&MigrationEnd> {

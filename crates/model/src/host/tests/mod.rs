@@ -37,10 +37,7 @@ use world::World;
 use super::{Host, Ledger, Setup};
 use crate::{
     Fence, Incarnation, Policy, Release, Revision,
-    fleet::{
-        assignment::{ChangeGrant, ServiceAssignment},
-        host::{Availability, PhaseKind},
-    },
+    fleet::{Availability, ChangeGrant, PhaseKind, ServiceAssignment},
 };
 
 const SETUP: Setup = Setup {

@@ -5,10 +5,7 @@ use std::time::Duration;
 use super::{balancer::Place, world::World};
 use crate::{
     Fence, Release, ReleaseId,
-    fleet::{
-        command::Report,
-        host::{Availability, PhaseKind},
-    },
+    fleet::{Availability, PhaseKind, Report},
     host::{
         Answer, Denied, Effect, Event, Exit, FaultKind, FaultSeen, MigrationRun, Observation, Process,
         ReportId, Stored, TargetHealth,

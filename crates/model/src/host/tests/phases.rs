@@ -1,11 +1,11 @@
 //! The table of transitions by itself.
 
 use crate::{
-    fleet::{
-        command::{Cause, Failure},
-        host::PhaseKind,
+    fleet::{Cause, Failure, PhaseKind},
+    host::{
+        Phase, Step, Why,
+        change::{Ending, Next, Outcome, Terms},
     },
-    host::phase::{Ending, Next, Outcome, Phase, Step, Terms, Why},
 };
 
 const STEPS: [Step; 8] = [

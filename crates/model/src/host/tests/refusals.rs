@@ -5,7 +5,7 @@ use super::{
     *,
 };
 use crate::{
-    fleet::command::{Cause, Failure, MigrationEnd, Report},
+    fleet::{Cause, Failure, MigrationEnd, Report},
     host::{Denied, FaultKind, FaultSeen, Process},
 };
 

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     Timestamp,
-    fleet::command::{Cause, Report},
+    fleet::{Cause, Report},
     host::{Event, Observation, Process, TargetHealth},
 };
 

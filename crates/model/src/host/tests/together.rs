@@ -8,11 +8,7 @@ use super::{
 };
 use crate::{
     HostId, ServiceName,
-    fleet::{
-        Fleet,
-        command::{Act, Command, Enrolment, Operator, Reply, Report, Request},
-        host::Declaration,
-    },
+    fleet::{Act, Command, Declaration, Enrolment, Fleet, Operator, Reply, Report, Request},
     host::{Answer, Event, Exit, ReportId},
     planner::{self, Sightings},
     time::WallTime,

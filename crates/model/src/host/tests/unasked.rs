@@ -5,7 +5,7 @@ use super::{
     *,
 };
 use crate::{
-    fleet::command::{Cause, Failure, Report},
+    fleet::{Cause, Failure, Report},
     host::Process,
 };
 

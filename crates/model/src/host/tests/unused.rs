@@ -4,7 +4,7 @@ use super::{
     process::{Behaviour, GOOD},
     *,
 };
-use crate::fleet::command::{Cause, Report};
+use crate::fleet::{Cause, Report};
 
 fn settled(world: &World) -> bool {
     world.assignment.change.is_none() && world.host.ledger().change.is_none()

@@ -6,8 +6,8 @@ use super::{
 };
 use crate::{
     Incarnation,
-    fleet::command::{Cause, Failure, Report},
-    host::{Denied, Exit, FaultKind, FaultSeen, Process, ledger::MigrationProgress},
+    fleet::{Cause, Failure, Report},
+    host::{Denied, Exit, FaultKind, FaultSeen, MigrationProgress, Process},
 };
 
 const ILL: Behaviour = Behaviour { healthy: None, ..GOOD };
@@ -280,12 +280,12 @@ fn the_newest_incarnation_is_known_of_a_change_of_one_under_way_and_of_a_migrati
     assert_eq!(ledger.obeyed(), None);
     ledger.fence = Some(of(2));
     assert_eq!(ledger.obeyed(), Some(Incarnation(2)));
-    ledger.migration = Some(crate::host::ledger::MigrationNote {
+    ledger.migration = Some(crate::host::MigrationNote {
         fence: of(4),
         release: release("b"),
         state: MigrationProgress::Ended,
         elapsed: secs(0),
-        frozen: crate::host::ledger::Freezes::default(),
+        frozen: crate::host::Freezes::default(),
     });
     assert_eq!(ledger.obeyed(), Some(Incarnation(4)));
 }

@@ -8,10 +8,7 @@ use std::{
 use super::{balancer::Place, fence, grant, process::Behaviour};
 use crate::{
     Fence, ReleaseId, Revision, Timestamp,
-    fleet::{
-        assignment::{ChangeGrant, MigrationGrant, ServiceAssignment},
-        command::Report,
-    },
+    fleet::{ChangeGrant, MigrationGrant, Report, ServiceAssignment},
     host::{Denied, Event, FaultKind, Host, Ledger, MigrationRun, Outlook, Process, Setup, TargetHealth},
 };
 

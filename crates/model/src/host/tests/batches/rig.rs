@@ -5,7 +5,7 @@ use std::{collections::VecDeque, time::Duration};
 use super::super::{fence, grant, nothing, process::running, release, secs};
 use crate::{
     Fence, ReleaseId, Revision, Timestamp,
-    fleet::{assignment::ServiceAssignment, command::Report},
+    fleet::{Report, ServiceAssignment},
     host::{
         Answer, Effect, Event, Exit, Host, Ledger, Miss, Observation, Outlook, Process, Setup, Stored,
         TargetHealth, combine,

@@ -2,13 +2,9 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use super::{
-    GRANT_FRESH, Host, Phase, Side,
-    ahead::Way,
-    effect::Effect,
+use crate::host::{
+    Answer, Effect, FaultSeen, GRANT_FRESH, Host, Phase, ReportId, Side, Ticket, Unanswered, change::Way,
     end_of,
-    event::{Answer, FaultSeen, ReportId, Ticket},
-    ledger::Unanswered,
 };
 use crate::{
     Fence, ReleaseId, Timestamp,
@@ -29,7 +25,7 @@ const AVAILABILITIES: usize = 2;
 
 /// Reports under way. Those that matter are in the ledger; the others follow from what the fleet believes.
 #[derive(Debug, Default)]
-pub(super) struct Reports {
+pub(crate) struct Reports {
     in_flight: Option<(ReportId, Kind)>,
     tails: Vec<Tail>,
     /// What was told last, and when, of what follows from a difference.
@@ -89,27 +85,27 @@ struct Tail {
 
 impl Reports {
     /// When something is to be told, or told without what it waited for.
-    pub(super) fn deadlines(&self) -> impl Iterator<Item = Timestamp> {
+    pub(crate) fn deadlines(&self) -> impl Iterator<Item = Timestamp> {
         let tails = self.tails.iter().map(|tail| tail.until);
         let again = self.told.values().map(|told| *told + AGAIN);
         tails.chain(again).chain([self.ask_at])
     }
 
     /// A change or a migration has ended, and its report is on its way: what the fleet still believes meanwhile is no difference.
-    pub(super) fn ended(&mut self, now: Timestamp) {
+    pub(crate) fn ended(&mut self, now: Timestamp) {
         self.told.insert(Topic::Ended, now);
         self.told.insert(Topic::MigrationEnded, now);
     }
 
     /// Why the fleet did not let a change begin.
-    pub(super) fn refused(&self) -> Option<&str> {
+    pub(crate) fn refused(&self) -> Option<&str> {
         self.refused.as_deref()
     }
 }
 
 impl Host {
     /// Queues a report. `tail` names the output whose end belongs to it.
-    pub(super) fn push_report(&mut self, report: Report, tail: Option<(Fence, bool)>, now: Timestamp) {
+    pub(crate) fn push_report(&mut self, report: Report, tail: Option<(Fence, bool)>, now: Timestamp) {
         if self.is_for_system(&report) {
             return;
         }
@@ -134,7 +130,7 @@ impl Host {
     }
 
     /// Reads the output that reports wait for, before anything else is written under the same grant.
-    pub(super) fn read_tails(&mut self) {
+    pub(crate) fn read_tails(&mut self) {
         for at in 0..self.reports.tails.len() {
             if self.reports.tails[at].ticket.is_none() {
                 let ticket = self.ticket();
@@ -147,11 +143,11 @@ impl Host {
     }
 
     /// Whether the end of some output is being read.
-    pub(super) fn reads_tail(&self, now: Timestamp) -> bool {
+    pub(crate) fn reads_tail(&self, now: Timestamp) -> bool {
         self.reports.tails.iter().any(|tail| tail.ticket.is_some() && now < tail.until)
     }
 
-    pub(super) fn tail_read(&mut self, ticket: Ticket, result: Result<String, FaultSeen>) {
+    pub(crate) fn tail_read(&mut self, ticket: Ticket, result: Result<String, FaultSeen>) {
         let Some(at) = self.reports.tails.iter().position(|tail| tail.ticket == Some(ticket)) else { return };
         let id = self.reports.tails.swap_remove(at).report;
         let text = match result {
@@ -167,7 +163,7 @@ impl Host {
     }
 
     /// Proposes the next report, if none is under way: first the ledger's, then the question to begin, then differences.
-    pub(super) fn report(&mut self, now: Timestamp) {
+    pub(crate) fn report(&mut self, now: Timestamp) {
         self.reports.tails.retain(|tail| now < tail.until);
         let assigned = self.assigned.as_ref().map(|(_, assigned)| assigned);
         self.reports.told.retain(|topic, told| now < *told + AGAIN && !topic.is_heard(assigned));
@@ -226,7 +222,7 @@ impl Host {
     }
 
     /// A grant that is newer than any begun, when nothing else is under way.
-    pub(super) fn grant_to_begin(&self) -> Option<ChangeGrant> {
+    pub(crate) fn grant_to_begin(&self) -> Option<ChangeGrant> {
         let grant = self.assigned.as_ref()?.1.change.as_ref()?;
         let is_new = self.ledger.fence.is_none_or(|begun| begun < grant.fence);
         let free = self
@@ -238,7 +234,7 @@ impl Host {
     }
 
     /// The grant that the fleet is to be asked about now.
-    pub(super) fn about_to_ask(&self, now: Timestamp) -> Option<ChangeGrant> {
+    pub(crate) fn about_to_ask(&self, now: Timestamp) -> Option<ChangeGrant> {
         let free = self.reports.in_flight.is_none() && self.reports.ask_at <= now;
         self.grant_to_begin().filter(|grant| free && !grant.revert && !self.lacks_a_side(grant))
     }
@@ -341,7 +337,7 @@ impl Host {
         wanted.into_iter().find(|id| assigned.staged.contains(*id) && !here.contains(*id))
     }
 
-    pub(super) fn report_answered(&mut self, id: ReportId, answer: Answer, took: Duration, now: Timestamp) {
+    pub(crate) fn report_answered(&mut self, id: ReportId, answer: Answer, took: Duration, now: Timestamp) {
         let Some((_, kind)) = self.reports.in_flight.take_if(|(under_way, _)| *under_way == id) else {
             return self.log(format!("ignored an unexpected response to report {}", id.0));
         };

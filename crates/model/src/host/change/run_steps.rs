@@ -2,17 +2,11 @@
 
 use std::time::Duration;
 
-use super::{
-    Host, Side,
-    call::{KEEPER_BACKOFF, STAGE_BACKOFF},
-    effect::Effect,
-    event::{Denied, Ticket},
-    frozen::Frozen,
-    ledger::{Change, Freezes},
-    life::Life,
-    outside::{Exit, FaultKind, Observation},
-    phase::{Ending, Next, Outcome, Phase, Step, Terms},
-    seen::Denial,
+use crate::host::{
+    Change, Denied, Effect, Exit, FaultKind, Freezes, Host, Observation, Phase, Side, Step, Ticket,
+    change::{Ending, Next, Outcome, Terms},
+    observation::{Denial, Frozen, Life},
+    retries::{KEEPER_BACKOFF, STAGE_BACKOFF},
 };
 use crate::{
     Timestamp,
@@ -21,7 +15,7 @@ use crate::{
 
 impl Host {
     /// The fleet has confirmed the grant just now: from here on it may not be asked any more.
-    pub(super) fn begin(&mut self, grant: ChangeGrant, for_system: bool, now: Timestamp) {
+    pub(crate) fn begin(&mut self, grant: ChangeGrant, for_system: bool, now: Timestamp) {
         // Whoever joins, or has joined, may be registered whatever the balancer says: what it is asked for may have its effect later. One that
         // is stuck may have joined before.
         let admitted = match &self.ledger.change {
@@ -71,7 +65,7 @@ impl Host {
     }
 
     /// Goes on after a restart of the agent, from the ledger and what runs.
-    pub(super) fn resume(&mut self, now: Timestamp) {
+    pub(crate) fn resume(&mut self, now: Timestamp) {
         self.resume_batches();
         self.enter_step(now);
         self.enter_retirement(now);
@@ -117,7 +111,7 @@ impl Host {
     }
 
     /// Moves the change to where `outcome` leads.
-    pub(super) fn proceed(&mut self, outcome: Outcome, now: Timestamp) {
+    pub(crate) fn proceed(&mut self, outcome: Outcome, now: Timestamp) {
         let outcome = self.pause_rollback(&outcome, now).unwrap_or(outcome);
         let Some(change) = self.ledger.change.clone() else { return };
         let outcome = change.escalate(outcome);
@@ -212,7 +206,7 @@ impl Host {
     }
 
     /// Starts the wait of the present phase, and plans its calls.
-    pub(super) fn enter_step(&mut self, now: Timestamp) {
+    pub(crate) fn enter_step(&mut self, now: Timestamp) {
         self.enter(now);
         let Some(change) = &self.ledger.change else { return };
         let stuck = matches!(change.phase, Phase::Stuck { .. });
@@ -235,7 +229,7 @@ impl Host {
     }
 
     /// Makes the call that the present step is about, when it is due.
-    pub(super) fn act(&mut self, now: Timestamp) {
+    pub(crate) fn act(&mut self, now: Timestamp) {
         let starts =
             self.ledger.change.as_ref().is_some_and(|change| change.phase.step() == Some(Step::Starting));
         // What the last program wrote is read first: the next one writes under the same grant.
@@ -274,7 +268,7 @@ impl Host {
         }
     }
 
-    pub(super) fn stopped(&mut self, ticket: Ticket, result: Result<Observation, Denied>, now: Timestamp) {
+    pub(crate) fn stopped(&mut self, ticket: Ticket, result: Result<Observation, Denied>, now: Timestamp) {
         if !self.calls.act.answered(ticket) {
             return;
         }
@@ -288,7 +282,7 @@ impl Host {
         }
     }
 
-    pub(super) fn started(&mut self, ticket: Ticket, result: Result<Observation, Denied>, now: Timestamp) {
+    pub(crate) fn started(&mut self, ticket: Ticket, result: Result<Observation, Denied>, now: Timestamp) {
         if !self.calls.act.answered(ticket) {
             return;
         }

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Side;
+use crate::host::Side;
 use crate::{Fence, ReleaseId};
 
 /// How an adapter classifies what went wrong; retries and limits are policy and decided elsewhere.
@@ -117,7 +117,7 @@ impl Process {
     }
 
     /// The release that runs or has exited.
-    pub(super) fn release(&self) -> Option<&ReleaseId> {
+    pub(crate) fn release(&self) -> Option<&ReleaseId> {
         match self {
             Self::Running { release, .. } | Self::Exited { release, .. } => Some(release),
             Self::Stopped => None,

@@ -3,22 +3,13 @@
 use std::time::Duration;
 
 use super::{
-    Host, Side,
-    batches::Instances,
-    call::KEEPER_BACKOFF,
-    effect::Effect,
-    event::{Denied, Ticket},
-    life::Life,
-    outside::{Process, TargetHealth},
-    restarts::Restarts,
-    seen::standing_words,
+    Denied, Effect, Host, Instances, Process, Side, TargetHealth, Ticket,
+    observation::{Life, Restarts, standing_words},
+    retries::KEEPER_BACKOFF,
 };
 use crate::{
     Fence, Incarnation, Revision, Timestamp,
-    fleet::{
-        command::{Cause, Report},
-        host::Availability,
-    },
+    fleet::{Availability, Cause, Report},
 };
 
 /// Between two probes.
@@ -248,11 +239,8 @@ impl Host {
             Some(Process::Running { fence, .. } | Process::Exited { fence, .. }) => Some(*fence),
             Some(Process::Stopped) | None => None,
         };
-        let stuck = self
-            .ledger
-            .change
-            .as_ref()
-            .is_some_and(|change| change.told == crate::fleet::host::PhaseKind::Stuck);
+        let stuck =
+            self.ledger.change.as_ref().is_some_and(|change| change.told == crate::fleet::PhaseKind::Stuck);
         let Some(under) = under.filter(|_| stuck || self.ledger.change.is_none()) else {
             return self.calls.keep.reset();
         };

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::fleet::{command::Failure, host::PhaseKind};
+use crate::fleet::{Failure, PhaseKind};
 
 /// How far a change is. Steady is the absence of a change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,7 +79,7 @@ pub enum Why {
 
 /// What became of a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(crate) enum Outcome {
     /// It reached its end.
     Done,
     /// It turned out that the host is registered.
@@ -100,7 +100,7 @@ pub(super) enum Outcome {
 
 /// Where a step leads.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Next {
+pub(crate) enum Next {
     /// To another phase of the change.
     Phase(Phase),
     /// To its end.
@@ -109,7 +109,7 @@ pub(super) enum Next {
 
 /// How a change ends.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Ending {
+pub(crate) enum Ending {
     /// As wanted.
     Changed,
     /// On what it had before.
@@ -120,34 +120,34 @@ pub(super) enum Ending {
 
 /// What the table must know of the change.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Terms {
+pub(crate) struct Terms {
     /// Behind a balancer.
-    pub(super) headful: bool,
+    pub(crate) headful: bool,
     /// To stay out once stopped.
-    pub(super) park: bool,
+    pub(crate) park: bool,
     /// A release is wanted.
-    pub(super) goal: bool,
+    pub(crate) goal: bool,
     /// The host had one before.
-    pub(super) from: bool,
+    pub(crate) from: bool,
     /// And it may be started again.
-    pub(super) fallback: bool,
+    pub(crate) fallback: bool,
     /// An earlier batch of instances was stopped.
-    pub(super) touched: bool,
+    pub(crate) touched: bool,
     /// Another batch of instances follows.
-    pub(super) pending: bool,
+    pub(crate) pending: bool,
 }
 
 /// An outcome that the phase cannot have. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{outcome} is out of turn while {phase}")]
-pub(super) struct OutOfTurn {
+pub(crate) struct OutOfTurn {
     phase: String,
     outcome: String,
 }
 
 impl Step {
     /// The first step on the way out: what was registered by us leaves without being asked about.
-    pub(super) fn out(self) -> Self {
+    pub(crate) fn out(self) -> Self {
         if matches!(self, Self::Joining | Self::Soaking) { Self::Leaving } else { Self::Checking }
     }
 
@@ -171,12 +171,12 @@ impl Step {
 
 impl Phase {
     /// The first phase of a change.
-    pub(super) fn first(serving: bool) -> Self {
+    pub(crate) fn first(serving: bool) -> Self {
         Self::Going { step: if serving { Step::Leaving } else { Step::Checking } }
     }
 
     /// Where `outcome` leads. The one table of transitions.
-    pub(super) fn after(&self, outcome: Outcome, terms: Terms) -> Result<Next, OutOfTurn> {
+    pub(crate) fn after(&self, outcome: Outcome, terms: Terms) -> Result<Next, OutOfTurn> {
         use Outcome::{Admitted, Done, Failed, GaveUp, Gone, Occupied, Registered, TurnBack};
         let back = terms.from && terms.fallback;
         let going = |step| Self::Going { step };
@@ -258,7 +258,7 @@ impl Phase {
     }
 
     /// The same phase at another step, if it has steps.
-    pub(super) fn at(mut self, other: Option<Step>) -> Self {
+    pub(crate) fn at(mut self, other: Option<Step>) -> Self {
         if let Self::Going { step } | Self::Reverting { step, .. } | Self::Stuck { step, .. } = &mut self {
             *step = other.unwrap_or(*step);
         }
@@ -272,7 +272,7 @@ impl Phase {
     }
 
     /// Whether the release wanted was not started yet, so that another one may be wanted instead.
-    pub(super) fn has_started_nothing(&self) -> bool {
+    pub(crate) fn has_started_nothing(&self) -> bool {
         match self {
             Self::Going { step } => *step <= Step::Stopping,
             Self::Parked => true,

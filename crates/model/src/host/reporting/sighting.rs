@@ -4,13 +4,8 @@ use std::{collections::BTreeSet, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Host, Phase, Step,
-    health::Health,
-    ledger::Change,
-    outside::{Process, TargetHealth},
-    seen::standing_words,
-    words,
+use crate::host::{
+    Change, Health, Host, Phase, Process, Step, TargetHealth, observation::standing_words, words,
 };
 use crate::{
     Fence, ReleaseId, Revision, StageProgress, Timestamp,

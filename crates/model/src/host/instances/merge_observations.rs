@@ -3,12 +3,12 @@
 //! The process is *running* if all run, *ready* if all are ready, and has *exited* as soon as one has. If some run and others are
 //! stopped, the fences tell why: under the newest fence a start is incomplete, and the process counts as *stopped*.
 
-use super::outside::{Observation, Process};
 use crate::Fence;
+use crate::host::{Observation, Process};
 
 /// Merges the observations of `all` keepers, of which the first `present` are in use.
 #[must_use]
-pub fn observation(all: &[Observation], present: usize) -> Observation {
+pub fn merge_observations(all: &[Observation], present: usize) -> Observation {
     let fence = all.iter().filter_map(|one| one.fence).max();
     // An instance beyond the count is unexpected, but is not hidden unless it is stopped.
     let counts = |(number, one): &(usize, &Observation)| *number < present || one.process != Process::Stopped;

@@ -4,12 +4,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Host, Other, Side,
-    outside::Process,
-    seen::{exit_words, standing_words},
-};
 use crate::Timestamp;
+use crate::host::{
+    Host, Other, Process, Side,
+    observation::{exit_words, standing_words},
+};
 
 /// How well a service is on one host.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -68,7 +67,7 @@ impl Health {
 }
 
 impl Host {
-    pub(super) fn health(&self, now: Timestamp) -> Health {
+    pub(crate) fn health(&self, now: Timestamp) -> Health {
         let Some(observed) = self.front() else { return Health::default() };
         let processes = observed.processes();
         let wanted = self.setup.instances;

@@ -5,18 +5,11 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{
-    Host,
-    batches::Instances,
-    call::{BALANCER_BACKOFF, Call, KEEPER_BACKOFF},
-    effect::Effect,
-    event::{Event, Miss},
-    judging::SOAK_MISSES,
-    ledger::Change,
-    life::Life,
-    outside::{Process, TargetHealth},
-    phase::{Outcome, Step},
-    seen::standing_words,
+use crate::host::{
+    Change, Effect, Event, Host, Instances, Miss, Process, Step, TargetHealth,
+    change::{Outcome, SOAK_MISSES},
+    observation::{Life, standing_words},
+    retries::{BALANCER_BACKOFF, Call, KEEPER_BACKOFF},
 };
 use crate::{Timestamp, fleet::Cause};
 
@@ -26,11 +19,11 @@ const HEALTH_INTERVAL: Duration = Duration::from_secs(2);
 const BAD_READINGS: u32 = 5;
 
 /// The monitors, by instance.
-pub(super) type Monitors = BTreeMap<u32, Monitor>;
+pub(crate) type Monitors = BTreeMap<u32, Monitor>;
 
 /// The checks of one instance.
 #[derive(Debug, Default)]
-pub(super) struct Monitor {
+pub(crate) struct Monitor {
     probe: Call,
     health: Call,
     /// Consecutive failed probes, and the last one's reason.
@@ -40,7 +33,7 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    pub(super) fn calls(&self) -> [&Call; 2] {
+    pub(crate) fn calls(&self) -> [&Call; 2] {
         [&self.probe, &self.health]
     }
 }
@@ -73,7 +66,7 @@ impl Host {
     }
 
     /// Starts and ends monitors as the batch moves, and makes their calls.
-    pub(super) fn monitor(&mut self, now: Timestamp) {
+    pub(crate) fn monitor(&mut self, now: Timestamp) {
         let watched = self.watched();
         let mut monitors = std::mem::take(&mut self.monitors);
         monitors.retain(|number, _| watched.contains(number));
@@ -107,14 +100,14 @@ impl Host {
     }
 
     /// Probes each instance at once, to find the one that has failed the soak's probe.
-    pub(super) fn hasten_monitors(&mut self, now: Timestamp) {
+    pub(crate) fn hasten_monitors(&mut self, now: Timestamp) {
         if self.step() == Some(Step::Soaking) {
             self.monitors.values_mut().for_each(|monitor| monitor.probe.advance(now));
         }
     }
 
     /// Takes the event if it answers a monitor's call.
-    pub(super) fn answers_monitor(&mut self, event: &Event, now: Timestamp) -> bool {
+    pub(crate) fn answers_monitor(&mut self, event: &Event, now: Timestamp) -> bool {
         let seed = self.setup.seed;
         self.monitors.values_mut().any(|monitor| match event {
             Event::Probed { ticket, result } if monitor.probe.answered(*ticket) => {
@@ -145,19 +138,19 @@ impl Host {
     }
 
     /// The instances that do not run, or whose last check was bad.
-    pub(super) fn unhealthy(&self) -> Instances {
+    pub(crate) fn unhealthy(&self) -> Instances {
         let bad = self.monitors.iter().filter(|(_, it)| it.misses.is_some() || it.bad_readings.is_some());
         bad.map(|(number, _)| *number).chain(self.down()).collect()
     }
 
     /// The instances that do not run, or whose last probe failed. Unlike a bad reading of the balancer, that calls for a restart.
-    pub(super) fn broken(&self) -> Instances {
+    pub(crate) fn broken(&self) -> Instances {
         let missed = self.monitors.iter().filter(|(_, it)| it.misses.is_some());
         missed.map(|(number, _)| *number).chain(self.down()).collect()
     }
 
     /// Why an instance outside the current batch counts as failed; none if it does not.
-    pub(super) fn failure_of(&self, number: u32, now: Timestamp) -> Option<(Cause, String)> {
+    pub(crate) fn failure_of(&self, number: u32, now: Timestamp) -> Option<(Cause, String)> {
         let (cause, limit, reason) = match self.processes().nth(number as usize)?.1 {
             Process::Running { .. } => self.failed_checks(self.monitors.get(&number)?, now)?,
             Process::Exited { exit, .. } => {
@@ -169,7 +162,7 @@ impl Host {
     }
 
     /// The instances that have had their turn, each with the state of its new process.
-    pub(super) fn changed_lives(&self) -> Vec<(u32, Life)> {
+    pub(crate) fn changed_lives(&self) -> Vec<(u32, Life)> {
         let Some(change) = self.ledger.change.as_ref().filter(|it| it.phase.is_going()) else {
             return Vec::new();
         };
@@ -179,7 +172,7 @@ impl Host {
     }
 
     /// The failure of an instance that has had its turn.
-    pub(super) fn judge_changed(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+    pub(crate) fn judge_changed(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
         let (frozen, deadlines) = (&self.wait.frozen, &self.policy().deadlines);
         self.changed_lives().into_iter().find_map(|(number, life)| {
             let (cause, limit, reason) = match life {

@@ -2,24 +2,21 @@
 
 use std::time::Duration;
 
-use super::{
-    Host, TargetHealth,
-    call::BALANCER_BACKOFF,
-    event::{FaultSeen, Ticket},
-    outside::FaultKind,
-    phase::Step,
-    seen::{Denial, POLL_LEAST},
-};
 use crate::Timestamp;
+use crate::host::{
+    FaultKind, FaultSeen, Host, Step, TargetHealth, Ticket,
+    observation::{Denial, POLL_LEAST},
+    retries::BALANCER_BACKOFF,
+};
 
 /// After so long without effect, leaving or joining is asked for again: another agent may have undone it.
-pub(super) const INSIST: Duration = Duration::from_secs(10);
+pub(crate) const INSIST: Duration = Duration::from_secs(10);
 /// After a drain is over by the balancer's own account, so long is left for it to say so, and for us to be told.
-pub(super) const DRAIN_SEEN: Duration = Duration::from_secs(30);
+pub(crate) const DRAIN_SEEN: Duration = Duration::from_secs(30);
 
 impl Host {
     /// What leaving or joining should have changed did not change for long: it is asked for again.
-    pub(super) fn act_again(&mut self, now: Timestamp) {
+    pub(crate) fn act_again(&mut self, now: Timestamp) {
         let Some(acted) = self.wait.acted.filter(|acted| INSIST <= now.since(*acted)) else { return };
         let kind = self.ledger.change.as_ref().map(|change| &change.phase);
         let leaving = kind.is_some_and(|phase| phase.step() == Some(Step::Leaving));
@@ -40,7 +37,7 @@ impl Host {
         }
     }
 
-    pub(super) fn left(
+    pub(crate) fn left(
         &mut self,
         ticket: Ticket,
         result: Result<Option<Duration>, FaultSeen>,
@@ -60,7 +57,7 @@ impl Host {
         self.balanced(result.map(drop), now);
     }
 
-    pub(super) fn joined(&mut self, ticket: Ticket, result: Result<(), FaultSeen>, now: Timestamp) {
+    pub(crate) fn joined(&mut self, ticket: Ticket, result: Result<(), FaultSeen>, now: Timestamp) {
         if self.calls.act.answered(ticket) {
             self.balanced(result, now);
         }
@@ -89,21 +86,21 @@ impl Host {
     }
 
     /// It joins, and the balancer has not taken note of it yet.
-    pub(super) fn waits_for_registration(&self) -> bool {
+    pub(crate) fn waits_for_registration(&self) -> bool {
         let step = self.ledger.change.as_ref().and_then(|change| change.phase.step());
         step == Some(Step::Joining) && self.wait.acted.is_none()
     }
 
     /// The balancer sends nothing here, whatever runs. That says nothing about the release, and the old one would get nothing either: the host
     /// waits where it is. Afterwards the balancer has its time again to find it well.
-    pub(super) fn is_unused(&self, now: Timestamp) -> bool {
+    pub(crate) fn is_unused(&self, now: Timestamp) -> bool {
         let says_so = matches!(self.seen.standing, Some(TargetHealth::Unused { .. }));
         self.wait.unused.is_some_and(|last| says_so || now.since(last) < self.policy().deadlines.join)
     }
 
     /// How long a drain may last: as long as the policy says, and not given up while it goes on by the balancer's own account. What does not
     /// run has nothing to drain, and waits for an answer only.
-    pub(super) fn drain_limit(&self) -> Duration {
+    pub(crate) fn drain_limit(&self) -> Duration {
         let told =
             self.wait.drain_limit.filter(|_| !self.nothing_runs()).map(|by| by.saturating_add(DRAIN_SEEN));
         self.policy().deadlines.drain.max(told.unwrap_or_default())

@@ -2,91 +2,88 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use super::{
-    Host,
-    call::{BALANCER_BACKOFF, KEEPER_BACKOFF},
-    event::{FaultSeen, Miss, Ticket},
-    frozen::Frozen,
-    life::Life,
-    outside::{Exit, Observation, Process, TargetHealth},
+use crate::host::{
+    Exit, FaultSeen, Host, Miss, Observation, Process, Step, TargetHealth, Ticket,
+    observation::{Frozen, Life},
+    retries::{BALANCER_BACKOFF, KEEPER_BACKOFF},
 };
 use crate::{ReleaseId, Timestamp, fleet::command::Cause};
 
 /// Observations.
 #[derive(Debug, Default)]
-pub(super) struct Seen {
+pub(crate) struct Seen {
     /// What the supervisor said last.
-    pub(super) observed: Option<Observation>,
+    pub(crate) observed: Option<Observation>,
     /// It said so when asked; unasked news may have been overtaken.
-    pub(super) asked: bool,
+    pub(crate) asked: bool,
     /// An answer was older than the news; a second one is taken for what it says.
     doubted: bool,
     /// When the last probe of the present process ended, and how.
-    pub(super) probe: Option<(Timestamp, Result<(), String>)>,
+    pub(crate) probe: Option<(Timestamp, Result<(), String>)>,
     /// What the balancer said last.
-    pub(super) standing: Option<TargetHealth>,
+    pub(crate) standing: Option<TargetHealth>,
     /// What the store said last.
-    pub(super) staged: Option<BTreeSet<ReleaseId>>,
+    pub(crate) staged: Option<BTreeSet<ReleaseId>>,
 }
 
 /// The wait that the machine is in: one for each step, and one for each time between changes.
 #[derive(Debug, Default)]
-pub(super) struct Wait {
-    pub(super) began: Timestamp,
+pub(crate) struct Wait {
+    pub(crate) began: Timestamp,
     /// How long it had lasted before the agent started.
-    pub(super) before: Duration,
+    pub(crate) before: Duration,
     /// When its length was written down last.
-    pub(super) checkpoint: Timestamp,
+    pub(crate) checkpoint: Timestamp,
     /// The step's call on the outside has worked.
-    pub(super) acted: Option<Timestamp>,
+    pub(crate) acted: Option<Timestamp>,
     /// How long the wait will have lasted when the drain is over at the latest, by the balancer's account.
-    pub(super) drain_limit: Option<Duration>,
+    pub(crate) drain_limit: Option<Duration>,
     /// The last reading of the standing in this wait worked.
-    pub(super) standing_ok: bool,
+    pub(crate) standing_ok: bool,
     /// When the last reading that said in service was asked for, in this wait.
-    pub(super) good: Option<Timestamp>,
+    pub(crate) good: Option<Timestamp>,
     /// Readings in a row, in this wait, that did not say in service.
-    pub(super) not_in_service: u32,
+    pub(crate) not_in_service: u32,
     /// Readings in all, in this wait, that did not say in service.
-    pub(super) ever_not_in_service: u32,
+    pub(crate) ever_not_in_service: u32,
     /// When the balancer said last, in this wait, that it sends nothing here whatever runs.
-    pub(super) unused: Option<Timestamp>,
+    pub(crate) unused: Option<Timestamp>,
     /// Readings in this wait.
-    pub(super) readings: u32,
+    pub(crate) readings: u32,
     /// Probes in a row that passed.
-    pub(super) passes: u32,
+    pub(crate) passes: u32,
     /// Probes in a row that did not.
-    pub(super) misses: u32,
+    pub(crate) misses: u32,
     /// Why the last one did not.
-    pub(super) miss: Option<String>,
+    pub(crate) miss: Option<String>,
     /// When the old process of a first overlap ended.
-    pub(super) alone: Option<Timestamp>,
+    pub(crate) alone: Option<Timestamp>,
     /// When the last reading that worked was asked for, by whoever was given the answer first.
-    pub(super) read: Option<Timestamp>,
+    pub(crate) read: Option<Timestamp>,
     /// When the last probe that was answered was sent.
-    pub(super) probed: Option<Timestamp>,
+    pub(crate) probed: Option<Timestamp>,
     /// When the reading under way was asked for.
-    pub(super) reading: Timestamp,
+    pub(crate) reading: Timestamp,
     /// When the probe under way was sent.
-    pub(super) probing: Timestamp,
+    pub(crate) probing: Timestamp,
     /// A refusal of the supervisor that ends the step.
-    pub(super) denied: Option<Denial>,
+    pub(crate) denied: Option<Denial>,
     /// Whether the host was frozen meanwhile.
-    pub(super) frozen: Frozen,
+    pub(crate) frozen: Frozen,
 }
 
 /// A refusal that ends a step.
 #[derive(Debug, Clone)]
-pub(super) struct Denial {
+pub(crate) struct Denial {
     /// The release is to blame.
-    pub(super) release: bool,
-    pub(super) reason: String,
+    pub(crate) release: bool,
+    pub(crate) reason: String,
 }
 
 /// A look that is answered within this time costs next to nothing, so it is made twice as often. Also the shortest pause between such looks.
 const POLL_QUICK: Duration = Duration::from_millis(1);
 /// Shortest pause between two other looks at what is awaited: the standing, or a probe.
-pub(super) const POLL_LEAST: Duration = Duration::from_millis(3);
+pub(crate) const POLL_LEAST: Duration = Duration::from_millis(3);
 /// Longest pause between two looks while something is awaited.
 const POLL_MOST: Duration = Duration::from_secs(2);
 /// A pause is so many times as long as a look takes, at the least: a balancer that is far away or busy is asked less often, and a service
@@ -100,7 +97,7 @@ const POLL_SHARE_KNOWN: u32 = 4;
 
 impl Exit {
     /// Whose doing an end is that nobody asked for. One that nobody saw, of a host that lost power say, is no word against the release.
-    pub(super) fn blames(self) -> Cause {
+    pub(crate) fn blames(self) -> Cause {
         match self {
             Self::Code(_) | Self::Signal(_) => Cause::Release,
             Self::Unknown => Cause::Surroundings,
@@ -110,45 +107,45 @@ impl Exit {
 
 impl TargetHealth {
     /// Whose doing it is that a host is not in service: that its balancer finds it unhealthy is the release's, anything else is not.
-    pub(super) fn blames(&self) -> Cause {
+    pub(crate) fn blames(&self) -> Cause {
         if matches!(self, Self::Unhealthy { .. }) { Cause::Release } else { Cause::Surroundings }
     }
 }
 
 impl Wait {
-    pub(super) fn new(now: Timestamp) -> Self {
+    pub(crate) fn new(now: Timestamp) -> Self {
         Self { began: now, checkpoint: now, ..Self::default() }
     }
 
-    pub(super) fn elapsed(&self, now: Timestamp) -> Duration {
+    pub(crate) fn elapsed(&self, now: Timestamp) -> Duration {
         let until = self.frozen.stands_at().map_or(now, |stands| stands.min(now));
         self.before + until.since(self.began)
     }
 
     /// Until when somebody has seen the host in service, in this wait.
-    pub(super) fn was_in_service(&self) -> Timestamp {
+    pub(crate) fn was_in_service(&self) -> Timestamp {
         self.good.unwrap_or(self.began).max(self.began)
     }
 
     /// Nobody watched for so long: as if it had not been.
-    pub(super) fn skip(&mut self, gap: Duration) {
+    pub(crate) fn skip(&mut self, gap: Duration) {
         self.began = self.began + gap;
         self.good = self.good.map(|good| good + gap);
     }
 
     /// When it will have lasted so long.
-    pub(super) fn reaches(&self, length: Duration) -> Timestamp {
+    pub(crate) fn reaches(&self, length: Duration) -> Timestamp {
         self.began + length.saturating_sub(self.before)
     }
 
     /// Whether a look from `at` is one from after so long: a verdict on what was to be by then needs one. An agent that was frozen past a
     /// deadline has only older ones.
-    pub(super) fn seen_after(&self, at: Option<Timestamp>, length: Duration) -> bool {
+    pub(crate) fn seen_after(&self, at: Option<Timestamp>, length: Duration) -> bool {
         at.is_some_and(|at| length <= self.elapsed(at))
     }
 
     /// The pause before the next look, which grows with the wait and is short near an end that is known. The last one was begun at `look`.
-    pub(super) fn poll(&self, look: Timestamp, now: Timestamp) -> Duration {
+    pub(crate) fn poll(&self, look: Timestamp, now: Timestamp) -> Duration {
         let (took, elapsed) = (now.since(look), self.elapsed(now));
         let pause = match self.drain_limit {
             Some(end) => elapsed.min(elapsed.abs_diff(end)) / POLL_SHARE_KNOWN,
@@ -163,7 +160,7 @@ impl Wait {
 
 impl Host {
     /// The supervisor's word when it was asked.
-    pub(super) fn observed(
+    pub(crate) fn observed(
         &mut self,
         ticket: Ticket,
         result: Result<Observation, FaultSeen>,
@@ -186,7 +183,7 @@ impl Host {
     }
 
     /// The supervisor's word after a call. News may have overtaken it: then it is asked again.
-    pub(super) fn learn(&mut self, observed: Observation, now: Timestamp) {
+    pub(crate) fn learn(&mut self, observed: Observation, now: Timestamp) {
         let older = self.seen.observed.as_ref().is_some_and(|last| observed.change < last.change);
         self.seen.doubted = older && !self.seen.doubted;
         if self.seen.doubted {
@@ -214,7 +211,7 @@ impl Host {
     }
 
     /// The supervisor's unasked news. Before the first answer they say nothing new, and old news are dropped.
-    pub(super) fn news(&mut self, observed: Observation, now: Timestamp) {
+    pub(crate) fn news(&mut self, observed: Observation, now: Timestamp) {
         let Some(last) = &self.seen.observed else { return };
         if observed.change < last.change {
             return self.calls.observe.plan(now);
@@ -232,7 +229,7 @@ impl Host {
             || self.changed_lives().iter().any(|(_, life)| *life == Life::Unsure)
     }
 
-    pub(super) fn standing_read(
+    pub(crate) fn standing_read(
         &mut self,
         ticket: Ticket,
         age: Duration,
@@ -254,9 +251,10 @@ impl Host {
                 }
                 self.wait.not_in_service = if good { 0 } else { self.wait.not_in_service + 1 };
                 // Some balancers take a target again only when its drain is over.
-                let rejoins = self.ledger.change.as_ref().is_some_and(|change| {
-                    change.may_rejoin() && change.phase.step() == Some(super::Step::Joining)
-                });
+                let rejoins =
+                    self.ledger.change.as_ref().is_some_and(|change| {
+                        change.may_rejoin() && change.phase.step() == Some(Step::Joining)
+                    });
                 if matches!(standing, TargetHealth::Unused { .. })
                     || rejoins && standing == TargetHealth::Draining
                 {
@@ -279,7 +277,7 @@ impl Host {
         }
     }
 
-    pub(super) fn probed(&mut self, ticket: Ticket, result: Result<(), Miss>, now: Timestamp) {
+    pub(crate) fn probed(&mut self, ticket: Ticket, result: Result<(), Miss>, now: Timestamp) {
         if !self.calls.probe.answered(ticket) {
             return;
         }
@@ -306,7 +304,7 @@ impl Host {
     }
 
     /// Starts a new wait: what was seen and called for the one before does not count. News that nobody minded before may be bad news for it.
-    pub(super) fn enter(&mut self, now: Timestamp) {
+    pub(crate) fn enter(&mut self, now: Timestamp) {
         self.wait = Wait { frozen: self.wait.frozen.carried(), ..Wait::new(now) };
         self.calls.act.supersede(now);
         self.calls.standing.reset();
@@ -330,7 +328,7 @@ fn is_ready(process: &Process) -> bool {
 }
 
 /// How a process ended, for people.
-pub(super) fn exit_words(exit: Exit) -> String {
+pub(crate) fn exit_words(exit: Exit) -> String {
     match exit {
         Exit::Code(code) => format!("exited with code {code}"),
         Exit::Signal(signal) => format!("was killed by signal {signal}"),
@@ -339,7 +337,7 @@ pub(super) fn exit_words(exit: Exit) -> String {
 }
 
 /// The balancer's word, for people.
-pub(super) fn standing_words(standing: &TargetHealth) -> String {
+pub(crate) fn standing_words(standing: &TargetHealth) -> String {
     match standing {
         TargetHealth::Absent => "absent".to_owned(),
         TargetHealth::Initial => "initial".to_owned(),

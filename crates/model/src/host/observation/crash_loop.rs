@@ -12,14 +12,14 @@ const STABLE: Duration = Duration::from_secs(60);
 
 /// The times of the keeper's latest restarts of the service.
 #[derive(Debug, Default)]
-pub(super) struct Restarts {
+pub(crate) struct Restarts {
     /// The keeper's count; none before it was read, as earlier restarts have no time.
     count: Option<u32>,
     times: VecDeque<Timestamp>,
 }
 
 impl Restarts {
-    pub(super) fn note(&mut self, count: u32, now: Timestamp) {
+    pub(crate) fn note(&mut self, count: u32, now: Timestamp) {
         match self.count.replace(count) {
             Some(before) if before < count => self.times.push_back(now),
             // A change has started another process.
@@ -31,7 +31,7 @@ impl Restarts {
         }
     }
 
-    pub(super) fn is_loop(&self, now: Timestamp) -> bool {
+    pub(crate) fn is_loop(&self, now: Timestamp) -> bool {
         let (Some(first), Some(last)) = (self.times.front(), self.times.back()) else { return false };
         self.times.len() == LOOP_RESTARTS && last.since(*first) < WINDOW && now.since(*last) < STABLE
     }

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use super::{Host, ledger::Freezes, phase::Step, words};
+use crate::host::{Freezes, Host, Step, words};
 use crate::{Timestamp, fleet::command::Cause};
 
 /// An agent that comes so much later than it wanted to has been frozen.
@@ -22,13 +22,13 @@ const FORGOTTEN: Duration = Duration::from_secs(600);
 
 impl Freezes {
     /// One more, unless there were too many already. Returns whether it is among those that time is given for.
-    pub(super) fn count(&mut self, gap: Duration) -> bool {
+    pub(crate) fn count(&mut self, gap: Duration) -> bool {
         (self.times, self.length) = (self.times.saturating_add(1), self.length.saturating_add(gap));
         !self.are_too_many()
     }
 
     /// It was so often that nobody can say whose fault anything is.
-    pub(super) fn are_too_many(&self) -> bool {
+    pub(crate) fn are_too_many(&self) -> bool {
         RENEWALS < self.times
     }
 
@@ -38,7 +38,7 @@ impl Freezes {
     }
 
     /// How often and for how long, to be put after other words; nothing where it never was.
-    pub(super) fn words(&self) -> String {
+    pub(crate) fn words(&self) -> String {
         let length = words(self.length);
         match self.times {
             0 => String::new(),
@@ -50,7 +50,7 @@ impl Freezes {
 
 /// What is known of it in the present wait.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Frozen {
+pub(crate) struct Frozen {
     counted: Freezes,
     /// When it was so last.
     last: Option<Timestamp>,
@@ -64,17 +64,17 @@ pub(super) struct Frozen {
 
 impl Frozen {
     /// When the clock of a soak stands still; none while it runs.
-    pub(super) fn stands_at(&self) -> Option<Timestamp> {
+    pub(crate) fn stands_at(&self) -> Option<Timestamp> {
         self.recovers
     }
 
     /// Whether the balancer is asked more often for it: it may see the host anew at any moment.
-    pub(super) fn hurries(&self) -> bool {
+    pub(crate) fn hurries(&self) -> bool {
         self.recovers.is_some() || self.unfit.is_some()
     }
 
     /// What a restarted agent knows of it.
-    pub(super) fn resumed(counted: Freezes, now: Timestamp) -> Self {
+    pub(crate) fn resumed(counted: Freezes, now: Timestamp) -> Self {
         let (too_many, none) = (counted.are_too_many(), counted.times == 0);
         Self {
             counted,
@@ -85,51 +85,51 @@ impl Frozen {
     }
 
     /// What holds in the next wait too: the time that a service has to get well.
-    pub(super) fn carried(self) -> Self {
+    pub(crate) fn carried(self) -> Self {
         Self { thawed: self.thawed, ..Self::default() }
     }
 
     /// Whether it is too early to hold against a service that it is not well.
-    pub(super) fn excuses(&self, limit: Duration, now: Timestamp) -> bool {
+    pub(crate) fn excuses(&self, limit: Duration, now: Timestamp) -> bool {
         self.thawed.is_some_and(|since| now.since(since) < limit)
     }
 
     /// Whether it says nothing against a release that its service is not well: it has time until `limit`, or the host is unfit.
-    pub(super) fn acquits(&self, limit: Duration, now: Timestamp) -> bool {
+    pub(crate) fn acquits(&self, limit: Duration, now: Timestamp) -> bool {
         self.unfit.is_some() || self.excuses(limit, now)
     }
 
     /// Whose fault it is that a service is not well, where it would be `cause`'s on a host that is not frozen.
-    pub(super) fn blame(&self, cause: Cause, limit: Duration, now: Timestamp) -> Cause {
+    pub(crate) fn blame(&self, cause: Cause, limit: Duration, now: Timestamp) -> Cause {
         if self.acquits(limit, now) { Cause::Surroundings } else { cause }
     }
 
     /// Whether the host has been unfit for so long.
-    pub(super) fn is_unfit_for(&self, length: Duration, now: Timestamp) -> bool {
+    pub(crate) fn is_unfit_for(&self, length: Duration, now: Timestamp) -> bool {
         self.unfit.is_some_and(|since| length <= now.since(since))
     }
 
     /// How often and for how long, to be put after other words; nothing where it never was.
-    pub(super) fn words(&self) -> String {
+    pub(crate) fn words(&self) -> String {
         self.counted.words()
     }
 }
 
 impl Host {
     /// When it looks whether it was frozen, if nothing happens before.
-    pub(super) fn heartbeat(&self) -> Option<Timestamp> {
+    pub(crate) fn heartbeat(&self) -> Option<Timestamp> {
         let judges = self.ledger.change.is_some() || self.ledger.serving.is_some();
         (judges && self.seen.observed.is_some()).then(|| self.at + HEARTBEAT)
     }
 
     /// Whether the agent comes too late for what it had planned.
-    pub(super) fn was_frozen(&self, now: Timestamp) -> bool {
+    pub(crate) fn was_frozen(&self, now: Timestamp) -> bool {
         self.seen.observed.is_some() && self.deadline().is_some_and(|due| FROZEN < now.since(due))
     }
 
     /// Takes the time since the last event for one in which nothing happened. Before the next event is looked at: an answer to what
     /// was asked before says nothing of now. On a host that is unfit that time counts, and so does what was seen.
-    pub(super) fn thaw(&mut self, now: Timestamp) {
+    pub(crate) fn thaw(&mut self, now: Timestamp) {
         let gap = now.since(self.at);
         self.thaw_migration(gap);
         let step = self.step();
@@ -171,7 +171,7 @@ impl Host {
     }
 
     /// Between changes it is forgotten after a while.
-    pub(super) fn forget_freezes(&mut self, now: Timestamp) {
+    pub(crate) fn forget_freezes(&mut self, now: Timestamp) {
         let quiet = FORGOTTEN.max(self.policy().deadlines.healthy);
         if self.wait.frozen.last.is_some_and(|last| quiet <= now.since(last)) {
             self.wait.frozen = Frozen::default();
@@ -205,7 +205,7 @@ impl Host {
 
     /// Lets the clock of a soak go on once the host is well again, and stops it where it turns out that it is not well yet, or has left
     /// service for a moment.
-    pub(super) fn recover(&mut self, now: Timestamp) {
+    pub(crate) fn recover(&mut self, now: Timestamp) {
         if self.step() != Some(Step::Soaking) {
             return;
         }
@@ -231,7 +231,7 @@ impl Host {
         }
     }
 
-    pub(super) fn step(&self) -> Option<Step> {
+    pub(crate) fn step(&self) -> Option<Step> {
         self.ledger.change.as_ref().and_then(|change| change.phase.step())
     }
 }

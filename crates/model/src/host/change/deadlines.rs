@@ -2,11 +2,8 @@
 
 use std::time::Duration;
 
-use super::{
-    Host,
-    phase::{Phase, Step},
-};
 use crate::Timestamp;
+use crate::host::{Host, Phase, Step};
 
 /// How often the length of a wait is written down.
 const CHECKPOINT: Duration = Duration::from_secs(5);
@@ -23,7 +20,7 @@ const STANDING_RECOVERING: Duration = Duration::from_millis(500);
 
 impl Host {
     /// Writes down how long the wait has lasted, so that a restarted agent goes on from there.
-    pub(super) fn checkpoint(&mut self, now: Timestamp) {
+    pub(crate) fn checkpoint(&mut self, now: Timestamp) {
         if self.checkpoint_due().is_some_and(|due| due <= now) {
             self.wait.checkpoint = now;
             let soaks = self.setup.headful
@@ -48,7 +45,7 @@ impl Host {
     }
 
     /// How long the present step may last.
-    pub(super) fn limit(&self) -> Option<Duration> {
+    pub(crate) fn limit(&self) -> Option<Duration> {
         let change = self.ledger.change.as_ref()?;
         let deadlines = &self.policy().deadlines;
         if matches!(change.phase, Phase::Stuck { .. }) {
@@ -68,13 +65,13 @@ impl Host {
     }
 
     /// What is to be looked at when, of a change.
-    pub(super) fn change_deadlines(&self) -> [Option<Timestamp>; 3] {
+    pub(crate) fn change_deadlines(&self) -> [Option<Timestamp>; 3] {
         let limit = self.limit().map(|limit| self.wait.reaches(limit));
         [limit, self.unasked_until(), self.checkpoint_due()]
     }
 
     /// The pause before the next reading of the standing; none where something is awaited.
-    pub(super) fn standing_pause(&self) -> Option<Duration> {
+    pub(crate) fn standing_pause(&self) -> Option<Duration> {
         match &self.ledger.change {
             None => self.watch_standing_pause(),
             Some(change) if change.phase.step() != Some(Step::Soaking) => None,
@@ -89,7 +86,7 @@ impl Host {
     }
 
     /// The pause before the next probe.
-    pub(super) fn probe_pause(&self, now: Timestamp) -> Duration {
+    pub(crate) fn probe_pause(&self, now: Timestamp) -> Duration {
         match &self.ledger.change {
             None => self.watch_probe_pause(now),
             Some(change) if change.phase.step() == Some(Step::Soaking) => PROBE_SOAKING,

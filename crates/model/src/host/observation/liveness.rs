@@ -1,16 +1,11 @@
 //! Whether the processes run that should, by the supervisor's last observation.
 
-use super::{
-    Host,
-    batches::Instances,
-    outside::{Exit, Observation, Process},
-    seen::exit_words,
-};
+use crate::host::{Exit, Host, Instances, Observation, Process, observation::exit_words};
 use crate::{Fence, ReleaseId};
 
 /// The state of the processes that should run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Life {
+pub(crate) enum Life {
     Runs,
     Ended(Exit),
     /// Something else runs, or nothing.
@@ -21,12 +16,12 @@ pub(super) enum Life {
 
 impl Host {
     /// The instances as one process, as last seen.
-    pub(super) fn process(&self) -> Option<&Process> {
+    pub(crate) fn process(&self) -> Option<&Process> {
         self.front().map(|observed| &observed.process)
     }
 
     /// The process of each instance, with its number.
-    pub(super) fn processes(&self) -> impl Iterator<Item = (u32, &Process)> {
+    pub(crate) fn processes(&self) -> impl Iterator<Item = (u32, &Process)> {
         (0..).zip(self.front().map_or(&[][..], Observation::processes))
     }
 
@@ -36,37 +31,37 @@ impl Host {
     }
 
     /// The processes in an observation that the present step applies to.
-    pub(super) fn in_batch<'a>(&'a self, seen: Option<&'a Observation>) -> impl Iterator<Item = &'a Process> {
+    pub(crate) fn in_batch<'a>(&'a self, seen: Option<&'a Observation>) -> impl Iterator<Item = &'a Process> {
         let all = (0..).zip(seen.map_or(&[][..], Observation::processes));
         all.filter(|(number, _)| self.batch().is_none_or(|batch| batch.contains(number))).map(|(_, it)| it)
     }
 
-    pub(super) fn instances_where(&self, matches: impl Fn(&Process) -> bool) -> Instances {
+    pub(crate) fn instances_where(&self, matches: impl Fn(&Process) -> bool) -> Instances {
         self.processes().filter(|(_, process)| matches(process)).map(|(number, _)| number).collect()
     }
 
     /// The instances that do not run.
-    pub(super) fn down(&self) -> Instances {
+    pub(crate) fn down(&self) -> Instances {
         self.instances_where(|process| !process.is_running())
     }
 
     /// Whether no instance runs, in the current batch or outside it.
-    pub(super) fn is_all_down(&self) -> bool {
+    pub(crate) fn is_all_down(&self) -> bool {
         self.front().is_some_and(Observation::nothing_runs)
     }
 
     /// Whether no instance runs that the present step applies to, as far as is known.
-    pub(super) fn nothing_runs(&self) -> bool {
+    pub(crate) fn nothing_runs(&self) -> bool {
         self.front().is_some() && !self.in_batch(self.front()).any(Process::is_running)
     }
 
     /// The state of `release` on the instances that the present step applies to, started under `fence` if that is given.
-    pub(super) fn life(&self, release: &ReleaseId, fence: Option<Fence>) -> Life {
+    pub(crate) fn life(&self, release: &ReleaseId, fence: Option<Fence>) -> Life {
         self.life_of(self.batch(), release, fence)
     }
 
     /// The same on these instances, or on all. It runs if it runs on each, and has ended if it has on one.
-    pub(super) fn life_of(
+    pub(crate) fn life_of(
         &self,
         instances: Option<&Instances>,
         release: &ReleaseId,
@@ -90,7 +85,7 @@ impl Host {
     }
 
     /// How the process ended, for people. A change in batches names the instance.
-    pub(super) fn end_words(&self, exit: Exit) -> String {
+    pub(crate) fn end_words(&self, exit: Exit) -> String {
         let ended = self.processes_of(self.batch()).find(|(_, it)| matches!(it, Process::Exited { .. }));
         match ended {
             Some((number, _)) if self.batches().is_some() => {
@@ -102,7 +97,7 @@ impl Host {
     }
 
     /// How one instance ended, for people.
-    pub(super) fn exit_words_of(&self, instance: u32, exit: Exit) -> String {
+    pub(crate) fn exit_words_of(&self, instance: u32, exit: Exit) -> String {
         match self.processes().nth(instance as usize) {
             Some((_, Process::Exited { note: Some(note), .. })) => format!("{}; {note}", exit_words(exit)),
             _ => exit_words(exit),

@@ -2,14 +2,11 @@
 
 use std::time::Duration;
 
-use super::{
-    Host,
-    call::Call,
-    ledger::Change,
-    life::Life,
-    outside::{Exit, TargetHealth},
-    phase::{Outcome, Phase, Step},
-    seen::standing_words,
+use crate::host::{
+    Change, Exit, Host, Phase, Step, TargetHealth,
+    change::Outcome,
+    observation::{Life, standing_words},
+    retries::Call,
     words,
 };
 use crate::{
@@ -18,7 +15,7 @@ use crate::{
 };
 
 /// Probes that fail in a row before a host that soaks has failed.
-pub(super) const SOAK_MISSES: u32 = 2;
+pub(crate) const SOAK_MISSES: u32 = 2;
 /// Readings in a row that do not say in service before a host that soaks has left it: five seconds' worth. A host may have stood still for a
 /// moment that was too short to be noticed; until its balancer has found it well again, and says so, it says nothing about the release.
 const SOAK_READINGS: u32 = 10;
@@ -29,7 +26,7 @@ const UNASKED: &str = "the probe could not be made";
 
 impl Host {
     /// The process that should run now, and the grant it was started under where that matters.
-    pub(super) fn expected(&self) -> Option<(ReleaseId, Option<Fence>)> {
+    pub(crate) fn expected(&self) -> Option<(ReleaseId, Option<Fence>)> {
         let Some(change) = &self.ledger.change else {
             return self.ledger.serving.as_ref().map(|release| (release.id.clone(), None));
         };
@@ -48,7 +45,7 @@ impl Host {
     }
 
     /// What became of the present step; none while it goes on.
-    pub(super) fn judge(&self, now: Timestamp) -> Option<Outcome> {
+    pub(crate) fn judge(&self, now: Timestamp) -> Option<Outcome> {
         let change = self.ledger.change.as_ref()?;
         if self.must_turn_back(change) {
             return Some(Outcome::TurnBack);
@@ -92,7 +89,7 @@ impl Host {
         asked && (change.fallback || change.from.is_none() || stops_nothing_yet && !change.has_touched())
     }
 
-    pub(super) fn over(&self, limit: Duration, now: Timestamp) -> bool {
+    pub(crate) fn over(&self, limit: Duration, now: Timestamp) -> bool {
         limit <= self.wait.elapsed(now)
     }
 
@@ -114,7 +111,7 @@ impl Host {
     }
 
     /// Looks once more where a verdict needs it.
-    pub(super) fn look_again(&mut self, now: Timestamp) {
+    pub(crate) fn look_again(&mut self, now: Timestamp) {
         let Some(change) = self.ledger.change.as_ref().filter(|change| !change.is_stuck()) else { return };
         if self.must_look_again(change, now) {
             let probing = change.phase.step() == Some(Step::Probing);
@@ -197,7 +194,7 @@ impl Host {
     }
 
     /// How long stopping may take: the grace, and then as long as a service may take to be healthy. No more is known of how fast it is.
-    pub(super) fn stop_limit(&self) -> Duration {
+    pub(crate) fn stop_limit(&self) -> Duration {
         self.policy().stop_grace + self.policy().deadlines.healthy
     }
 
@@ -265,7 +262,7 @@ impl Host {
     }
 
     /// When a step ends whose probes cannot be made; none where they can be, and where there are none to make.
-    pub(super) fn unasked_until(&self) -> Option<Timestamp> {
+    pub(crate) fn unasked_until(&self) -> Option<Timestamp> {
         let change = self.ledger.change.as_ref().filter(|change| !change.is_stuck())?;
         let probes = matches!(change.phase.step(), Some(Step::Probing | Step::Soaking));
         self.calls.probe.failing().filter(|_| probes).map(|since| since + self.policy().deadlines.healthy)
@@ -349,17 +346,17 @@ impl Host {
     }
 
     /// Whether a soak has lasted long enough.
-    pub(super) fn has_soaked(&self, now: Timestamp) -> bool {
+    pub(crate) fn has_soaked(&self, now: Timestamp) -> bool {
         self.over(self.policy().soak, now)
     }
 
     /// The last reading of this wait says in service, or there is no balancer to ask.
-    pub(super) fn is_in_service(&self) -> bool {
+    pub(crate) fn is_in_service(&self) -> bool {
         !self.setup.headful || self.wait.standing_ok && self.wait.not_in_service == 0
     }
 
     /// What should run does not.
-    pub(super) fn gone(&self) -> Outcome {
+    pub(crate) fn gone(&self) -> Outcome {
         if self.nothing_runs() { Outcome::Gone } else { Outcome::Occupied }
     }
 

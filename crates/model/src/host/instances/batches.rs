@@ -8,12 +8,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Host,
-    ledger::Change,
-    outside::{Exit, Process, TargetHealth},
-    phase::{Outcome, Phase, Step},
-};
+use crate::host::{Change, Exit, Host, Phase, Process, Step, TargetHealth, change::Outcome};
 use crate::{
     Timestamp,
     fleet::{Cause, ChangeGrant},
@@ -38,7 +33,7 @@ pub struct Batches {
 }
 
 impl Batches {
-    pub(super) fn all(&self) -> Instances {
+    pub(crate) fn all(&self) -> Instances {
         (0..self.count).collect()
     }
 
@@ -47,7 +42,7 @@ impl Batches {
     }
 
     /// The instances that have completed their turn on the way to the new release.
-    pub(super) fn changed(&self) -> impl Iterator<Item = u32> {
+    pub(crate) fn changed(&self) -> impl Iterator<Item = u32> {
         self.touched.difference(&self.pending).copied().filter(|number| !self.current.contains(number))
     }
 
@@ -66,17 +61,17 @@ impl Batches {
 
 impl Change {
     /// Whether an earlier batch was stopped, so that rejoining the balancer does not undo the change.
-    pub(super) fn has_touched(&self) -> bool {
+    pub(crate) fn has_touched(&self) -> bool {
         self.batches.as_ref().is_some_and(|batches| !batches.touched.is_empty())
     }
 
     /// Whether another batch follows in the present direction.
-    pub(super) fn has_pending(&self) -> bool {
+    pub(crate) fn has_pending(&self) -> bool {
         self.batches.as_ref().is_some_and(|batches| !batches.pending.is_empty())
     }
 
     /// A drain that is given up after the new release was started fails the change, because that start has to be undone.
-    pub(super) fn escalate(&self, outcome: Outcome) -> Outcome {
+    pub(crate) fn escalate(&self, outcome: Outcome) -> Outcome {
         match outcome {
             Outcome::GaveUp(reason) if self.has_touched() || self.must_finish_drain() => {
                 self.failed(Cause::Surroundings, reason)
@@ -86,7 +81,7 @@ impl Change {
     }
 
     /// The current batch and its position, for `status`: `instance 1 (2 of 3)`.
-    pub(super) fn batch_words(&self) -> Option<String> {
+    pub(crate) fn batch_words(&self) -> Option<String> {
         let batches = self.batches.as_ref().filter(|it| !it.is_whole() && !it.current.is_empty())?;
         let numbers = batches.current.iter().map(u32::to_string).collect::<Vec<_>>().join(", ");
         let noun = if batches.current.len() == 1 { "instance" } else { "instances" };
@@ -100,23 +95,23 @@ impl Change {
 }
 
 impl Host {
-    pub(super) fn batches(&self) -> Option<&Batches> {
+    pub(crate) fn batches(&self) -> Option<&Batches> {
         self.ledger.change.as_ref()?.batches.as_ref()
     }
 
     /// The instances that the present step applies to; none if it applies to all.
-    pub(super) fn batch(&self) -> Option<&Instances> {
+    pub(crate) fn batch(&self) -> Option<&Instances> {
         self.batches().filter(|batches| !batches.is_whole()).map(|batches| &batches.current)
     }
 
     /// Whether the service has more instances than may change at once.
-    pub(super) fn would_batch(&self) -> bool {
+    pub(crate) fn would_batch(&self) -> bool {
         let is_limit = |size: u32| (size as usize) < self.processes().count();
         self.ledger.sides.is_none() && self.setup.instances_at_once.is_some_and(is_limit)
     }
 
     /// The batches of a change that begins; none if its instances change together.
-    pub(super) fn plan_batches(&mut self, grant: &ChangeGrant) -> Option<Batches> {
+    pub(crate) fn plan_batches(&mut self, grant: &ChangeGrant) -> Option<Batches> {
         let (size, from) = self.setup.instances_at_once.zip(grant.from.as_ref())?;
         let count = u32::try_from(self.processes().count()).ok()?;
         if !self.would_batch() || grant.to.is_none() || grant.park || self.is_all_down() {
@@ -141,7 +136,7 @@ impl Host {
     }
 
     /// Moves to the batch that `next` applies to. Returns the phase in which that batch continues.
-    pub(super) fn route(&mut self, change: &Change, next: Phase, outcome: &Outcome, now: Timestamp) -> Phase {
+    pub(crate) fn route(&mut self, change: &Change, next: Phase, outcome: &Outcome, now: Timestamp) -> Phase {
         let Some(mut batches) = change.batches.clone() else { return next };
         let (before, after) = (change.phase.step(), next.step());
         let step = match after {
@@ -224,7 +219,7 @@ impl Host {
     }
 
     /// Fails a spared batch that does not come into service. A stuck change has no deadlines, and the pending instances wait for it.
-    pub(super) fn judge_spared(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+    pub(crate) fn judge_spared(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
         let batch = self.batch().filter(|_| change.is_stuck() && !change.fallback)?;
         let deadlines = &self.policy().deadlines;
         let is_unhealthy = matches!(self.seen.standing, Some(TargetHealth::Unhealthy { .. }));
@@ -238,7 +233,7 @@ impl Host {
     }
 
     /// Before a rollback takes its next batch, returns to instances that have failed on the old release. Gives their failure.
-    pub(super) fn pause_rollback(&mut self, outcome: &Outcome, now: Timestamp) -> Option<Outcome> {
+    pub(crate) fn pause_rollback(&mut self, outcome: &Outcome, now: Timestamp) -> Option<Outcome> {
         let change = self.ledger.change.as_ref().filter(|it| it.fallback && it.has_pending())?;
         let ends_turn = match change.phase {
             Phase::Reverting { step, .. } => {
@@ -258,7 +253,7 @@ impl Host {
     }
 
     /// After a reboot no instance serves, so all of them continue together.
-    pub(super) fn resume_batches(&mut self) {
+    pub(crate) fn resume_batches(&mut self) {
         let (Some(change), Some(batches)) = (&self.ledger.change, self.batches()) else { return };
         let crashed = |process: &Process| matches!(process, Process::Exited { fence, exit, .. } if *fence == change.fence && *exit != Exit::Unknown);
         let has_failed = change.phase.is_going() && !self.instances_where(crashed).is_empty();
@@ -269,7 +264,7 @@ impl Host {
     }
 
     /// Maintenance that is requested in the middle of a change stops all instances together.
-    pub(super) fn merge_for_maintenance(&mut self, now: Timestamp) {
+    pub(crate) fn merge_for_maintenance(&mut self, now: Timestamp) {
         let stops_all =
             |change: &Change| change.phase.has_started_nothing() && (change.park || change.goal.is_none());
         if self.batch().is_some() && self.ledger.change.as_ref().is_some_and(stops_all) {

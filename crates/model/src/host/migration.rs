@@ -3,20 +3,14 @@
 use std::time::Duration;
 
 use super::{
-    Host,
-    call::{KEEPER_BACKOFF, STAGE_BACKOFF},
-    effect::Effect,
-    event::{Denied, Ticket},
-    ledger::{Freezes, MigrationNote, MigrationProgress},
-    outside::{Exit, FaultKind, MigrationRun, Observation},
+    Denied, Effect, Exit, FaultKind, Freezes, Host, MigrationNote, MigrationProgress, MigrationRun,
+    Observation, Ticket,
+    retries::{KEEPER_BACKOFF, STAGE_BACKOFF},
     words,
 };
 use crate::{
     Fence, Timestamp,
-    fleet::{
-        assignment::MigrationGrant,
-        command::{MigrationEnd, Report},
-    },
+    fleet::{MigrationEnd, MigrationGrant, Report},
 };
 
 /// How often the length of a run is written down.

@@ -2,7 +2,7 @@
 //!
 //! The system machine holds the service's slot and reports for it, so these changes need no answer from the fleet.
 
-use super::{Host, Phase, phase::Outcome};
+use crate::host::{Host, Phase, change::Outcome};
 use crate::{
     Fence, Timestamp,
     fleet::{Availability, ChangeGrant, Order, PhaseKind, Report},
@@ -10,7 +10,7 @@ use crate::{
 
 /// The system machine's last request.
 #[derive(Debug, Default)]
-pub(super) struct Suspension {
+pub(crate) struct Suspension {
     /// `None` until the first request of this run; then the grant under which the service must be down, if any.
     request: Option<Option<Fence>>,
     /// The first failure since the request.
@@ -75,13 +75,13 @@ impl Host {
         ServiceStatus { suspension, presence, failure: recent.or(failure).cloned() }
     }
 
-    pub(super) fn request_suspension(&mut self, fence: Option<Fence>) {
+    pub(crate) fn request_suspension(&mut self, fence: Option<Fence>) {
         if self.suspension.request != Some(fence) {
             self.suspension = Suspension { request: Some(fence), failure: None };
         }
     }
 
-    pub(super) fn follow_suspension(&mut self, now: Timestamp) {
+    pub(crate) fn follow_suspension(&mut self, now: Timestamp) {
         let Some(request) = self.suspension.request else { return };
         let change = self.ledger.change.as_ref();
         if change.is_some_and(|change| !change.for_system) {
@@ -113,7 +113,7 @@ impl Host {
     }
 
     /// Whether the report is about a suspension, of which the fleet knows nothing.
-    pub(super) fn is_for_system(&self, report: &Report) -> bool {
+    pub(crate) fn is_for_system(&self, report: &Report) -> bool {
         let is_step = matches!(
             report,
             Report::Moved { .. } | Report::Failed { .. } | Report::Stuck { .. } | Report::Parked { .. }
@@ -121,7 +121,7 @@ impl Host {
         is_step && self.ledger.change.as_ref().is_some_and(|change| change.for_system)
     }
 
-    pub(super) fn note_for_system(&mut self, outcome: &Outcome) {
+    pub(crate) fn note_for_system(&mut self, outcome: &Outcome) {
         let reason = match outcome {
             Outcome::Failed(failure) => &failure.reason,
             Outcome::GaveUp(reason) => reason,

@@ -5,13 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Host,
-    effect::Effect,
-    ledger::{Change, Ledger},
-    outside::{Observation, Process},
-    phase::{Outcome, Phase, Step, Why},
-    retiring::{Other, Retirement},
+use crate::host::{
+    Change, Effect, Host, Ledger, Observation, Other, Phase, Process, Retirement, Step, Why, change::Outcome,
 };
 use crate::{
     Fence, Release, Timestamp,
@@ -67,7 +62,7 @@ impl Ledger {
 
 impl Change {
     /// The way to a fresh start, if the old process turns out to be broken: its successor may have taken a file away from it.
-    pub(super) fn restart_after(&self, outcome: &Outcome) -> Option<Phase> {
+    pub(crate) fn restart_after(&self, outcome: &Outcome) -> Option<Phase> {
         self.rejoins
             .filter(|_| matches!(outcome, Outcome::Failed(failure) if failure.cause == Cause::Release))?;
         match &self.phase {
@@ -80,7 +75,7 @@ impl Change {
     }
 
     /// The present step has failed. A service that cannot run twice fails just as a bad release does, so a trial blames none.
-    pub(super) fn failed(&self, cause: Cause, reason: String) -> Outcome {
+    pub(crate) fn failed(&self, cause: Cause, reason: String) -> Outcome {
         let phase = self.kind_of(&self.phase);
         let doubt = match phase {
             _ if self.order != Order::Trial || cause != Cause::Release => None,
@@ -103,7 +98,7 @@ impl Change {
 
 impl Host {
     /// The present step has failed. A release that fails when the old process ends may have used something of that process, which is no fault of its own.
-    pub(super) fn failed(&self, change: &Change, cause: Cause, reason: String) -> Outcome {
+    pub(crate) fn failed(&self, change: &Change, cause: Cause, reason: String) -> Outcome {
         if self.is_first_overlap() && self.is_other_ending() && cause == Cause::Release {
             let doubt =
                 "it failed when the old process ended, and may depend on something that the first copy owns";
@@ -119,17 +114,17 @@ impl Host {
     }
 
     /// What the supervisor said last of the front side.
-    pub(super) fn front(&self) -> Option<&Observation> {
+    pub(crate) fn front(&self) -> Option<&Observation> {
         Some(self.seen.observed.as_ref()?.of(self.ledger.front()))
     }
 
     /// The same of the other side.
-    pub(super) fn back(&self) -> Option<&Observation> {
+    pub(crate) fn back(&self) -> Option<&Observation> {
         Some(self.seen.observed.as_ref()?.of(self.ledger.front().other()))
     }
 
     /// Emits an effect for the processes that the present step applies to: the current batch, or the front side.
-    pub(super) fn emit_front(&mut self, effect: Effect) {
+    pub(crate) fn emit_front(&mut self, effect: Effect) {
         let effect = match self.batch() {
             Some(batch) => effect.only(batch.clone()),
             None => effect.on(self.ledger.front()),
@@ -138,7 +133,7 @@ impl Host {
     }
 
     /// What the fleet should believe of the two sides.
-    pub(super) fn overlap(&self) -> Overlap {
+    pub(crate) fn overlap(&self) -> Overlap {
         let overlaps = self.ledger.change.as_ref().is_some_and(|change| !change.order.replaces());
         let reported = self.believed_overlap().and_then(|it| it.retiring.as_ref());
         let retiring = self.ledger.other().filter(|other| match other.step {
@@ -155,18 +150,18 @@ impl Host {
     }
 
     /// What it does believe; none where it cannot be told.
-    pub(super) fn believed_overlap(&self) -> Option<&Overlap> {
+    pub(crate) fn believed_overlap(&self) -> Option<&Overlap> {
         self.assigned.as_ref()?.1.overlap.as_ref()
     }
 
     /// Whether the next change is likely to start something on the other side, which is empty.
-    pub(super) fn expects_overlap(&self) -> bool {
+    pub(crate) fn expects_overlap(&self) -> bool {
         let may = self.setup.beside.is_some() && self.policy().beside && self.believed_overlap().is_some();
         may && self.ledger.serving.is_some() && self.ledger.other().is_none()
     }
 
     /// The order in which this host takes a grant: a host that is stuck or parked has nothing to keep in service.
-    pub(super) fn order_of(&self, grant: &ChangeGrant) -> Order {
+    pub(crate) fn order_of(&self, grant: &ChangeGrant) -> Order {
         let serves = self.ledger.change.is_none() && self.ledger.serving.is_some();
         if serves && self.setup.beside.is_some() && self.policy().beside {
             grant.order
@@ -176,12 +171,12 @@ impl Host {
     }
 
     /// Whether the change cannot begin before the other side is empty.
-    pub(super) fn lacks_a_side(&self, grant: &ChangeGrant) -> bool {
+    pub(crate) fn lacks_a_side(&self, grant: &ChangeGrant) -> bool {
         !self.order_of(grant).replaces() && self.ledger.other().is_some() && self.warm(grant).is_none()
     }
 
     /// The fence of the process that a change wants, if that is still draining here. A restart wants a new one.
-    pub(super) fn warm(&self, grant: &ChangeGrant) -> Option<Fence> {
+    pub(crate) fn warm(&self, grant: &ChangeGrant) -> Option<Fence> {
         self.ledger.other().filter(|other| other.warm && other.step < Retirement::Stopping)?;
         self.runs_behind(grant.to.as_ref().filter(|_| grant.to != grant.from)?)
     }
@@ -195,7 +190,7 @@ impl Host {
     }
 
     /// Brings the other side to the front, at the beginning of a change that overlaps.
-    pub(super) fn step_aside(&mut self, now: Timestamp) {
+    pub(crate) fn step_aside(&mut self, now: Timestamp) {
         let (Some(port), Some(serving)) = (self.setup.beside, &self.ledger.serving) else { return };
         let old = Other { release: serving.id.clone(), step: Retirement::Serving, warm: true };
         self.remember().sides.get_or_insert(Sides { port, front: Side::A, other: None });
@@ -203,7 +198,7 @@ impl Host {
     }
 
     /// Brings the old side to the front again, where `next` turns an overlap back. Returns the phase to go on with there.
-    pub(super) fn step_back(&mut self, change: &Change, next: Phase, now: Timestamp) -> Phase {
+    pub(crate) fn step_back(&mut self, change: &Change, next: Phase, now: Timestamp) -> Phase {
         let (Phase::Going { step }, Some(from), Some(goal)) = (&change.phase, &change.from, &change.goal)
         else {
             return next;
@@ -254,14 +249,14 @@ impl Host {
 
     /// Whether a change that stops first has to see the other side empty, too. A host that fell out of service does not stay out for
     /// a drain.
-    pub(super) fn awaits_other(&self, change: &Change) -> bool {
+    pub(crate) fn awaits_other(&self, change: &Change) -> bool {
         let may_meet =
             self.setup.beside.is_some() && self.policy().beside && change.goal.is_some() && !change.park;
         change.order.replaces() && self.ledger.other().is_some_and(|other| !(may_meet && other.warm))
     }
 
     /// Once `beside` is out of the configuration and both sides are empty, the service returns to `port`.
-    pub(super) fn go_home(&mut self, change: &Change) {
+    pub(crate) fn go_home(&mut self, change: &Change) {
         if change.order.replaces()
             && self.setup.beside.is_none()
             && self.ledger.sides.is_some()

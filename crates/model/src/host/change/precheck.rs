@@ -8,11 +8,7 @@ use std::{
     time::Duration,
 };
 
-use super::{
-    Host,
-    effect::Effect,
-    event::{Outlook, Ticket},
-};
+use crate::host::{Effect, Host, Outlook, Ticket};
 use crate::{
     Release, ReleaseId, Timestamp,
     fleet::{
@@ -34,7 +30,7 @@ const CHECKS_FRESH: Duration = Duration::from_secs(3600);
 
 /// What is known ahead of a start.
 #[derive(Debug, Default)]
-pub(super) struct Ahead {
+pub(crate) struct Ahead {
     /// The releases that the look under way is about.
     asked: BTreeSet<ReleaseId>,
     /// None before the first look, and from the beginning of a change on.
@@ -73,7 +69,7 @@ impl Ahead {
 
 /// Whether a change may begin, by what was found ahead of it.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Way {
+pub(crate) enum Way {
     /// Nothing is known to stand in its way.
     Clear,
     /// That is being looked at.
@@ -84,7 +80,7 @@ pub(super) enum Way {
 
 impl Host {
     /// Looks when it is time to, and at once where something waits for it. Not during a change: then the start itself tells.
-    pub(super) fn look_ahead(&mut self, now: Timestamp) {
+    pub(crate) fn look_ahead(&mut self, now: Timestamp) {
         if self.seen.observed.is_none() || self.seen.staged.is_none() || self.ledger.change.is_some() {
             return;
         }
@@ -106,7 +102,7 @@ impl Host {
     }
 
     /// Forgets the last look: it was about another order, or left out a side that is empty now.
-    pub(super) fn look_afresh(&mut self, now: Timestamp) {
+    pub(crate) fn look_afresh(&mut self, now: Timestamp) {
         self.ahead.found = None;
         self.calls.look.supersede(now);
         self.calls.look.plan(now);
@@ -133,7 +129,7 @@ impl Host {
         news.any(|id| !assigned.staged.contains(id) && self.is_staged(id) && !self.ahead.knows(id))
     }
 
-    pub(super) fn looked_ahead(&mut self, ticket: Ticket, outlook: Outlook, now: Timestamp) {
+    pub(crate) fn looked_ahead(&mut self, ticket: Ticket, outlook: Outlook, now: Timestamp) {
         if !self.calls.look.answered(ticket) {
             return;
         }
@@ -156,19 +152,19 @@ impl Host {
     }
 
     /// What was found, unless a change is under way.
-    pub(super) fn outlook(&self) -> Option<&Outlook> {
+    pub(crate) fn outlook(&self) -> Option<&Outlook> {
         self.ahead.found.as_ref().filter(|_| self.ledger.change.is_none()).map(|found| &found.outlook)
     }
 
     /// What stands in the way of any start here, or of what serves here. What is wrong with another release alone is no matter of the next.
-    pub(super) fn obstacle(&self) -> Option<String> {
+    pub(crate) fn obstacle(&self) -> Option<String> {
         let outlook = self.outlook()?;
         let serving = self.ledger.serving.as_ref();
         outlook.host.as_ref().or_else(|| outlook.releases.get(&serving?.id)).cloned()
     }
 
     /// All that was found, unless the fleet says it already of a release that it wants here.
-    pub(super) fn untold_obstacle(&self) -> Option<String> {
+    pub(crate) fn untold_obstacle(&self) -> Option<String> {
         let outlook = self.outlook()?;
         let mut wanted = self.assigned.iter().flat_map(|(_, assigned)| &assigned.stage);
         let found =
@@ -183,12 +179,12 @@ impl Host {
     }
 
     /// Whether a release that is here counts as staged for the fleet: the host could start it, or has nothing to lose.
-    pub(super) fn is_startable(&self, release: &ReleaseId) -> bool {
+    pub(crate) fn is_startable(&self, release: &ReleaseId) -> bool {
         !self.has_to_lose() || self.ahead.knows(release) && self.ahead.obstacle(release).is_none()
     }
 
     /// A release that is here, and does not count as staged, with the reason; once for each reason.
-    pub(super) fn blocked_news(&mut self) -> Option<(ReleaseId, String)> {
+    pub(crate) fn blocked_news(&mut self) -> Option<(ReleaseId, String)> {
         let (_, assigned) = self.assigned.as_ref().filter(|_| self.has_to_lose())?;
         let ServiceAssignment { stage, staged, .. } = assigned;
         let (release, why) = stage.iter().map(|release| &release.id).find_map(|id| {
@@ -201,7 +197,7 @@ impl Host {
     }
 
     /// What was found ahead of this change, just now.
-    pub(super) fn way_of(&self, grant: &ChangeGrant, now: Timestamp) -> Way {
+    pub(crate) fn way_of(&self, grant: &ChangeGrant, now: Timestamp) -> Way {
         let Some(to) = grant.to.as_ref().filter(|_| self.is_at_stake(grant)) else { return Way::Clear };
         // What a way back leaves is not gone back to.
         let back = grant.from.as_ref().filter(|_| !self.is_way_back(grant));

@@ -7,16 +7,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Host,
-    call::{BALANCER_BACKOFF, KEEPER_BACKOFF},
-    effect::Effect,
-    event::{Denied, FaultSeen},
-    outside::{FaultKind, Observation, TargetHealth},
-    phase::Step,
-    registering::{DRAIN_SEEN, INSIST},
-    seen::{POLL_LEAST, Wait},
-    sides::Side,
+use crate::host::{
+    Denied, Effect, FaultKind, FaultSeen, Host, Observation, Side, Step, TargetHealth,
+    change::{DRAIN_SEEN, INSIST},
+    observation::{POLL_LEAST, Wait},
+    retries::{BALANCER_BACKOFF, KEEPER_BACKOFF},
     words,
 };
 use crate::{ReleaseId, Timestamp, fleet::Availability};
@@ -74,12 +69,12 @@ impl Host {
     }
 
     /// Whether the other side may still get new requests. Until that ends, no change is done (P12).
-    pub(super) fn other_is_registered(&self) -> bool {
+    pub(crate) fn other_is_registered(&self) -> bool {
         self.retirement().is_some_and(|step| step < Retirement::Draining)
     }
 
     /// Whether the other side answers for the host.
-    pub(super) fn other_serves(&self) -> bool {
+    pub(crate) fn other_serves(&self) -> bool {
         let stays = self.ledger.other().is_some_and(|other| other.warm && other.step == Retirement::Serving);
         stays && !self.other_is_dead() && self.watch.mine != Some(Availability::Out)
     }
@@ -96,7 +91,7 @@ impl Host {
     }
 
     /// Starts the wait of the other side's step. Its call may have been made before, by an agent that died.
-    pub(super) fn enter_retirement(&mut self, now: Timestamp) {
+    pub(crate) fn enter_retirement(&mut self, now: Timestamp) {
         self.other_wait = Wait::new(now);
         self.calls.other_act.supersede(now);
         self.calls.other_standing.reset();
@@ -109,7 +104,7 @@ impl Host {
     }
 
     /// A change that stops first takes out what a stuck one has left in service.
-    pub(super) fn dismiss_other(&mut self, now: Timestamp) {
+    pub(crate) fn dismiss_other(&mut self, now: Timestamp) {
         if self.retirement() == Some(Retirement::Serving)
             && let Some(other) = self.remember().sides.as_mut().and_then(|sides| sides.other.as_mut())
         {
@@ -132,24 +127,24 @@ impl Host {
     }
 
     /// Whether the change under way is a first overlap on its way to the new release.
-    pub(super) fn is_first_overlap(&self) -> bool {
+    pub(crate) fn is_first_overlap(&self) -> bool {
         self.ledger.change.as_ref().is_some_and(|change| change.first_overlap && change.phase.is_going())
     }
 
     /// Whether a first overlap has soaked, and has still to show that the new release does not depend on the old process.
-    pub(super) fn awaits_old_end(&self, now: Timestamp) -> bool {
+    pub(crate) fn awaits_old_end(&self, now: Timestamp) -> bool {
         self.is_first_overlap() && self.front_serves() && self.has_soaked(now)
     }
 
     /// Whether the new release of a first overlap has run without the old process for long enough, and was probed after that.
-    pub(super) fn has_outlived_other(&self, now: Timestamp) -> bool {
+    pub(crate) fn has_outlived_other(&self, now: Timestamp) -> bool {
         let checked = if self.setup.probe { self.wait.probed } else { Some(now) };
         let is_proven = |alone| checked.is_some_and(|checked| alone + ALONE <= checked);
         self.ledger.other().is_none() && self.wait.alone.is_none_or(is_proven)
     }
 
     /// Moves the other side on, and makes its calls.
-    pub(super) fn retire(&mut self, now: Timestamp) {
+    pub(crate) fn retire(&mut self, now: Timestamp) {
         let Some(step) = self.retirement() else { return };
         let settled = self.policy().settle <= self.other_wait.elapsed(now);
         let next = match step {
@@ -191,11 +186,11 @@ impl Host {
     }
 
     /// When the other side has settled.
-    pub(super) fn retirement_deadline(&self) -> Option<Timestamp> {
+    pub(crate) fn retirement_deadline(&self) -> Option<Timestamp> {
         (self.retirement()? == Retirement::Idle).then(|| self.other_wait.reaches(self.policy().settle))
     }
 
-    pub(super) fn other_left(&mut self, result: Result<Option<Duration>, FaultSeen>, now: Timestamp) {
+    pub(crate) fn other_left(&mut self, result: Result<Option<Duration>, FaultSeen>, now: Timestamp) {
         match result {
             Ok(drain) => {
                 self.calls.other_act.worked();
@@ -216,7 +211,7 @@ impl Host {
         }
     }
 
-    pub(super) fn other_standing_read(&mut self, result: Result<TargetHealth, FaultSeen>, now: Timestamp) {
+    pub(crate) fn other_standing_read(&mut self, result: Result<TargetHealth, FaultSeen>, now: Timestamp) {
         let standing = match result {
             Ok(standing) => standing,
             Err(fault) => {
@@ -246,7 +241,7 @@ impl Host {
         wait.poll(wait.reading, now).max(left.min(elapsed))
     }
 
-    pub(super) fn other_stopped(&mut self, result: Result<Observation, Denied>, now: Timestamp) {
+    pub(crate) fn other_stopped(&mut self, result: Result<Observation, Denied>, now: Timestamp) {
         let trouble = match result {
             Ok(observed) => {
                 self.calls.other_act.worked();
@@ -273,7 +268,7 @@ impl Host {
     }
 
     /// A drain that outlasts its deadline is told, and not cut short: the process may still get requests.
-    pub(super) fn overdue_drain(&self, now: Timestamp) -> Option<String> {
+    pub(crate) fn overdue_drain(&self, now: Timestamp) -> Option<String> {
         let other = self.ledger.other()?;
         let told = self.other_wait.drain_limit.unwrap_or_default().saturating_add(DRAIN_SEEN);
         let limit = self.policy().deadlines.drain.max(told);

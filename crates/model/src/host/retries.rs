@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use super::event::Ticket;
-use crate::Backoff;
-use crate::Timestamp;
+use super::Ticket;
+use crate::{Backoff, Timestamp};
 
 /// For the store: fetching again is expensive.
 pub(super) const STAGE_BACKOFF: Backoff =

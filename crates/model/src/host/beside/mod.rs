@@ -1,0 +1,9 @@
+//! Blue-green on one host: the new release starts on a second port while the old one serves.
+
+mod retirement;
+mod sides;
+
+pub use self::{
+    retirement::{Other, Retirement},
+    sides::{Side, Sides},
+};

@@ -1,0 +1,11 @@
+//! Messages about this host: replicated reports to the fleet, and status reports to the leader.
+
+mod fleet_reports;
+mod health;
+mod sighting;
+
+pub(super) use self::fleet_reports::Reports;
+pub use self::{
+    health::{Health, Instance, Probe},
+    sighting::Sighting,
+};
