@@ -1,4 +1,4 @@
-//! Archives of releases: made here, and pushed by their address.
+//! Packing release archives, and pushing them by URL.
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::PathBuf};
 
@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::support::{Said, command, ended, run};
 
-/// A release below a new folder.
+/// Creates a release in a temporary directory.
 fn release() -> (TempDir, PathBuf) {
     let folder = tempfile::tempdir().unwrap();
     let root = folder.path().join("dist");

@@ -1,4 +1,4 @@
-//! `rollback`: what is asked of the fleet, which would go somewhere else in some of its states.
+//! The requests that `rollback` sends in each state of the fleet.
 
 use api::{
     fake::{FakeAgent, Script},
@@ -17,7 +17,7 @@ fn completed(number: u64, release: &str) -> Rollout {
     }
 }
 
-/// An agent whose fleet has been on dir-0000 and is on dir-1111, with this rollout under way.
+/// An agent whose fleet has completed dir-0000 and then dir-1111, with the given active rollout.
 async fn agent(active: Option<Rollout>) -> FakeAgent {
     let mut status = fleet::status();
     let mut rollouts = vec![completed(20, "dir-1111"), completed(10, "dir-0000")];
@@ -33,7 +33,7 @@ async fn agent(active: Option<Rollout>) -> FakeAgent {
     .await
 }
 
-/// What was pushed, and how often the fleet was asked to go back by itself.
+/// Returns the pushed sources, and the number of plain `Rollback` requests.
 fn asked(agent: &FakeAgent) -> (Vec<String>, usize) {
     let script = agent.script();
     (script.pushed.iter().map(|push| push.source.clone()).collect(), script.rolled_back.len())
@@ -64,7 +64,7 @@ async fn the_fleet_goes_by_itself_only_where_it_would_go_to_the_release_that_is_
     let idle = agent(None).await;
     rollback(&idle, &["--to", "dir-0000"]).await;
     assert_eq!(asked(&idle), (vec![], 1));
-    // With a rollout under way it would go to dir-1111.
+    // During a rollout, a plain request would roll back to dir-1111.
     let busy = agent(Some(fleet::rollout())).await;
     rollback(&busy, &["--to", "dir-0000"]).await;
     assert_eq!(asked(&busy), (vec!["dir-0000".to_owned()], 0));
@@ -105,7 +105,7 @@ async fn what_begins_after_a_roll_back_is_named_with_how_to_prevent_it() {
     contains(&said, &["then r43 moves it to dir-2222", "`deployinator rollback web --to dir-0000`"]);
 }
 
-/// An agent that takes no ids, as those of the first release, and finds this release where dir-0000 came from.
+/// An agent that rejects release ids, as 0.1.0 does, and resolves the source of dir-0000 to `found`.
 async fn older(found: &str) -> FakeAgent {
     let agent = agent(Some(fleet::rollout())).await;
     let refused = "dir-0000: must be the absolute path of a directory";

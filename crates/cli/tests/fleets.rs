@@ -1,4 +1,4 @@
-//! Fleets that are known by name, as the user's own files keep them.
+//! Saved fleets.
 
 use std::{fs, path::Path};
 
@@ -9,7 +9,7 @@ use crate::support::{
     operators::{agent, contains},
 };
 
-/// In the home of a user who has no environment else.
+/// Runs the CLI with the given `HOME`, and no agents in the environment.
 async fn typed(home: &Path, arguments: &[&str]) -> Said {
     ended(command(&[], arguments).env("HOME", home).spawn().unwrap()).await
 }
@@ -37,7 +37,7 @@ async fn a_fleet_is_asked_by_its_name_and_the_one_in_use_without_any() {
     let expected = format!(r#"{{"fleets":[{{"agents":["{}"],"name":"prod","used":true}}]}}"#, prod.address());
     assert_eq!(list.out.trim(), expected);
 
-    // What somebody types, and what the environment says, goes before it.
+    // `--agent` and the environment take precedence over the default fleet.
     drop(prod);
     let listed = command(&[other.address().to_string()], &["status"]).env("HOME", home).spawn().unwrap();
     assert_eq!(ended(listed).await.code, Some(0));

@@ -1,4 +1,4 @@
-//! `status --follow` into a pipe. `screens.rs` has it on a terminal.
+//! `status --follow` in a pipe. `screens.rs` covers terminals.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use tokio::{
 
 use crate::support::{ended, fleet, run, start};
 
-/// Answers with each status once. Its refusal then ends the command.
+/// An agent that returns each status once, and then an error that ends the command.
 pub(crate) async fn playing(statuses: Vec<StatusResponse>) -> FakeAgent {
     let gone = Refusal::UnknownService { service: "web".parse().unwrap(), declared: Vec::new() };
     let status = Some(Err(refusal::refused(&gone)));

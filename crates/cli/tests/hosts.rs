@@ -1,4 +1,4 @@
-//! What operators do to hosts, and how they wait for them.
+//! The `hosts` commands, including `--wait`.
 
 use api::{
     Operation,
@@ -99,7 +99,7 @@ async fn a_host_that_is_not_there_is_refused_before_anything_is_asked() {
 async fn a_time_out_while_a_question_has_no_answer_ends_with_69_and_says_so() {
     let mut waits = fleet::status();
     waits.services[0].hosts[3].change = None;
-    // It answers what is asked before the wait, and nothing of the wait itself.
+    // The agent responds to the initial status request, and hangs on all later ones.
     let statuses = [waits].into();
     let silent = FakeAgent::start(Script { statuses, silent: true, ..Script::default() }).await;
     let said = run(&[&silent], &["hosts", "drain", "h4", "--wait", "--timeout", "2s"]).await;

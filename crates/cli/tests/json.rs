@@ -1,5 +1,5 @@
-//! What every verb prints with `--output json`, from an agent with scripted answers: all of it in `json.golden`, and examples in the page
-//! docs/json.md. `JSON_PAGE=write cargo test -p cli json` writes both anew, and a reviewer sees what changed for programs.
+//! Golden tests of `--output json` against a scripted agent. `json.golden` has the full output, and docs/json.md has
+//! examples. Regenerate both with `JSON_PAGE=write cargo test -p cli json`.
 
 use std::{fs, path::PathBuf};
 
@@ -17,11 +17,11 @@ use serde_json::Value;
 
 use crate::support::{ended as finished, fleet, start};
 
-/// Has what the command was, its exit code, and what it printed, as `tests/released` does.
+/// Records each command, its exit code and its output, in the format of `tests/released`.
 const GOLDEN: &str = "tests/json.golden";
 const PAGE: &str = "../../docs/json.md";
 
-/// Compares a file with what it should be, or writes it.
+/// Asserts a file's content, or rewrites the file if `JSON_PAGE` is set.
 fn check(file: &str, wanted: &str) {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(file);
     if std::env::var_os("JSON_PAGE").is_some() {
@@ -36,10 +36,10 @@ fn check(file: &str, wanted: &str) {
     );
 }
 
-/// What is asked, as the page's heading has it.
+/// A command to run, and its heading in the docs.
 struct Example {
     heading: &'static str,
-    /// Words with spaces in them have underscores there.
+    /// Separated by spaces. An underscore stands for a space within an argument.
     arguments: &'static str,
     code: i32,
     script: Script,
@@ -75,7 +75,7 @@ fn end() -> Ended {
     }
 }
 
-/// Answers that have something of everything.
+/// A script with a representative response for each call.
 fn script() -> Script {
     let release = fleet::release("dir-2222");
     let pushed = PushResponse { rollout: 42, release: Some(release), ..PushResponse::default() };
@@ -208,7 +208,7 @@ fn gate_examples() -> [Example; 7] {
     ]
 }
 
-/// With one entry of each list of objects: the one that has most to show.
+/// Reduces each array of objects to its longest entry.
 fn brief(value: Value) -> Value {
     match value {
         Value::Array(items) if items.iter().all(Value::is_object) => {
@@ -223,7 +223,7 @@ fn brief(value: Value) -> Value {
     }
 }
 
-/// One object over several lines, several objects one a line.
+/// Pretty-prints a single object, or prints several objects one per line.
 fn shown(out: &str) -> String {
     let read = |line| brief(serde_json::from_str(line).expect("an object a line"));
     let values: Vec<Value> = out.lines().map(read).collect();
@@ -233,7 +233,7 @@ fn shown(out: &str) -> String {
     }
 }
 
-/// Puts the example below its heading, in place of the one that is there. A verb that prints the object of another one has no heading.
+/// Replaces the example below `heading`. Commands that share another command's format have no heading, and are skipped.
 fn put(page: &str, heading: &str, example: &str) -> String {
     let title = format!("### {heading}\n");
     let Some(at) = page.find(&title) else { return page.to_owned() };
@@ -261,7 +261,7 @@ async fn the_page_shows_what_every_verb_prints() {
         let typed: Vec<&str> = typed.iter().map(String::as_str).chain(["--output", "json"]).collect();
         let said = finished(start(&[&agent], &typed)).await;
         assert_eq!(said.code, Some(code), "{heading}: {}{}", said.out, said.err);
-        // Where the test runs is nobody's business.
+        // Make the output independent of the working directory.
         let here = fs::canonicalize(".").unwrap().display().to_string();
         let out = said.out.replace(&here, "/srv/releases/2222").replace(&backup, "fleet.backup");
         golden += &format!("$ {arguments}\n= {code}\n{out}");

@@ -1,4 +1,4 @@
-//! The times of `logs`: what is typed, requested and printed.
+//! Time filters and timestamps of `logs`.
 
 use std::time::UNIX_EPOCH;
 

@@ -1,4 +1,4 @@
-//! The command line as a process, against an agent with scripted answers: one program, so that it is linked once.
+//! Runs the CLI binary against scripted agents. All tests share one test binary, to save link time.
 
 mod archives;
 mod back;

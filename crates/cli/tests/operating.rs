@@ -1,4 +1,4 @@
-//! What operators do: what is asked of an agent, what people are told, and what it ends with.
+//! The requests, output and exit codes of operator commands.
 
 use api::{
     Operation, Stale,
@@ -115,7 +115,7 @@ async fn breaking_a_slot_tells_what_the_holder_does_and_which_promise_is_at_stak
     }
     contains(&said, &["released the slot of h2 for web"]);
     let lock = Some(v1::break_lock_request::Lock::SlotOf("h2".into()));
-    // The grant that was shown, and no other.
+    // The request must name the grant that the operator confirmed.
     let expected_fence = Some(v1::Fence { incarnation: 1, revision: 44 });
     let request = v1::BreakLockRequest { service: "web".into(), by: by("gone"), lock, expected_fence };
     assert_eq!(asked(&agent), [Operation::BreakLock(request)]);

@@ -16,7 +16,7 @@ use crate::support::{
     run,
 };
 
-/// Whole ids, and their short forms.
+/// Full ids and their short forms.
 const DIR: (&str, &str) = ("dir-0123456789abcdef0123456789abcdef01234567", "dir-01234567");
 const NIX: (&str, &str) = ("mxgjd2a4zyan9szh09sv6kyxp21zyv6h-web-1.2", "mxgjd2-web-1.2");
 const CLUSTER: (&str, &str) = ("c1-88dd8c7e-786f-4d77-a20c-e09a4f66a8b4", "c1-88dd8c7e ");

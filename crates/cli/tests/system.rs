@@ -1,4 +1,4 @@
-//! `system`, and the system on the screens of other commands.
+//! `system`, and how other commands display the system.
 
 use std::{collections::BTreeSet, time::Duration};
 

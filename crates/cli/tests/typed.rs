@@ -1,4 +1,4 @@
-//! What people type: names without an option, half of an id, nothing at all, and files as their editors save them.
+//! Input handling: positional and omitted names, id prefixes, and file encodings.
 
 use std::process::Stdio;
 
@@ -15,7 +15,7 @@ use crate::support::{
     run,
 };
 
-/// Two services, of which one begins like the other.
+/// A status with the services `web` and `api`.
 fn two() -> StatusResponse {
     let mut status = fleet::status();
     let api = ServiceStatus { service: "api".into(), ..fleet::service() };
@@ -101,7 +101,7 @@ async fn a_status_without_a_majority_says_what_to_do() {
     contains(&said, &["next: ", "`deployinator cluster recover --lost h2 h3 --reason WHY --dry-run`"]);
 }
 
-/// No list has so many words.
+/// An enum value that this version does not know.
 const NEWER: i32 = 99;
 
 #[tokio::test]

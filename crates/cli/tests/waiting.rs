@@ -1,4 +1,4 @@
-//! `push --wait` and `watch` end with the truth, whatever happens to the agents meanwhile.
+//! `push --wait` and `watch` return the correct exit code, even if agents fail meanwhile.
 
 use std::time::{Duration, Instant};
 
@@ -242,7 +242,7 @@ async fn events_are_followed_through_the_loss_of_an_agent() {
     assert_eq!(first.script().followed[0].after, Some(Cursor { revision: 7, index: 0 }));
 }
 
-/// How the service is while `phase` is that of r7, whose canary wave has soaked.
+/// A status in which r7 is in the given phase, after its canary wave has soaked.
 fn past_canary(word: RolloutWord) -> Play<Item> {
     let mut picture = fleet::status();
     picture.services[0].active = Some(Rollout { id: 7, phase: fleet::in_phase(word), ..fleet::rollout() });
@@ -282,7 +282,7 @@ async fn until_canary_of_what_is_over_or_halted_ends_with_its_own_code() {
         (Some(RolloutWord::RollingBack), Outcome::RolledBack, 1),
     ];
     for (phase, outcome, code) in cases {
-        // Its canary wave had soaked, as the events before the end say.
+        // The event stream shows that the canary wave had soaked.
         let mut play = vec![canary_soaked()];
         play.extend(phase.map(past_canary));
         play.push(the_end(outcome));
@@ -317,7 +317,7 @@ async fn a_time_out_without_a_quorum_names_who_is_missing_and_is_no_time_out() {
 
 #[tokio::test]
 async fn a_time_out_before_any_agent_has_answered_is_no_word_that_the_rollout_goes_on() {
-    // It takes connections, as the system of a frozen agent does, and says nothing.
+    // Accepts connections but never responds, like the kernel of a hung agent.
     let mute = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = mute.local_addr().unwrap().to_string();
     let watch = [&WATCH[..], &["--timeout", "500ms"]].concat();

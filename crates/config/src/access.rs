@@ -11,7 +11,7 @@ use crate::{
     values::{one_of, text, texts},
 };
 
-/// The rights of callers that `people` does not name. An absent key has the permissive default, and `check` warns of it.
+/// Permissions of callers that are not in `people`. An absent key has a permissive default, which `check` warns about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Access {
     /// Whether a verified caller who is not in `people` is a viewer.
@@ -20,16 +20,16 @@ pub struct Access {
     pub all_local_accounts: Option<bool>,
 }
 
-/// A file with headers, such as a token, for the addresses below `url`.
+/// A file of HTTP headers, such as a token, to send to the URLs below `url`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeaderFile {
-    /// A web address without a query.
+    /// A URL prefix, without a query.
     pub url: String,
-    /// It has one `Name: value` on each line.
+    /// Contains one `Name: value` per line.
     pub file: PathBuf,
 }
 
-/// `is_open_network`: the agent takes plaintext from other machines.
+/// `is_open_network` is true if the agent accepts plaintext from other machines.
 pub(crate) fn read(mut section: Section<'_>, is_open_network: bool) -> Option<Access> {
     let unlisted = section.read("unlisted", one_of([("viewer", true), ("none", false)]));
     let local = section.read("local_accounts", one_of([("all", true), ("root", false)]));
@@ -40,7 +40,7 @@ pub(crate) fn read(mut section: Section<'_>, is_open_network: bool) -> Option<Ac
     Some(Access { unlisted_may_view: unlisted.optional()?, all_local_accounts: local.optional()? })
 }
 
-/// Reads the key `headers`. `refuses_plaintext`: `transport.insecure` is off.
+/// Reads the `headers` key. `refuses_plaintext` is true if `transport.insecure` is off.
 pub(crate) fn header_files(section: &mut Section<'_>, refuses_plaintext: bool) -> Option<Vec<HeaderFile>> {
     section.tables("headers", |entry| header_file(entry, refuses_plaintext))
 }
@@ -63,7 +63,7 @@ fn header_file(mut section: Section<'_>, refuses_plaintext: bool) -> Option<Head
     Some(HeaderFile { url: url?, file: file? })
 }
 
-/// Prefixes of the sources of releases.
+/// Parses the allowed prefixes of release sources.
 pub(crate) fn sources(value: &Value) -> Result<Vec<String>, String> {
     let sources: Vec<String> =
         texts(value)?.iter().map(|source| crate::values::expand_home(source)).collect::<Result<_, _>>()?;

@@ -15,46 +15,44 @@ use crate::{
     values::{duration, host_command, label, program_timeout, switch, texts},
 };
 
-/// How this host reads alarms while it is the leader.
+/// Settings for polling alarms while this host is the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Alarms {
-    /// Prefixes of the URLs that it may request.
+    /// Allowed URL prefixes.
     pub allow: Vec<String>,
-    /// Whether it may call CloudWatch.
+    /// Whether CloudWatch alarms are allowed.
     pub cloudwatch: bool,
-    /// The programs that it may run, by name.
+    /// Allowed programs, by name.
     pub programs: BTreeMap<String, Program>,
     /// Credentials for the URLs.
     pub headers: Vec<HeaderFile>,
-    /// The pause between two readings of an alarm.
+    /// The polling interval of each alarm.
     pub poll: Duration,
-    /// The time limit of a request to a URL.
+    /// The timeout of an HTTP request.
     pub timeout: Duration,
 }
 
-/// An alarm's source that is valid, and that the host's files allow.
+/// An alarm source that is valid and allowed by the host's configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AllowedSource<'a> {
-    /// A Prometheus query.
     Prometheus {
         /// The URL for instant queries.
         endpoint: String,
         /// The query, with its placeholders.
         query: &'a str,
     },
-    /// An alarm in CloudWatch.
     CloudWatch(AlarmArn),
-    /// A URL whose status is the reading.
+    /// A URL whose HTTP status gives the alarm's state.
     Url(&'a str),
     /// A program, with its name.
     Program(&'a str, &'a Program),
 }
 
 impl Alarms {
-    /// Checks a policy's source. It checks the syntax too, because a policy from the API was never in a file.
+    /// Checks that a source is allowed. Also checks its syntax, because a policy set through the API bypasses the parser.
     ///
     /// # Errors
-    /// The cause and the fix.
+    /// Returns a message with the cause and the fix if the source is invalid or not allowed.
     pub fn allowed<'a>(&'a self, source: &'a AlarmSource) -> Result<AllowedSource<'a>, String> {
         let refusal = |cause: &str, fix: &str| {
             format!("{cause}; {fix} in every host's configuration, and reload the agents")
@@ -114,7 +112,7 @@ pub(crate) fn check_base_url(url: &str) -> Result<(), &'static str> {
     check_url(url)
 }
 
-/// `refuses_plaintext`: `transport.insecure` is off.
+/// `refuses_plaintext` is true if `transport.insecure` is off.
 pub(crate) fn read(mut section: Section<'_>, refuses_plaintext: bool) -> Option<Alarms> {
     let allow = section.read("allow", prefixes).or(Vec::new());
     let cloudwatch = section.read("cloudwatch", switch).or(DEFAULTS.alarm_cloudwatch);

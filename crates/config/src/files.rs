@@ -1,4 +1,4 @@
-//! Finds and reads the files. Everything that is to be decided about them is decided in [`crate::parse`].
+//! Finds and reads the configuration files. [`crate::parse`] validates their content.
 
 use std::{
     collections::BTreeMap,
@@ -9,14 +9,13 @@ use std::{
 
 use crate::{Instance, Loaded, Problem, Settings, instance, problem::Sink, tree};
 
-/// Longest file that is read, in bytes.
 const FILE_LIMIT_BYTES: u64 = 1024 * 1024;
 
-/// Reads the configuration at `path`: one file, or a directory whose `*.toml` files are merged in the order of
-/// their names. Hidden files are left out: editors leave them behind.
+/// Reads the configuration at `path`: one file, or a directory whose `*.toml` files are merged in name order. Hidden
+/// files, such as editors' temporary files, are skipped.
 ///
 /// # Errors
-/// Every problem found, of files that cannot be read and of what stands in those that can.
+/// Returns all problems, both I/O errors and invalid content.
 pub fn load(path: &Path) -> Result<Loaded, Vec<Problem>> {
     let Files { origin, sources, mut problems } = Files::read(path);
     if sources.is_empty() {
@@ -33,17 +32,17 @@ pub fn load(path: &Path) -> Result<Loaded, Vec<Problem>> {
     }
 }
 
-/// The files of a configuration, as they were read at one moment.
+/// A snapshot of the configuration files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Files {
     origin: String,
     sources: Vec<(String, String)>,
-    /// Of files that cannot be read.
+    /// Errors from reading the files.
     problems: Vec<Problem>,
 }
 
 impl Files {
-    /// Reads what [`load`] reads.
+    /// Reads the same files as [`load`], without parsing them.
     #[must_use]
     pub fn read(path: &Path) -> Self {
         let mut all = Self { origin: path.display().to_string(), sources: Vec::new(), problems: Vec::new() };
@@ -56,10 +55,10 @@ impl Files {
         all
     }
 
-    /// The settings of a host whose instance is known already.
+    /// Parses the files, given the instance's metadata.
     ///
     /// # Errors
-    /// Every problem found.
+    /// Returns all problems found.
     pub fn settings(&self, instance: &Instance) -> Result<Settings, Vec<Problem>> {
         if !self.problems.is_empty() {
             return Err(self.problems.clone());
@@ -102,7 +101,7 @@ fn files(path: &Path) -> Result<Vec<PathBuf>, Problem> {
 
 fn read(file: &Path) -> Result<String, String> {
     let unreadable = |error: std::io::Error| format!("cannot be read: {error}");
-    // Looked at before it is opened: to open a pipe would wait for a writer.
+    // Check the type before opening, because opening a FIFO blocks until it has a writer.
     if !fs::metadata(file).map_err(unreadable)?.is_file() {
         return Err("must be a regular file".into());
     }

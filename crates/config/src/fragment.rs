@@ -1,4 +1,4 @@
-//! What the files say, key by key. Each is checked by itself here, and against others when it is settled.
+//! Parses and validates each key on its own. The `resolve` module then checks keys against each other.
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -49,7 +49,7 @@ pub(crate) struct AgentFragment {
 }
 
 impl AgentFragment {
-    /// The keys that are not there, and that the instance knows.
+    /// The absent keys that instance metadata can supply.
     pub(crate) fn left_to_the_instance(&self) -> Vec<&'static str> {
         let keys = [
             ("agent.host", matches!(self.host, Field::Absent(_))),
@@ -72,7 +72,6 @@ pub(crate) struct ClusterFragment {
     pub(crate) relay_above: Field<usize>,
 }
 
-/// Where releases come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StoreKind {
     Directory,
@@ -96,10 +95,10 @@ pub(crate) struct TimersFragment {
     pub(crate) silent_after: Field<Duration>,
 }
 
-/// Most hosts that a cluster is made for.
+/// The largest supported cluster size.
 const HOSTS_LIMIT: usize = 10_000;
 
-/// Reads every key there is, and refuses all others.
+/// Reads all known keys, and reports unknown ones.
 pub(crate) fn read(mut root: Section<'_>) -> Fragment {
     let (agent, cluster) = (agent(root.section("agent")), cluster(root.section("cluster")));
     let transport = transport(root.section("transport"));
@@ -190,7 +189,7 @@ fn store(mut section: Section<'_>) -> StoreFragment {
     fragment
 }
 
-/// Addresses of caches, as Nix knows them.
+/// Parses the URLs of Nix binary caches.
 fn caches(value: &Value) -> Result<Vec<String>, String> {
     let caches = values::texts(value)?;
     match caches.iter().find(|cache| cache.contains(char::is_whitespace)) {
@@ -199,7 +198,7 @@ fn caches(value: &Value) -> Result<Vec<String>, String> {
     }
 }
 
-/// Keys as `nix-store --generate-binary-cache-key` writes them.
+/// Parses public keys in the format of `nix-store --generate-binary-cache-key`.
 fn public_keys(value: &Value) -> Result<Vec<String>, String> {
     let keys = values::texts(value)?;
     if keys.is_empty() {
@@ -213,7 +212,7 @@ fn public_keys(value: &Value) -> Result<Vec<String>, String> {
     }
 }
 
-/// A name, and 32 bytes of base64.
+/// Whether `key` is a name, a colon and 32 base64-encoded bytes.
 fn is_public_key(key: &str) -> bool {
     let Some((name, bytes)) = key.split_once(':') else { return false };
     let named = !name.is_empty() && !name.contains(char::is_whitespace);

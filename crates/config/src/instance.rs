@@ -1,4 +1,4 @@
-//! What a host's files leave to the instance that it runs on. The instance is asked by others; nothing here does I/O.
+//! Completes a configuration with EC2 instance metadata. The caller fetches the metadata; this module does no I/O.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -6,56 +6,56 @@ use model::HostId;
 
 use crate::{AddressKind, Inventory, Problem, Settings};
 
-/// What an instance says of itself.
+/// The metadata of an EC2 instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Instance {
-    /// Its id, which is the host's.
+    /// The instance id, used as the host id.
     pub host: HostId,
-    /// Its address of the kind that the inventory goes by.
+    /// The address of the kind that `inventory.address` selects.
     pub address: IpAddr,
-    /// The availability zone that it is in.
+    /// The availability zone.
     pub zone: Option<String>,
 }
 
 impl Instance {
-    /// One that no problem is found with, to find all others before the real one is asked.
+    /// A valid dummy instance, used to validate the files before the real metadata is fetched.
     pub(crate) fn placeholder() -> Self {
         let host = "the-instance".parse().expect("a name");
         Self { host, address: IpAddr::V4(Ipv4Addr::LOCALHOST), zone: None }
     }
 }
 
-/// What was read.
+/// The result of loading a configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Loaded {
-    /// The files say everything.
+    /// The files are sufficient.
     Whole(Box<Settings>),
-    /// They leave something to the instance.
+    /// Some keys must come from instance metadata.
     Partial(Partial),
 }
 
-/// A configuration that is right as far as it goes: who the host is remains to be asked of its instance.
+/// A valid configuration that still needs instance metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Partial {
     pub(crate) origin: String,
     pub(crate) sources: Vec<(String, String)>,
-    /// The keys that the files leave out, and that would make the question needless.
+    /// The missing keys. If the files set them all, no metadata is needed.
     pub keys: Vec<&'static str>,
-    /// The kind of address that is needed.
+    /// The kind of address to fetch.
     pub address: AddressKind,
 }
 
 impl Partial {
-    /// The settings, with what the instance says.
+    /// Completes the settings with the instance's metadata.
     ///
     /// # Errors
-    /// What the instance says does not go with what the files say: an address that is not loopback, say.
+    /// Fails if the metadata conflicts with the files, such as a non-loopback address without TLS.
     pub fn with(&self, instance: &Instance) -> Result<Settings, Vec<Problem>> {
         crate::parse_with(&self.origin, &self.sources, Some(instance))
     }
 }
 
-/// Whether the settings of these sources stand, or wait for the instance.
+/// Returns `Partial` if the inventory is EC2 and any of `keys` must come from the instance.
 pub(crate) fn loaded(
     settings: Settings,
     keys: Vec<&'static str>,

@@ -1,22 +1,20 @@
 //! Reads a host's configuration and a service's policy file.
 //!
-//! Three stages: the files become one tree that knows which file each key came from; the tree becomes fragments, each
-//! key checked by itself; the fragments become [`Settings`], keys checked against each other. The result cannot hold a
-//! wrong value. Otherwise *all* problems are returned, each with its file and key.
+//! Parsing has three stages. `tree` merges the files, and records the origin of each key. `fragment` validates each key
+//! on its own. `resolve` applies defaults, and checks keys against each other. The result is either valid [`Settings`]
+//! or a list of *all* problems, each with its file and key.
 //!
-//! [`parse`] and [`policy`] are pure, except that `~` is the home directory and that time zones are looked up;
-//! [`load`] only reads files and calls [`parse`]. There is one [`DEFAULTS`], and
-//! `docs/configuration.md` is generated from it by [`reference()`].
+//! [`parse`] and [`policy`] are pure, except for expanding `~` and looking up time zones. [`load`] reads the files and
+//! parses them. All defaults are in [`DEFAULTS`], from which [`reference()`] generates `docs/configuration.md`.
 //!
-//! A new key has three places: where it is read (`fragment`), [`Settings`], and the reference. The tests name the one
-//! that is missing.
+//! To add a key, change `fragment`, [`Settings`] and the reference. The tests report any that you miss.
 //!
-//! Absent on purpose:
+//! Out of scope:
 //!
 //! - serde's derive, which stops at the first problem of a file;
-//! - environment variables and command-line overrides, so the files are all there is to know;
+//! - environment variables and command-line overrides: the files are the only source;
 //! - defaults for `inventory.kind` and `store.kind`: no kind is right for every fleet;
-//! - the policy of a rollout, which is a replicated [`model::Policy`] and never one host's choice.
+//! - rollout settings in a host's files: they belong to the replicated [`model::Policy`].
 
 mod access;
 mod alarms;
@@ -55,18 +53,17 @@ pub use settings::{
 };
 pub use system::{ReleaseRules, SshLogin, System, SystemDeadlines};
 
-/// Makes settings of `sources`, which are (file name, text) pairs in the order of merging: a later one wins key
-/// by key, tables merge, lists are replaced. `origin` is where they come from, and is named when a key is in
-/// none of them.
+/// Parses `sources`, which are (file name, text) pairs. Later files override earlier ones key by key: tables are
+/// merged, and lists are replaced. `origin` is the location reported for a key that is missing from all files.
 ///
 /// # Errors
-/// Every problem found. Files that are no TOML are named with their lines; the keys of the others are checked
-/// by themselves then, but not against each other. What is left to the instance is a problem here.
+/// Returns all problems found. Syntax errors include the line number, and suppress the cross-key checks. Required keys
+/// that instance metadata could supply are reported as missing.
 pub fn parse(origin: &str, sources: &[(String, String)]) -> Result<Settings, Vec<Problem>> {
     parse_with(origin, sources, None)
 }
 
-/// Parses, and takes from the instance what the files leave to it.
+/// Like [`parse`], but fills in missing keys from `instance`.
 ///
 /// # Errors
 /// See [`parse`].
@@ -78,8 +75,8 @@ pub fn parse_with(
     parse_what_is_there(origin, sources, true, instance).map(|(settings, _)| settings)
 }
 
-/// Parses; where something is known to be missing (`whole` is false, or a file is no TOML) keys are not checked
-/// against each other, as it might be what puts them right. Beside the settings stand the keys that an instance can say.
+/// Returns the settings, and the absent keys that instance metadata can supply. Skips the cross-key checks if a file
+/// was unreadable (`whole` is false) or is not valid TOML, because that file might have satisfied them.
 fn parse_what_is_there(
     origin: &str,
     sources: &[(String, String)],

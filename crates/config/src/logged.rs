@@ -1,16 +1,15 @@
-//! What is logged, as people write it: a level, or levels for parts of the agent.
+//! Parses `agent.log`: a level, or levels per module.
 //!
-//! Promise: no word that is written here for a level makes an agent silent. One that is no level is the name of a part, whose lines would
-//! then be all that is logged; so the usual level stays beside it.
+//! Guarantees: a misspelled level never silences the agent. An unknown word is treated as a module name, which alone
+//! would disable all other logging, so the default level is added.
 
 use toml::Value;
 
 use crate::{DEFAULTS, values::text};
 
-/// What levels are called here.
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
-/// What other programs call them.
+/// Level names that other programs use, with their equivalents.
 const ALIASES: [(&str, &str); 12] = [
     ("warning", "warn"),
     ("warnings", "warn"),
@@ -26,10 +25,10 @@ const ALIASES: [(&str, &str); 12] = [
     ("none", "off"),
 ];
 
-/// The filter that is meant.
+/// Parses and normalizes a log filter.
 pub(crate) fn filter(value: &Value) -> Result<String, String> {
     let said = text(value)?;
-    // Spans have commas of their own; whoever writes them knows the words.
+    // Span filters can contain commas, so pass them through unchanged.
     if said.contains('[') {
         return Ok(said);
     }
@@ -42,7 +41,7 @@ pub(crate) fn filter(value: &Value) -> Result<String, String> {
     Ok(parts.join(","))
 }
 
-/// The words of a filter that stand where a level is expected, and are none. `parts` are the names that may stand alone.
+/// Returns the words in a filter that are not valid levels. `parts` lists the module names that may appear without one.
 #[must_use]
 pub fn unknown_levels<'f>(filter: &'f str, parts: &[&str]) -> Vec<&'f str> {
     let word = |directive: &'f str| match directive.rsplit_once('=') {
@@ -50,7 +49,7 @@ pub fn unknown_levels<'f>(filter: &'f str, parts: &[&str]) -> Vec<&'f str> {
         None => Some(directive).filter(|name| !name.contains("::") && !parts.contains(name)),
     };
     let words = filter.split(',').filter(|_| !filter.contains('[')).filter_map(word);
-    // Levels also have the numbers 0 to 5.
+    // The numbers 0 to 5 are also valid levels.
     words
         .filter(|word| !LEVELS.contains(word) && !word.parse::<u8>().is_ok_and(|number| number <= 5))
         .collect()

@@ -30,15 +30,13 @@ pub struct Metrics {
 pub struct Notify {
     /// The file that contains the URL.
     pub url_file: PathBuf,
-    /// The format of its messages.
     pub format: NotifyFormat,
-    /// The events that it receives; never empty.
+    /// The events to send. Never empty.
     pub events: BTreeSet<NotifyEvent>,
     /// How long a hold or an outage must last before it is reported.
     pub after: Duration,
 }
 
-/// The format of a notification.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NotifyFormat {
     /// A message for Slack's incoming webhooks.
@@ -65,7 +63,7 @@ impl NotifyEvent {
     /// All events, which is the default.
     pub const ALL: [Self; 3] = [Self::NeedsPerson, Self::Ended, Self::ServiceDown];
 
-    /// Its name in `events`.
+    /// The event's name in the `events` key.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -85,7 +83,7 @@ pub(crate) fn read_metrics(mut section: Section<'_>) -> Field<SocketAddr> {
     listen
 }
 
-/// Refuses an address that the agent, a service or a check responder needs.
+/// Rejects an address that the agent, a service or a check responder already uses.
 pub(crate) fn settle_metrics(
     listen: Field<SocketAddr>,
     agent: Option<&Agent>,

@@ -1,4 +1,4 @@
-//! Who may do more than look: the section `people`, and whom each of its names stands for.
+//! The `[people]` table, which maps identities to names and roles.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,32 +22,31 @@ use crate::{
 /// People and CI jobs, by name.
 pub type People = BTreeMap<String, Person>;
 
-/// Somebody who may do more than look. A certificate with the name always stands for it.
+/// A person or CI job with a role. A certificate issued to its name always authenticates it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Person {
-    /// What.
     pub role: Role,
-    /// With which services; with all, and with the cluster itself, if empty.
+    /// The services that the role covers. If empty, it covers all services and the cluster itself.
     pub services: BTreeSet<ServiceName>,
-    /// Whom AWS knows by this name.
+    /// The IAM user or role that maps to this name.
     pub aws: Option<Principal>,
-    /// Which tokens stand for this name.
+    /// The OIDC tokens that map to this name.
     pub oidc: Option<Oidc>,
-    /// How long a key counts after a proof by AWS or a token, if less than the fleet keeps it.
+    /// How long a key stays valid after AWS or OIDC authentication, if shorter than the fleet's default.
     pub lifetime: Option<Duration>,
 }
 
-/// The tokens of one issuer that have all of these claims.
+/// Matches the tokens of one issuer that have all of these claims.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Oidc {
-    /// As the claim `iss` has it.
+    /// The required value of the `iss` claim.
     pub issuer: String,
-    /// Names and values.
+    /// The required claim values, by name.
     pub claims: BTreeMap<String, String>,
 }
 
 impl Oidc {
-    /// Whether a token can fit both, with as many claims.
+    /// Whether one token could match both rules with the same number of claims.
     fn ties_with(&self, other: &Self) -> bool {
         let agrees = |(name, value)| other.claims.get(name).is_none_or(|theirs| theirs == value);
         self.issuer == other.issuer
@@ -57,7 +56,7 @@ impl Oidc {
 }
 
 impl Person {
-    /// Whether this is who has proven to own a key.
+    /// Whether a key's verified owner maps to this person.
     #[must_use]
     pub fn is(&self, owner: &Owner) -> bool {
         match owner {
@@ -73,7 +72,7 @@ impl Person {
     }
 }
 
-/// Reads the sections below `people`; nothing if one is wrong.
+/// Reads the tables below `people`. Returns `None` if any is invalid.
 pub(crate) fn read(sections: Vec<(String, Section<'_>)>) -> Option<People> {
     let (mut people, count) = (People::new(), sections.len());
     for (name, section) in sections {
@@ -134,7 +133,7 @@ fn oidc(mut section: Section<'_>, before: &People) -> Option<Oidc> {
             "contains names that others could register later; match ids instead, plus `ref` or `environment`",
         );
     }
-    // Everybody's jobs have tokens of the same issuer, with any audience that they like.
+    // All customers of a CI provider share its issuer and can choose any audience, so only an id restricts access.
     if !claims.iter().any(|(name, ..)| name.ends_with("_id")) {
         sink.at(
             section.place(),

@@ -1,4 +1,4 @@
-//! Reads a policy file: how a service is rolled.
+//! Parses a rollout policy file.
 
 mod gates;
 
@@ -20,7 +20,7 @@ use crate::{
     values::{duration, name, number, one_of, switch},
 };
 
-/// The keys of a policy file, so that one in a host's file gets a better word than "unknown".
+/// The top-level policy keys, used to give a specific hint when one is misplaced.
 pub(crate) const POLICY_KEYS: [&str; 19] = [
     "max_unavailable",
     "canary",
@@ -43,14 +43,13 @@ pub(crate) const POLICY_KEYS: [&str; 19] = [
     "alarm",
 ];
 
-/// Shortest and longest deadline of a step.
+/// The allowed range of a step's deadline.
 pub(crate) const DEADLINES: RangeInclusive<Duration> = Duration::from_secs(1)..=WAIT_LIMIT;
 
-/// Makes a policy of the text of a policy file, which is called `file`. What it does not say is as in
-/// [`model::policy::DEFAULTS`].
+/// Parses a policy. `file` is the name to use in errors. Missing keys default to [`model::policy::DEFAULTS`].
 ///
 /// # Errors
-/// Every problem found.
+/// Returns all problems found.
 pub fn policy(text: &str, file: &str) -> Result<Policy, Vec<Problem>> {
     let sink = Sink::default();
     let root = tree::merge(file, &[(file.to_owned(), text.to_owned())], &sink);
@@ -118,7 +117,7 @@ fn read(mut root: Section<'_>) -> Option<Policy> {
     })
 }
 
-/// A duration that is still one in the fleet, which counts in milliseconds.
+/// Rejects a non-zero duration below one millisecond, which the fleet would store as zero.
 fn whole(
     read: impl FnOnce(&Value) -> Result<Duration, String>,
 ) -> impl FnOnce(&Value) -> Result<Duration, String> {
@@ -136,7 +135,7 @@ fn contract_after(value: &Value) -> Result<ContractAfter, String> {
         .map_err(|_| "must be \"manual\", or a duration from \"0s\" to \"90days\"".into())
 }
 
-/// A number of hosts or a percentage of them, as the two fields that [`Policy`] has for it.
+/// A number or a percentage of hosts. Mirrors the corresponding pair of fields in [`Policy`].
 #[derive(Clone, Copy, Default)]
 struct Share {
     count: Option<NonZeroU32>,

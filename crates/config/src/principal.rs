@@ -1,11 +1,11 @@
-//! Whom AWS knows: a user or a role, by its ARN.
+//! Parses and matches the ARNs of IAM users and roles.
 
 use std::{fmt, str::FromStr};
 
-/// What IAM Identity Center puts before the name of a permission set, and behind it, after another `_`, letters that it draws.
+/// IAM Identity Center names a role with this prefix, the permission set's name, `_` and a random suffix.
 const SSO: &str = "AWSReservedSSO_";
 
-/// A user or a role of AWS.
+/// An IAM user or role.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Principal {
     partition: String,
@@ -15,7 +15,7 @@ pub struct Principal {
 }
 
 impl Principal {
-    /// Whether this is it. Names are without their paths, as sessions have them: in one account no two roles share a name.
+    /// Whether the identity matches. Paths are ignored: session ARNs omit them, and names are unique in an account.
     #[must_use]
     pub fn is(&self, partition: &str, account: &str, is_role: bool, name: &str) -> bool {
         let drawn = |rest: &str| !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -47,7 +47,7 @@ impl FromStr for Principal {
             resource.split_once('/').filter(|_| is_account && !partition.is_empty()).ok_or(WANTED)?;
         let (kind, name) = match (service, kind) {
             ("iam", "role" | "user") => (kind, path.rsplit('/').next()),
-            // As `aws sts get-caller-identity` says it. The session's name is anybody's choice.
+            // The form that `aws sts get-caller-identity` prints. The session name is caller-chosen, so ignore it.
             ("sts", "assumed-role") => ("role", path.split('/').next()),
             _ => return Err(WANTED.into()),
         };

@@ -1,17 +1,17 @@
-//! One thing that is wrong, and where.
+//! Configuration errors and their locations.
 
 use std::{cell::RefCell, fmt, rc::Rc};
 
-/// One thing that is wrong with a configuration, in words for whoever has to put it right.
+/// A configuration error, with a message for the user.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     /// The file, or the directory when the key is in none of its files.
     pub file: String,
-    /// The line, from 1, where the text is no TOML.
+    /// The 1-based line number of a syntax error.
     pub line: Option<usize>,
-    /// The key, such as `service.web.port`; empty when it is about the file itself.
+    /// The key, such as `service.web.port`. Empty if the error concerns the whole file.
     pub key: String,
-    /// What is wrong, and what would be right.
+    /// Describes the error and the expected value.
     pub text: String,
 }
 
@@ -30,19 +30,19 @@ impl fmt::Display for Problem {
 
 impl std::error::Error for Problem {}
 
-/// Where a key stands: its file and its full name.
+/// A key's file and dotted name.
 #[derive(Debug, Clone)]
 pub(crate) struct Place {
     pub(crate) file: Rc<str>,
     pub(crate) key: String,
 }
 
-/// Gathers problems from everywhere, so that none hides another.
+/// Collects problems, so that all are reported at once.
 #[derive(Debug, Default)]
 pub(crate) struct Sink(RefCell<Vec<Problem>>);
 
 impl Sink {
-    /// Records what is wrong at `place`.
+    /// Records a problem at `place`.
     pub(crate) fn at(&self, place: &Place, text: impl Into<String>) {
         self.add(Problem {
             file: place.file.to_string(),
@@ -52,17 +52,15 @@ impl Sink {
         });
     }
 
-    /// Records a problem.
     pub(crate) fn add(&self, problem: Problem) {
         self.0.borrow_mut().push(problem);
     }
 
-    /// Whether nothing was found wrong so far.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.borrow().is_empty()
     }
 
-    /// What was made, if nothing was wrong with it. A thing that could not be made has left a problem.
+    /// Returns the value if no problem was recorded. A caller that passes `None` must have recorded one.
     pub(crate) fn verdict<T>(self, made: Option<T>) -> Result<T, Vec<Problem>> {
         match (made, self.0.into_inner()) {
             (Some(made), problems) if problems.is_empty() => Ok(made),

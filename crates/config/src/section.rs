@@ -1,4 +1,4 @@
-//! One table of the tree, read key by key, so that what was not asked for is known at the end.
+//! Reads a TOML table key by key, and reports the remaining keys as unknown.
 
 use std::{collections::BTreeMap, rc::Rc};
 
@@ -10,7 +10,7 @@ use crate::{
     values,
 };
 
-/// What was found at a key. What is wrong with a bad one has been recorded.
+/// The result of reading a key. For `Bad`, the problem has already been recorded.
 #[derive(Debug)]
 pub(crate) enum Field<T> {
     Absent(Place),
@@ -19,7 +19,7 @@ pub(crate) enum Field<T> {
 }
 
 impl<T> Field<T> {
-    /// The value, or `default` where there is none. A bad one is `None`.
+    /// Returns the value, `default` if it is absent, or `None` if it is invalid.
     pub(crate) fn or(self, default: T) -> Option<T> {
         match self {
             Self::Absent(_) => Some(default),
@@ -28,7 +28,7 @@ impl<T> Field<T> {
         }
     }
 
-    /// The value, if there may be none. A bad one is `None` on the outside.
+    /// Returns `Some(None)` if the value is absent, and `None` if it is invalid.
     pub(crate) fn optional(self) -> Option<Option<T>> {
         match self {
             Self::Absent(_) => Some(None),
@@ -37,7 +37,7 @@ impl<T> Field<T> {
         }
     }
 
-    /// The value; its absence is recorded as a problem.
+    /// Returns the value, and records a problem if it is absent.
     pub(crate) fn required(self, sink: &Sink) -> Option<T> {
         match self {
             Self::Absent(place) => {
@@ -49,7 +49,6 @@ impl<T> Field<T> {
         }
     }
 
-    /// The same field of something else.
     pub(crate) fn map<U>(self, with: impl FnOnce(T) -> U) -> Field<U> {
         match self {
             Self::Absent(place) => Field::Absent(place),
@@ -58,12 +57,12 @@ impl<T> Field<T> {
         }
     }
 
-    /// The place of the value, if it was given and good.
+    /// The value's location, if it is present and valid.
     pub(crate) fn place(&self) -> Option<&Place> {
         self.given().map(|(_, place)| place)
     }
 
-    /// The value and its place, if it was given and good.
+    /// The value and its location, if it is present and valid.
     pub(crate) fn given(&self) -> Option<(&T, &Place)> {
         match self {
             Self::Given(value, place) => Some((value, place)),
@@ -72,7 +71,7 @@ impl<T> Field<T> {
     }
 }
 
-/// One table that is being read.
+/// A reader for one table.
 pub(crate) struct Section<'a> {
     sink: &'a Sink,
     place: Place,
@@ -81,7 +80,6 @@ pub(crate) struct Section<'a> {
 }
 
 impl<'a> Section<'a> {
-    /// The table at the top.
     pub(crate) fn root(node: Node, sink: &'a Sink) -> Self {
         let place = Place { file: Rc::clone(&node.file), key: String::new() };
         Self::of(node, place, sink).unwrap_or_else(|place| Self::empty(place, sink))
@@ -101,12 +99,10 @@ impl<'a> Section<'a> {
         Self { sink, place, entries: BTreeMap::new(), asked: Vec::new() }
     }
 
-    /// Where this table stands.
     pub(crate) fn place(&self) -> &Place {
         &self.place
     }
 
-    /// Where problems of this table go.
     pub(crate) fn sink(&self) -> &'a Sink {
         self.sink
     }
@@ -125,7 +121,7 @@ impl<'a> Section<'a> {
         (self.place_of(key, node.as_ref()), node)
     }
 
-    /// Reads a value that is no table.
+    /// Reads a scalar or an array.
     pub(crate) fn read<T>(
         &mut self,
         key: &'static str,
@@ -146,7 +142,7 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// A table below this one; an empty one where there is none.
+    /// Returns a subtable, or an empty one if it is absent.
     pub(crate) fn section(&mut self, key: &'static str) -> Self {
         let (place, node) = self.take(key);
         match node.map(|node| Self::of(node, place.clone(), self.sink)) {
@@ -155,7 +151,7 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// A table below this one whose absence means something.
+    /// Returns a subtable, distinguishing an absent one from an empty one.
     pub(crate) fn optional_section(&mut self, key: &'static str) -> Field<Self> {
         let (place, node) = self.take(key);
         let Some(node) = node else { return Field::Absent(place) };
@@ -165,7 +161,7 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// The tables below `key`, whose names are the reader's own.
+    /// Returns the subtables of `key`, which have user-defined names.
     pub(crate) fn named_sections(&mut self, key: &'static str) -> Vec<(String, Self)> {
         let mut parent = self.section(key);
         let entries = std::mem::take(&mut parent.entries);
@@ -184,7 +180,7 @@ impl<'a> Section<'a> {
             .collect()
     }
 
-    /// The texts below `key`, whose names are the reader's own.
+    /// Returns the strings in the table `key`, which have user-defined names.
     pub(crate) fn texts(&mut self, key: &'static str) -> Vec<(String, String, Place)> {
         let mut parent = self.section(key);
         let entries = std::mem::take(&mut parent.entries);
@@ -202,7 +198,7 @@ impl<'a> Section<'a> {
         texts
     }
 
-    /// The values below `key`, whose names are the reader's own.
+    /// Returns the values in the table `key`, which have user-defined names.
     pub(crate) fn values(&mut self, key: &'static str) -> Field<Vec<(String, Value, Place)>> {
         let sink = self.sink;
         self.optional_section(key).map(|mut parent| {
@@ -221,7 +217,7 @@ impl<'a> Section<'a> {
         })
     }
 
-    /// A list of tables.
+    /// Reads an array of tables.
     pub(crate) fn list(&mut self, key: &'static str) -> Field<Vec<Self>> {
         let (place, node) = self.take(key);
         let Some(node) = node else { return Field::Absent(place) };
@@ -240,7 +236,7 @@ impl<'a> Section<'a> {
         Field::Given(sections, place)
     }
 
-    /// Reads each table of an optional list, also after one that is invalid.
+    /// Reads each table of an optional array, continuing past invalid ones.
     pub(crate) fn tables<T>(
         &mut self,
         key: &'static str,
@@ -256,12 +252,12 @@ impl<'a> Section<'a> {
         all.into_iter().collect()
     }
 
-    /// Records a problem of a key that has been read.
+    /// Records a problem for a key that was already read.
     pub(crate) fn refuse(&self, key: &str, text: impl Into<String>) {
         self.sink.at(&self.place_of(key, None), text);
     }
 
-    /// Records every key that nobody asked for. `hint` may know better words for one.
+    /// Reports every unread key as unknown. `hint` can supply a more specific message.
     pub(crate) fn finish(self, hint: impl Fn(&str) -> Option<String>) {
         for (key, node) in &self.entries {
             let place = self.place_of(key, Some(node));
@@ -274,7 +270,7 @@ impl<'a> Section<'a> {
     }
 }
 
-/// The known key that differs from `key` in one letter, or in two (swapped ones, say) after the same first one.
+/// Returns the closest known key within an edit distance of 1, or of 2 if the first letter matches.
 fn nearest<'k>(key: &str, known: &[&'k str]) -> Option<&'k str> {
     known
         .iter()
@@ -286,7 +282,7 @@ fn nearest<'k>(key: &str, known: &[&'k str]) -> Option<&'k str> {
         .map(|(_, candidate)| candidate)
 }
 
-/// How many letters have to be added, left out or replaced to make `b` of `a`.
+/// The Levenshtein distance between `a` and `b`.
 fn distance(a: &str, b: &str) -> usize {
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.bytes().enumerate() {

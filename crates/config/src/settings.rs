@@ -1,4 +1,4 @@
-//! What a host is told about itself, in types that cannot be wrong, and what holds where it is told nothing.
+//! The validated settings of a host, and their defaults.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,30 +22,23 @@ use ports::{
     supervisor::{EnvironmentFile, KillMode, Limits, Readiness, StopSignal},
 };
 
-/// All that a host's files say.
+/// A host's complete configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
-    /// This host's agent.
     pub agent: Agent,
-    /// The cluster it belongs to.
     pub cluster: Cluster,
-    /// How agents, and the CLI, talk to each other.
     pub transport: Transport,
-    /// Who should be in the fleet.
     pub inventory: Inventory,
-    /// Where releases come from and are kept.
     pub store: Store,
-    /// How fast things are noticed.
     pub timers: Timers,
     /// People's permissions, by name.
     pub people: People,
-    /// The rights of all other callers.
+    /// Permissions of all other callers.
     pub access: Access,
     /// Headers for web servers with archives or channels.
     pub headers: Vec<HeaderFile>,
-    /// The services of this host.
     pub services: BTreeMap<ServiceName, Service>,
-    /// How it takes system releases, if it does.
+    /// `None` if the host does not accept system releases.
     pub system: Option<System>,
     /// The Prometheus endpoint, if it is enabled.
     pub metrics: Option<Metrics>,
@@ -55,188 +48,178 @@ pub struct Settings {
     pub alarms: Alarms,
 }
 
-/// This host's agent.
+/// The `[agent]` table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Agent {
-    /// The host.
     pub host: HostId,
-    /// Where the agent keeps everything that outlives it. Absolute.
+    /// Absolute path of the agent's persistent state.
     pub state_dir: PathBuf,
-    /// Where it listens.
     pub listen: SocketAddr,
-    /// Where the others reach it: never an unspecified address.
+    /// The address that other agents connect to. Never an unspecified address.
     pub advertise: SocketAddr,
-    /// Failure domain; the inventory's word for this host where the agent's own section has none.
+    /// Failure domain. Defaults to this host's zone in the inventory.
     pub zone: Option<String>,
-    /// What is logged: a filter such as `info` or `info,raft=debug`. Not yet parsed.
+    /// An unparsed log filter, such as `info` or `info,raft=debug`.
     pub log: String,
-    /// How it is logged.
     pub log_format: LogFormat,
 }
 
-/// How lines are logged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable lines.
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// The cluster that this host belongs to.
+/// The `[cluster]` table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cluster {
-    /// Its name, the same on every host.
+    /// Must be the same on every host.
     pub name: ClusterId,
-    /// Fewest hosts that a new cluster forms from. At least 1.
+    /// Minimum number of hosts to form a new cluster. At least 1.
     pub bootstrap_expect: usize,
-    /// With more hosts than this, those that follow reach the leader through a member.
+    /// Above this fleet size, followers report to the leader through a voter.
     pub relay_above: usize,
 }
 
-/// How agents, and the CLI, talk to each other.
+/// The `[transport]` table, which secures connections between agents and from the CLI.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transport {
-    /// What this host shows others, and by what it knows them.
     pub tls: Option<Tls>,
-    /// Plaintext on addresses other than loopback is accepted. With TLS: from hosts of the fleet, while it goes over.
+    /// Allows plaintext outside loopback. With TLS, this applies only to the fleet's hosts, during a migration to TLS.
     pub insecure: bool,
 }
 
-/// What a host shows others, and by what it knows them.
+/// The methods by which a host authenticates itself and its peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tls {
-    /// A certificate in this folder, with its key and the CA that is trusted.
+    /// A directory with a certificate, its key and the trusted CA.
     pub folder: Option<PathBuf>,
-    /// A key of its own, and what STS says of those of others.
+    /// Use a self-generated key, and verify peers through AWS STS.
     pub aws: bool,
-    /// With `aws`: a CA whose people are known without AWS.
+    /// With `aws`: a CA for personal certificates, which work without AWS.
     pub ca: Option<PathBuf>,
 }
 
-/// Who should be in the fleet.
+/// The source of the fleet's host list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Inventory {
-    /// A list in the configuration, in its own order. Every id and address in it is there once; this host is.
+    /// An ordered list in the configuration. Ids and addresses are unique, and this host is included.
     Static {
-        /// The hosts.
         hosts: Vec<Listed>,
     },
-    /// The instances of EC2 that have these tags.
+    /// EC2 instances selected by tags.
     Ec2(Ec2),
     /// The hosts that a program prints.
     Program {
-        /// The program.
         program: Program,
-        /// The time between two runs while nothing changes.
+        /// The polling interval while nothing changes.
         poll: Duration,
         /// The agents' port, for addresses without one.
         port: u16,
     },
 }
 
-/// Which instances of EC2 are hosts of the fleet, and where their agents are reached.
+/// Selects the fleet's EC2 instances and their agents' addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ec2 {
-    /// An instance has all of these tags, each with one of its values. Neither is empty.
+    /// An instance must have every tag, with one of its values. Neither the map nor any list is empty.
     pub tags: BTreeMap<String, Vec<String>>,
-    /// Which of an instance's addresses its agent is reached at.
+    /// The instance address to connect to.
     pub address: AddressKind,
-    /// Where every agent listens.
+    /// The port of all agents.
     pub port: u16,
-    /// The region that is asked; none: the one that the clients of AWS find, on an instance its own.
+    /// `None` uses the AWS SDK's default, which on an instance is its own region.
     pub region: Option<String>,
-    /// Time between two questions while nothing changes.
+    /// The polling interval while nothing changes.
     pub poll: Duration,
 }
 
-/// One of an instance's addresses.
+/// Selects one of an EC2 instance's addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AddressKind {
-    /// The primary one inside its network.
+    /// The primary private address.
     PrivateIpv4,
-    /// The one that the world sees.
     PublicIpv4,
-    /// Its first of version 6.
+    /// The first IPv6 address.
     Ipv6,
 }
 
-/// Where releases come from and are kept.
+/// The backend that fetches and stores releases.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Store {
     /// Directories, copied into the state directory.
     Directory {
-        /// How many staged releases are kept. At least 2.
+        /// Number of staged releases to keep. At least 2.
         keep_releases: usize,
     },
     /// Nix store paths, fetched from caches.
     Nix(NixStore),
 }
 
-/// Releases that are Nix store paths.
+/// Settings for releases that are Nix store paths.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NixStore {
-    /// How many staged releases are kept. At least 2.
+    /// Number of staged releases to keep. At least 2.
     pub keep_releases: usize,
-    /// The caches that are asked, in this order; none: what Nix itself is configured for.
+    /// Binary caches. `None` uses Nix's own configuration.
     pub substituters: Option<Vec<String>>,
-    /// The keys that are trusted; none: what Nix itself is configured for.
+    /// `None` uses Nix's own configuration.
     pub trusted_public_keys: Option<Vec<String>>,
-    /// The directory with Nix's programs. Absolute; none: `PATH`, then the usual places.
+    /// Absolute path of the directory with the Nix programs. `None` searches `PATH`, then the standard locations.
     pub nix_bin: Option<PathBuf>,
-    /// The store's directory. Absolute.
+    /// Absolute path of the Nix store.
     pub store_dir: PathBuf,
 }
 
-/// How fast things are noticed.
+/// Intervals and timeouts for failure detection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timers {
-    /// Time between two signs of life of the leader to the voters.
+    /// Interval of the leader's heartbeats to the voters.
     pub heartbeat: Duration,
-    /// Shortest silence of the leader after which an election starts. At least twice the heartbeat.
+    /// Minimum election timeout. At least twice `heartbeat`.
     pub election_min: Duration,
-    /// Longest one; each voter draws its own between the two. Above `election_min`.
+    /// Maximum election timeout, above `election_min`. Each voter picks a random value in the range.
     pub election_max: Duration,
-    /// Time between two sightings that a host sends to the leader.
+    /// Interval of a host's status reports to the leader.
     pub sighting: Duration,
-    /// Silence after which a host counts as silent. More than twice `sighting`.
+    /// Time without a status report after which a host is silent. More than twice `sighting`.
     pub silent_after: Duration,
 }
 
-/// One service of this host.
+/// A `[service.NAME]` table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Service {
-    /// Where it listens: the balancer sends requests there, and it is probed there. Its port is given to it.
+    /// The address for balancer traffic and probes. The service receives the port as `PORT`.
     pub address: SocketAddr,
-    /// The first port of its second side, where a new release starts beside the old one. Only with a balancer.
+    /// The first port of the second side, where a new release starts beside the old one. Requires a balancer.
     pub beside: Option<u16>,
-    /// How many of it run on this host, on consecutive ports from that one on. At least 1.
+    /// Number of processes on this host, on consecutive ports. At least 1.
     pub instances: u16,
-    /// How many instances change at a time. `None`: all together.
+    /// Number of instances to update at a time. `None` means all.
     pub instances_at_once: Option<u16>,
-    /// Services of this host that are to be healthy before it is started after a boot. Never itself, nor in a circle.
+    /// Services on this host that must be healthy before this one starts after a boot. Has no cycles.
     pub after: BTreeSet<ServiceName>,
-    /// How long it waits for them; then it is started all the same.
+    /// Maximum wait for `after`. The service then starts anyway.
     pub after_limit: Duration,
-    /// What tells whether it is healthy; without one it is healthy while it is ready.
+    /// The health check. Without one, a ready service counts as healthy.
     pub probe: Option<ProbeSpec>,
-    /// When it counts as ready; before that it is not healthy.
+    /// The readiness condition. A service is never healthy before it is ready.
     pub readiness: Readiness,
-    /// What sends requests to it; without one the service is headless.
+    /// `None` for a headless service.
     pub balancer: Option<Balancer>,
-    /// Where CI leaves word of what it has released; without one the service is pushed to only.
+    /// Without a channel, releases are deployed only by `push`.
     pub channel: Option<Channel>,
-    /// Who must sign a release before this host runs it.
     pub signatures: Option<Signatures>,
-    /// The directories and addresses below which its releases must lie; any if empty.
+    /// Allowed directory and URL prefixes of releases. Empty allows any source.
     pub sources: Vec<String>,
-    /// How its programs are run.
     pub programs: Programs,
-    /// What is added to its environment. Neither `PORT` nor anything that starts with `DEPLOYINATOR_`.
+    /// Additional environment variables. Never includes `PORT` or `DEPLOYINATOR_*`.
     pub environment: BTreeMap<String, String>,
-    /// What is added to it from AWS, before each start. The same names are left out.
+    /// Environment variables that are fetched from AWS before each start. The same names are reserved.
     pub secrets: BTreeMap<String, Secret>,
-    /// How much of its output is kept for each attempt, in bytes.
+    /// Amount of output to keep per attempt.
     pub log_limit_bytes: u64,
 }
 
@@ -247,32 +230,31 @@ impl Service {
         self.programs.run.unwrap_or(self.signatures.is_none())
     }
 
-    /// Its first port; none for a worker, whose `address` has port 0.
+    /// The first instance's port, or `None` for a worker, whose `address` has port 0.
     #[must_use]
     pub fn port(&self) -> Option<u16> {
         Some(self.address.port()).filter(|port| *port != 0)
     }
 }
 
-/// Where CI leaves word of what it has released.
+/// The location at which CI publishes the release to deploy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Channel {
-    /// Where it is read.
     pub url: Address,
-    /// Time between two looks of the leader.
+    /// The leader's polling interval.
     pub poll: Duration,
 }
 
-/// Who must sign a release before this host runs it.
+/// The signatures that a release needs before this host runs it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Signatures {
-    /// How many different people. At least 1.
+    /// Number of distinct signers. At least 1.
     pub people: usize,
-    /// OpenSSH's file of allowed signers.
+    /// An OpenSSH allowed-signers file.
     pub signers: PathBuf,
 }
 
-/// How the programs of a service are run.
+/// Process settings for a service's programs.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Programs {
     /// Replaces `bin/serve`: a path relative to the release's root, and its arguments. Not empty.
@@ -281,23 +263,23 @@ pub struct Programs {
     pub before_migrate: Option<Vec<String>>,
     /// Whether operators may run commands. See [`Service::allows_run`].
     pub run: Option<bool>,
-    /// The user, by name or number; none: the agent's own.
+    /// A user name or id. Defaults to the agent's user.
     pub user: Option<String>,
-    /// The group, by name or number; none: the user's own.
+    /// A group name or id. Defaults to the user's primary group.
     pub group: Option<String>,
-    /// Where they run; none: in the release.
+    /// Defaults to the release's root.
     pub working_directory: Option<PathBuf>,
-    /// Files that add to their environment, a later one over an earlier one.
+    /// Files of environment variables. Later files override earlier ones.
     pub environment_files: Vec<EnvironmentFile>,
-    /// What tells `bin/serve` to stop.
+    /// The signal that stops `bin/serve`.
     pub stop_signal: StopSignal,
-    /// Which processes of `bin/serve` it goes to.
+    /// Selects the processes that receive `stop_signal`.
     pub kill_mode: KillMode,
-    /// The keeper listens, and hands the socket to `bin/serve`.
+    /// Whether the keeper opens the listening socket and passes it to `bin/serve`.
     pub holds_socket: bool,
-    /// Whether they may reach the cloud's metadata service. They may unless this is false.
+    /// Whether the programs may reach the instance metadata service. `None` allows it.
     pub metadata: Option<bool>,
-    /// What each of them may use at most.
+    /// Resource limits for each program.
     pub limits: Limits,
 }
 

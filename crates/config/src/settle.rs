@@ -1,6 +1,6 @@
-//! Makes settings of what the files say: defaults are filled in, and keys are checked against each other.
+//! Turns fragments into settings: applies defaults, and checks keys against each other.
 //!
-//! Every function returns `None` only when it, or the reading before it, has recorded why.
+//! A function here returns `None` only if a problem has been recorded.
 
 use std::{
     collections::BTreeMap,
@@ -24,7 +24,7 @@ mod service;
 mod store;
 mod system;
 
-/// What the files leave to the instance is taken from what it says of itself.
+/// With an EC2 inventory, `instance` supplies the missing host id, address and zone.
 pub(crate) fn settle(fragment: Fragment, instance: Option<&Instance>, sink: &Sink) -> Option<Settings> {
     let insecure = fragment.transport.insecure.or(DEFAULTS.insecure);
     if let (Some((Tls { aws: true, .. }, place)), Some((InventoryKind::Static | InventoryKind::Program, _))) =
@@ -40,7 +40,7 @@ pub(crate) fn settle(fragment: Fragment, instance: Option<&Instance>, sink: &Sin
         }
         _ => (),
     }
-    // Unreadable is not false: nothing is said about addresses while it is not known.
+    // If `insecure` is invalid, skip the address checks instead of assuming `false`.
     let is_plaintext_refused = insecure == Some(false);
     let must_be_loopback = is_plaintext_refused && tls == Some(None);
 
@@ -91,7 +91,7 @@ pub(crate) fn settle(fragment: Fragment, instance: Option<&Instance>, sink: &Sin
     })
 }
 
-/// Says what is wrong with an address of an agent that is reached without TLS.
+/// Reports a non-loopback agent address. Called only if TLS is off.
 fn check_loopback(ip: IpAddr, place: &Place, sink: &Sink) {
     if !ip.is_loopback() {
         sink.at(
@@ -106,7 +106,7 @@ fn program(command: Field<Vec<String>>, timeout: Field<Duration>, sink: &Sink) -
     Some(Program { command: command.required(sink)?, timeout: timeout.or(DEFAULTS.program_timeout)? })
 }
 
-/// Says so when another key has the value already.
+/// Reports a value that another key already uses.
 fn only_once<T: Ord + std::fmt::Display>(
     seen: &mut BTreeMap<T, Place>,
     value: T,
@@ -191,7 +191,7 @@ fn cluster(fragment: ClusterFragment, inventory: Option<&Inventory>, sink: &Sink
 }
 
 fn timers(fragment: TimersFragment, sink: &Sink) -> Option<Timers> {
-    // A problem is put down to a key that somebody wrote: defaults agree with each other.
+    // Attribute a conflict to a key that the user set, because the defaults are consistent.
     let election_place = place_of([&fragment.election_min, &fragment.heartbeat]);
     let range_place = place_of([&fragment.election_max, &fragment.election_min]);
     let silence_place = place_of([&fragment.silent_after, &fragment.sighting]);

@@ -1,4 +1,4 @@
-//! The `[system]` table, with which a host takes releases of its whole system.
+//! The `[system]` table, which enables releases of a host's whole system.
 
 use std::time::Duration;
 
@@ -6,16 +6,14 @@ use model::{ServiceName, system::Kind};
 
 use crate::{Channel, Settings, Signatures, Store};
 
-/// How this host takes system releases.
+/// Settings for system releases.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct System {
-    /// The kind of releases.
     pub kind: Kind,
-    /// The name of the NixOS system that this host takes.
+    /// The name of the NixOS system that this host accepts.
     pub name: String,
-    /// Logins of which one must still work after a change.
+    /// At least one of these logins must still work after a change.
     pub ssh: Vec<SshLogin>,
-    /// The port of sshd.
     pub ssh_port: u16,
     /// Whether another machine must reach the host. Otherwise the agent checks its own address.
     pub needs_witness: bool,
@@ -23,22 +21,17 @@ pub struct System {
     pub always_drains: bool,
     /// Whether to boot a new kernel although the boot loader may not fall back.
     pub unguarded_boot: bool,
-    /// The time limits of a trial.
     pub deadlines: SystemDeadlines,
-    /// The channel to follow.
     pub channel: Option<Channel>,
-    /// The required signatures.
     pub signatures: Option<Signatures>,
-    /// The locations below which its releases must lie; any if empty.
+    /// Allowed directory and URL prefixes of releases. Empty allows any source.
     pub sources: Vec<String>,
     /// The store of system releases. Its kind follows from `kind`.
     pub store: Store,
 }
 
-/// An SSH login.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SshLogin {
-    /// The account.
     pub user: String,
     /// A public key, as in `authorized_keys`, without options or comment.
     pub key: String,
@@ -58,18 +51,15 @@ pub struct SystemDeadlines {
 /// The settings that a service and the system have in common.
 #[derive(Debug, Clone, Copy)]
 pub struct ReleaseRules<'a> {
-    /// The channel to follow.
     pub channel: Option<&'a Channel>,
-    /// The required signatures.
     pub signatures: Option<&'a Signatures>,
-    /// The locations below which releases must lie; any if empty.
+    /// Allowed directory and URL prefixes of releases. Empty allows any source.
     pub sources: &'a [String],
-    /// The store.
     pub store: &'a Store,
 }
 
 impl Settings {
-    /// The rules for releases of a service or of `@system`, if this host takes them.
+    /// The release rules of a service or of `@system`, or `None` if this host does not configure it.
     #[must_use]
     pub fn release_rules(&self, name: &ServiceName) -> Option<ReleaseRules<'_>> {
         let (channel, signatures, sources, store) = if name.is_system() {

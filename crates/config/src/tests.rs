@@ -18,7 +18,7 @@ fn read(texts: &[(&str, &str)]) -> Result<Settings, Vec<Problem>> {
     parse("/etc/d", &sources)
 }
 
-/// What is wrong with the example once `more` is merged into it.
+/// Merges `more` into the example, and asserts the reported problems.
 fn check(more: &str, expected: &str) {
     let problems = read(&[("10.toml", EXAMPLE), ("20.toml", more)]).err().unwrap_or_default();
     let found: Vec<String> = problems.iter().map(ToString::to_string).collect();
@@ -360,7 +360,7 @@ fn the_configuration_that_terraform_writes_is_taken() {
     let terraform = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../terraform");
     let text =
         |file: &str| fs::read_to_string(terraform.join(file)).expect("a file that its tests compare with");
-    // A host adds what only it knows.
+    // The host-specific keys, which Terraform does not write.
     let host =
         "[agent]\nhost = \"h1\"\nstate_dir = \"/var/lib/deployinator\"\nadvertise = \"10.0.0.1:7100\"\n";
     let (fleet, service) = (text("fleet/tests/fleet.toml"), text("service/tests/service.toml"));

@@ -1,4 +1,4 @@
-//! Several TOML texts as one tree that knows which file said what.
+//! Merges TOML files into one tree that records the origin of each value.
 
 use std::{collections::BTreeMap, rc::Rc};
 
@@ -13,7 +13,7 @@ pub(crate) struct Node {
     pub(crate) content: Content,
 }
 
-/// Tables are merged; everything else, lists among it, is replaced as a whole.
+/// Tables are merged. All other values, including arrays, are replaced.
 #[derive(Debug, Clone)]
 pub(crate) enum Content {
     Table(BTreeMap<String, Node>),
@@ -58,7 +58,7 @@ impl Node {
     }
 }
 
-/// Merges the texts in their order. The root's file is `origin`: what is in none of them is missing there.
+/// Merges the sources in order. The root's file is `origin`, so missing keys are reported there.
 pub(crate) fn merge(origin: &str, sources: &[(String, String)], sink: &Sink) -> Node {
     let mut root = Node { file: origin.into(), content: Content::Table(BTreeMap::new()) };
     for (file, text) in sources {
@@ -70,8 +70,8 @@ pub(crate) fn merge(origin: &str, sources: &[(String, String)], sink: &Sink) -> 
 }
 
 fn read(file: &str, text: &str, sink: &Sink) -> Option<Table> {
-    // The recovering parser goes on after an error, but what it makes of the rest is a guess: it is asked for
-    // the errors only. Damage in one place makes it stumble more than once, so one error a line is enough.
+    // The recovering parser finds multiple errors, but its output is unreliable, so only the errors are used. One
+    // mistake can cause several of them, so report at most one per line.
     let (_, mut errors) = DeTable::parse_recoverable(text);
     let table = match (errors.is_empty(), toml::from_str(text)) {
         (true, Ok(table)) => return Some(table),

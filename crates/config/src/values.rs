@@ -1,11 +1,11 @@
-//! How single values are read. Each says what would be right when one is wrong.
+//! Parsers for single values. Each error describes the expected value.
 
 use std::{net::SocketAddr, ops::RangeInclusive, path::Path, str::FromStr, time::Duration};
 
 use model::ids::InvalidId;
 use toml::Value;
 
-/// What a value is, in words.
+/// The value's type, for error messages.
 pub(crate) fn kind(value: &Value) -> &'static str {
     match value {
         Value::String(_) => "a string",
@@ -18,7 +18,7 @@ pub(crate) fn kind(value: &Value) -> &'static str {
     }
 }
 
-/// Text as it stands, not empty.
+/// Parses a non-blank string, without trimming it.
 pub(crate) fn text(value: &Value) -> Result<String, String> {
     match value {
         Value::String(text) if text.trim().is_empty() => Err("must not be empty".into()),
@@ -27,7 +27,7 @@ pub(crate) fn text(value: &Value) -> Result<String, String> {
     }
 }
 
-/// A list of texts, none of them empty.
+/// Parses a list of non-blank strings.
 pub(crate) fn texts(value: &Value) -> Result<Vec<String>, String> {
     match value {
         Value::Array(items) => items.iter().map(text).collect(),
@@ -35,7 +35,6 @@ pub(crate) fn texts(value: &Value) -> Result<Vec<String>, String> {
     }
 }
 
-/// `true` or `false`.
 pub(crate) fn switch(value: &Value) -> Result<bool, String> {
     match value {
         Value::Boolean(on) => Ok(*on),
@@ -43,7 +42,7 @@ pub(crate) fn switch(value: &Value) -> Result<bool, String> {
     }
 }
 
-/// A whole number within `range`.
+/// Parses an integer within `range`.
 pub(crate) fn number<T>(range: RangeInclusive<T>) -> impl FnOnce(&Value) -> Result<T, String>
 where
     T: TryFrom<i64> + PartialOrd + std::fmt::Display,
@@ -59,7 +58,7 @@ where
     }
 }
 
-/// A duration as people write it, within `range`.
+/// Parses a duration such as "1m 30s" within `range`.
 pub(crate) fn duration(range: RangeInclusive<Duration>) -> impl FnOnce(&Value) -> Result<Duration, String> {
     move |value| {
         let Value::String(text) = value else {
@@ -75,12 +74,12 @@ pub(crate) fn duration(range: RangeInclusive<Duration>) -> impl FnOnce(&Value) -
     }
 }
 
-/// A duration as people write it, without spaces.
+/// Formats a duration in the syntax that [`duration`] accepts.
 pub(crate) fn shown(duration: Duration) -> String {
     humantime::format_duration(duration).to_string()
 }
 
-/// A name with the rules of its own type.
+/// Parses a typed identifier.
 pub(crate) fn name<T: FromStr<Err = InvalidId>>(value: &Value) -> Result<T, String> {
     match value {
         Value::String(text) => text.parse().map_err(|invalid: InvalidId| invalid.problem.to_owned()),
@@ -88,12 +87,12 @@ pub(crate) fn name<T: FromStr<Err = InvalidId>>(value: &Value) -> Result<T, Stri
     }
 }
 
-/// A name that has no type of its own, with the rules that all names have.
+/// Parses an untyped name, with the same rules as a service name.
 pub(crate) fn label(value: &Value) -> Result<String, String> {
     name::<model::ServiceName>(value).map(String::from)
 }
 
-/// IP address and port. Port 0 is refused: nobody else could know the port.
+/// Parses an IP address and port. Rejects port 0, because peers could not discover an ephemeral port.
 pub(crate) fn address(value: &Value) -> Result<SocketAddr, String> {
     let address: SocketAddr = text(value)?
         .trim()
@@ -102,7 +101,7 @@ pub(crate) fn address(value: &Value) -> Result<SocketAddr, String> {
     if address.port() == 0 { Err("must have a port other than 0".into()) } else { Ok(address) }
 }
 
-/// One word of several, in whatever case.
+/// Parses one of the given keywords, ignoring case.
 pub(crate) fn one_of<T: Copy, const N: usize>(
     words: [(&'static str, T); N],
 ) -> impl FnOnce(&Value) -> Result<T, String> {
@@ -135,7 +134,7 @@ fn expand(path: &str, home: Option<&Path>) -> Result<String, String> {
     }
 }
 
-/// A program and its arguments.
+/// Parses a program and its arguments.
 pub(crate) fn command(value: &Value) -> Result<Vec<String>, String> {
     let right = "must be a list of strings, the program first, such as [\"/usr/bin/check\", \"--deep\"]";
     let Value::Array(words) = value else { return Err(format!("{right}, not {}", kind(value))) };

@@ -62,7 +62,7 @@ function merge(current, next) {
 function mergeAttributes(current, next) {
   for (const name of new Set([...current.getAttributeNames(), ...next.getAttributeNames()])) {
     const value = next.getAttribute(name);
-    // The reader decides which details are open.
+    // Preserve the user's choice of expanded details.
     if (name === "open" || value === current.getAttribute(name)) continue;
     if (value === null) current.removeAttribute(name);
     else current.setAttribute(name, value);
@@ -90,7 +90,7 @@ function mergeChildren(current, next) {
 
   let position = current.firstChild;
   for (const child of wanted) {
-    // A child that is in use stays. The siblings that this skips are moved behind it when their turn comes.
+    // Do not move a child that is in use. Later iterations move the skipped siblings after it.
     if (child === position || isInUse(child) && follows(child, position)) position = child.nextSibling;
     else current.insertBefore(child, position);
   }

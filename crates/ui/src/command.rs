@@ -13,7 +13,7 @@ pub(crate) struct Suggestion {
     pub(crate) commands: Vec<String>,
 }
 
-/// The ways to end a hold. Its text can quote a program's output, so only declared remedies become commands.
+/// Extracts a hold's remedies. Its text can quote a program's output, so only declared remedies become commands.
 pub(crate) fn remedies(hold: &Hold, service: &str) -> Vec<Suggestion> {
     // Older agents may declare no remedies. Their advice quotes no output.
     let is_undeclared = hold.needs_person.is_none() && hold.remedies.is_empty();
@@ -47,7 +47,7 @@ fn alternatives(command: &str) -> Vec<String> {
     if command.contains(VERDICTS) {
         return VERDICTS.split('|').map(|verdict| command.replace(VERDICTS, verdict)).collect();
     }
-    // Agents use the old name, which older command lines need.
+    // Agents suggest the `release` alias, for compatibility with older CLIs.
     vec![command.replace("deployinator quarantine release ", "deployinator quarantine lift ")]
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn is_placeholder(word: &str) -> bool {
     matches!(word, "WHY" | "HOST" | "FILE")
 }
 
-/// One argument for a shell. A word with a NUL byte cannot be an argument, and becomes an empty one.
+/// Quotes one shell argument. A word with a NUL byte cannot be quoted, and becomes an empty argument.
 pub(crate) fn quote(word: &str) -> Cow<'_, str> {
     shlex::try_quote(word).unwrap_or(Cow::Borrowed("''"))
 }

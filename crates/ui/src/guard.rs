@@ -1,4 +1,4 @@
-//! Keeps other users of this machine, other sites and DNS rebinding out.
+//! Rejects requests from other local users, from other sites and through DNS rebinding.
 
 use http::{Method, Request, StatusCode};
 use subtle::ConstantTimeEq as _;

@@ -3,9 +3,9 @@
 //! One poller reads the fleet into a snapshot. Each request renders a whole page from that snapshot, and the page's
 //! script merges it into the open document.
 //!
-//! Promise: it listens only on 127.0.0.1, answers only requests that have its token, and shows the fleet's text as text.
+//! Guarantees: the server listens only on 127.0.0.1, requires its token in every request, and escapes all fleet data.
 //!
-//! Absent on purpose: calls that change the fleet, cookies, and files from other servers.
+//! Out of scope: calls that change the fleet, cookies, and assets from other servers.
 
 mod command;
 mod guard;

@@ -1,4 +1,4 @@
-//! Reads the fleet. All tabs share one poll, so their number does not change the load on the agents.
+//! Polls the fleet. All tabs share one poller, so more tabs do not add load on the agents.
 
 use std::{
     convert::Infallible,
@@ -24,7 +24,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_AGE_MS: u64 = 3_000;
 /// Must be below the request timeout in `page.js`.
 const MAX_WAIT: Duration = Duration::from_secs(3);
-/// The longest that events and histories may delay a status. The next poll continues where this one stopped.
+/// How long fetching events and histories may delay a snapshot. The next poll resumes where this one stopped.
 const DETAILS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Enough for several rollouts to 1,000 hosts.
 const EVENTS_KEPT: usize = 50_000;
@@ -45,7 +45,7 @@ impl Poller {
         let mut snapshots = self.snapshot.subscribe();
         let age_ms = now_ms().abs_diff(snapshots.borrow_and_update().polled_at_ms);
         if MAX_AGE_MS < age_ms {
-            // A poll that hangs ends with an error soon, and the next request shows that.
+            // A hung poll soon times out, and the next request then shows its error.
             let _ = timeout(MAX_WAIT, snapshots.changed()).await;
         }
         self.snapshot.borrow().clone()
@@ -83,7 +83,7 @@ async fn poll(client: &Client, snapshot: &mut Snapshot) {
         snapshot.status_at_ms = now_ms();
     }
     (snapshot.status, snapshot.error) = (status, None);
-    // Calls are slow without a quorum, and must not delay this news.
+    // Publish the loss of quorum immediately. Further calls would be slow.
     if has_lost_quorum {
         return;
     }

@@ -1,6 +1,5 @@
 //! The paths below the token.
 
-/// A page.
 #[derive(Clone, Copy)]
 pub(crate) enum Route<'a> {
     Overview,
@@ -28,7 +27,7 @@ impl<'a> Route<'a> {
     }
 }
 
-/// The media type and content of a file that is compiled in.
+/// The media type and content of an embedded asset.
 pub(crate) fn asset(path: &str) -> Option<(&'static str, &'static str)> {
     match path {
         "page.css" => Some(("text/css; charset=utf-8", include_str!("../assets/page.css"))),

@@ -1,4 +1,4 @@
-//! Everything that is known about the fleet at one moment.
+//! A snapshot of the fleet's status, events and histories.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -13,15 +13,15 @@ use api::{
 
 #[derive(Clone, Default)]
 pub(crate) struct Snapshot {
-    /// The last status that an agent gave.
+    /// The most recently received status.
     pub(crate) status: StatusResponse,
     /// When the last status that was not stale arrived, in milliseconds since 1970.
     pub(crate) status_at_ms: u64,
     /// When the last poll ended, successfully or not.
     pub(crate) polled_at_ms: u64,
-    /// Why the last poll got no status.
+    /// The error of the last status request, if it failed.
     pub(crate) error: Option<ClientError>,
-    /// Why events or histories may be behind the status.
+    /// Set if fetching events or histories failed, so that they may lag behind the status.
     pub(crate) details_error: Option<String>,
     pub(crate) caller: Option<WhoAmIResponse>,
     /// Oldest first, and without gaps.

@@ -1,4 +1,4 @@
-//! A fleet in the middle of a rollout, as an agent would tell of it: something of everything.
+//! Fixtures: API responses for a fleet in the middle of a rollout.
 
 use api::{
     Stale, failed as failed_on,
@@ -18,7 +18,7 @@ use model::{
     planner::preview::End,
 };
 
-/// A moment: 2026-11-21 03:04:05 UTC.
+/// 2026-11-21 03:04:05 UTC.
 pub(crate) const AT_MS: u64 = 1_795_230_245_000;
 
 pub(crate) fn release(name: &str) -> Release {
@@ -42,7 +42,6 @@ pub(crate) fn failure() -> Failure {
     }
 }
 
-/// How a release failed on h1.
 pub(crate) fn on_h1(release: Option<&str>) -> v1::HostFailure {
     let h1: HostId = "h1".parse().unwrap();
     failed_on(&h1, release.map(|release| release.parse().unwrap()).as_ref(), &failure())
@@ -57,7 +56,7 @@ pub(crate) fn over(outcome: Outcome, exit_code: u32) -> Option<RolloutPhase> {
     Some(RolloutPhase { word, outcome, exit_code: Some(exit_code), ..RolloutPhase::default() })
 }
 
-/// A push that rolls: h1 is done, h2 is silent in the middle of its change, h3 waits, h4 is drained.
+/// An active push: h1 is done, h2 went silent during its change, h3 is pending, and h4 is drained.
 pub(crate) fn rollout() -> Rollout {
     let part = |host: &str, wave, state: PartState| Part {
         host: host.into(),
@@ -88,7 +87,7 @@ pub(crate) fn rollout() -> Rollout {
     }
 }
 
-/// The one before, which failed.
+/// The previous rollout, which failed.
 pub(crate) fn failed() -> Rollout {
     Rollout {
         id: 30,
@@ -243,12 +242,12 @@ pub(crate) fn status() -> StatusResponse {
     }
 }
 
-/// No answer from h2.
+/// A loss of quorum with h2 missing.
 pub(crate) fn without_h2(reason: &str) -> Stale {
     Stale { reason: reason.into(), missing: vec!["h2".into()] }
 }
 
-/// The status from an old replica.
+/// Marks a status as stale.
 pub(crate) fn old(status: StatusResponse, why: Stale) -> StatusResponse {
     let (stale, stale_reason, missing) = Stale::fields(Some(why));
     StatusResponse { stale, stale_reason, missing, ..status }
@@ -318,7 +317,7 @@ pub(crate) fn preview() -> PreviewPushResponse {
     preview
 }
 
-/// What a host wrote.
+/// A batch of log lines from h1.
 pub(crate) fn lines() -> Item {
     Item::Lines(LogLines {
         host: "h1".into(),
@@ -336,7 +335,7 @@ pub(crate) fn lines() -> Item {
     })
 }
 
-/// Where the lines of a host go on.
+/// The log stream's notice that h1 is reachable, with its log position.
 pub(crate) fn reached() -> Item {
     let stream = LogStream::Serve.into();
     let place = LogPlace { host: "h1".into(), stream, attempt: 3, ..LogPlace::default() };
@@ -349,10 +348,10 @@ pub(crate) fn reached() -> Item {
     })
 }
 
-/// The cluster that a recovery makes.
+/// The cluster id after a recovery.
 pub(crate) const NEW_CLUSTER: &str = "r2-35292c5d7a394283b99b53ef01438008";
 
-/// A backup, and what is said of it.
+/// A backup's metadata and content.
 pub(crate) fn backup() -> (Backup, Vec<u8>) {
     let about = Backup {
         cluster: "c1".into(),
@@ -366,7 +365,7 @@ pub(crate) fn backup() -> (Backup, Vec<u8>) {
     (about, b"file".to_vec())
 }
 
-/// A recovery of a cluster of three that lost two.
+/// The recovery of a cluster that lost two of its three voters.
 pub(crate) fn recovery() -> ClusterRecoverResponse {
     let voter = |name: &str, holds: Option<u64>| RecoveredVoter {
         host: name.into(),

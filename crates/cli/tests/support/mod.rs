@@ -1,7 +1,4 @@
-//! The real binary, against agents with scripted answers.
-
-// Each test file is a program of its own, and uses what it needs.
-#![allow(dead_code)]
+//! Helpers for running the CLI binary against scripted agents.
 
 pub(crate) mod fleet;
 pub(crate) mod operators;
@@ -19,17 +16,17 @@ use model::{
 };
 use tokio::process::{Child, Command};
 
-/// Longest wait for a command that is expected to end.
+/// Timeout for a command that is expected to exit.
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// What a command has said, and what it has ended with.
+/// A command's exit code, stdout and stderr.
 pub(crate) struct Said {
     pub(crate) code: Option<i32>,
     pub(crate) out: String,
     pub(crate) err: String,
 }
 
-/// The command line, knowing these agents.
+/// Builds a CLI command with `agents` in its environment.
 pub(crate) fn command(agents: &[String], arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_deployinator"));
     command.args(arguments).env_clear().env("DEPLOYINATOR_AGENTS", agents.join(","));
@@ -66,12 +63,12 @@ pub(crate) fn event(revision: u64, kind: EventKind) -> Play<Item> {
     })))
 }
 
-/// An event that is easy to find in what is printed.
+/// An event that is easy to find in the output.
 pub(crate) fn wave(revision: u64) -> Play<Item> {
     event(revision, EventKind::WaveSoaked { wave: u32::try_from(revision).unwrap() })
 }
 
-/// The waves that a text names, in its order.
+/// The numbers of the soaked waves in the output, in order.
 pub(crate) fn waves(text: &str) -> Vec<u64> {
     let numbers = text.lines().filter_map(|line| line.split("wave ").nth(1)?.strip_suffix(" has soaked"));
     numbers.map(|number| number.parse().unwrap()).collect()
@@ -87,7 +84,7 @@ pub(crate) fn failure() -> Failure {
     }
 }
 
-/// How r7 ended, with the exit code that goes with it.
+/// The end of r7, with the exit code for `outcome`.
 pub(crate) fn end(outcome: Outcome) -> Ended {
     let exit_code = match outcome {
         Outcome::Completed => 0,
@@ -112,7 +109,7 @@ pub(crate) fn the_end(outcome: Outcome) -> Play<Item> {
     Play::Say(Item::Ended(end(outcome)))
 }
 
-/// An agent that takes a push as r7 and plays this to whoever watches.
+/// An agent that accepts a push as r7, and streams `watch` to the first watcher.
 pub(crate) async fn agent(watch: Vec<Play<Item>>) -> FakeAgent {
     let after = Some(Cursor::end_of(Revision(6)));
     let pushed = PushResponse { rollout: 7, after, ..PushResponse::default() };

@@ -1,4 +1,4 @@
-//! Agents that operators ask something of, and what came of it.
+//! Scripted agents and assertions for operator commands.
 
 use api::{
     Operation,
@@ -19,14 +19,14 @@ pub(crate) async fn agent() -> FakeAgent {
     FakeAgent::start(script).await
 }
 
-/// An agent that answers these, one after the other, and then the last one again.
+/// An agent that returns these statuses in order, and then repeats the last one.
 pub(crate) async fn with(statuses: Vec<StatusResponse>) -> FakeAgent {
     let last = statuses.last().cloned().expect("a status");
     let statuses = statuses.into();
     FakeAgent::start(Script { statuses, status: Some(Ok(last)), ..Script::default() }).await
 }
 
-/// What operators asked of it, but for what has an answer of its own.
+/// The `Operation`s that the agent received. Excludes calls that have their own response type.
 pub(crate) fn asked(agent: &FakeAgent) -> Vec<Operation> {
     let plain = |asked: &Operated| if let Operated::Operation(it) = asked { Some(it.clone()) } else { None };
     agent.script().operated.iter().filter_map(plain).collect()

@@ -1,4 +1,4 @@
-//! What the files say of who should be in the fleet.
+//! Parses the `[inventory]` table.
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
@@ -36,10 +36,10 @@ pub(crate) struct HostFragment {
     pub(crate) zone: Field<String>,
 }
 
-/// The shortest and longest time between two listings. A host that joins waits for the next one.
+/// The allowed polling intervals. A new host can join only after the next poll.
 const POLL: std::ops::RangeInclusive<Duration> = Duration::from_secs(5)..=Duration::from_secs(600);
 
-/// Most values that one filter of EC2 takes.
+/// EC2's limit on the number of values in a filter.
 const VALUES_LIMIT: usize = 200;
 
 pub(super) fn read(mut section: Section<'_>) -> InventoryFragment {
@@ -68,7 +68,7 @@ pub(super) fn read(mut section: Section<'_>) -> InventoryFragment {
     fragment
 }
 
-/// Records the keys that mean nothing for an inventory of this kind.
+/// Reports the keys that do not apply to this kind of inventory.
 fn only_for(fragment: &InventoryFragment, section: &Section<'_>) {
     let Some((kind, _)) = fragment.kind.given() else { return };
     let of: [(&[InventoryKind], _, &[_]); 4] = [
@@ -102,7 +102,7 @@ fn listed(mut section: Section<'_>) -> HostFragment {
     fragment
 }
 
-/// Each tag with its values: one text, or several of which one is enough.
+/// Parses the tag filters. Each has one value or a list of alternatives.
 fn tags(section: &mut Section<'_>) -> Field<BTreeMap<String, Vec<String>>> {
     let sink = section.sink();
     section.values("tags").map(|entries| {
@@ -131,7 +131,7 @@ fn tag(name: &str, value: &Value) -> Result<Vec<String>, String> {
     if values.is_empty() || VALUES_LIMIT < values.len() {
         return Err(format!("must have 1 to {VALUES_LIMIT} values"));
     }
-    // EC2 takes them as patterns, and whoever writes one most likely does not mean all that it matches.
+    // EC2 treats these characters as wildcards, which could match unintended instances.
     match values.iter().find(|value| value.contains(['*', '?'])) {
         Some(pattern) => Err(format!("{pattern:?} contains an EC2 wildcard; list the exact values")),
         None => Ok(values),

@@ -1,4 +1,4 @@
-//! What the files say of one service.
+//! Parses a `[service.NAME]` table.
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
@@ -60,10 +60,10 @@ pub(crate) enum ProbeKind {
     Command,
 }
 
-/// How many instances a service may have on one host. Each of them is a keeper and a process.
+/// The allowed number of instances per host. Each instance costs a keeper and a process.
 pub(crate) const INSTANCES: std::ops::RangeInclusive<u16> = 1..=64;
 
-/// Smallest and largest limit of a service's output, in bytes: room for what `status` shows, and for a disk.
+/// The minimum fits the output tail that `status` shows. The maximum bounds disk usage.
 const LOG_LIMIT_BYTES: std::ops::RangeInclusive<u64> = 64 * 1024..=16 * 1024 * 1024 * 1024;
 
 pub(super) fn read(mut section: Section<'_>) -> ServiceFragment {
@@ -90,7 +90,7 @@ pub(super) fn read(mut section: Section<'_>) -> ServiceFragment {
     fragment
 }
 
-/// Names of services.
+/// Parses a list of distinct service names.
 pub(crate) fn names(value: &Value) -> Result<Vec<ServiceName>, String> {
     let right = "must be a list of services, such as [\"db-proxy\"]";
     let Value::Array(names) = value else { return Err(format!("{right}, not {}", kind(value))) };
@@ -126,7 +126,7 @@ fn secrets(section: &mut Section<'_>) -> BTreeMap<String, Secret> {
     variables(section, "secrets", |value| value.parse().map_err(|problem: InvalidSecret| problem.to_string()))
 }
 
-/// Variables of the service's environment, each with what is said of it.
+/// Parses a table of environment variables, using `read` for the values.
 fn variables<T>(
     section: &mut Section<'_>,
     key: &'static str,
@@ -180,7 +180,7 @@ fn probe(mut section: Section<'_>) -> ProbeFragment {
     fragment
 }
 
-/// Records the keys that mean nothing for a probe of this kind.
+/// Reports the keys that do not apply to this kind of probe.
 fn only_for(kind: ProbeKind, fragment: &mut ProbeFragment, section: &Section<'_>) {
     let sink = section.sink();
     let of = [
@@ -201,7 +201,7 @@ fn only_for(kind: ProbeKind, fragment: &mut ProbeFragment, section: &Section<'_>
     }
 }
 
-/// A name such as `shop.v1.Cart`, as it stands in the health service's request.
+/// Parses the service name for a gRPC health check, such as `shop.v1.Cart`.
 fn health_service(value: &Value) -> Result<String, String> {
     let name = text(value)?;
     if name.bytes().all(|byte| byte.is_ascii_graphic()) {

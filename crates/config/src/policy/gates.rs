@@ -26,7 +26,7 @@ pub(super) fn gate(mut section: Section<'_>) -> Option<Gate> {
     Some(Gate { name: name?, at: at?, approvals: approvals?, self_approval: self_approval?, window: window? })
 }
 
-/// TOML puts a key that is appended to a file into its last table.
+/// The hint for a top-level key that was appended to the file, and so ended up in its last table.
 fn misplaced(key: &str) -> Option<String> {
     super::POLICY_KEYS
         .contains(&key)

@@ -1,4 +1,4 @@
-//! The keys that say how a service's programs are run.
+//! Reference of the keys that control how a service's programs are run.
 
 use ports::supervisor::{KillMode, StopSignal};
 

@@ -1,4 +1,4 @@
-//! The keys that say who must sign a service's releases.
+//! Reference of the `signatures` keys.
 
 use super::{Key, key};
 

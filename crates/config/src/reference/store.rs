@@ -1,4 +1,4 @@
-//! The keys that say where releases come from.
+//! Reference of the `store` keys.
 
 use super::{Key, REQUIRED, code, key, quoted};
 use crate::settings::DEFAULTS;

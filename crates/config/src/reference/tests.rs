@@ -4,7 +4,7 @@ use toml::Value;
 
 use super::*;
 
-/// Every key there is, given a value.
+/// A configuration template that sets every key.
 const ALL_KEYS: &str = r#"
     [agent]
     host = "h1"
@@ -102,14 +102,14 @@ working_directory = "/w"
     secrets = { VARIABLE = "ssm:/x" }
 "#;
 
-/// Every kind of probe, with every key of it.
+/// Probes that together use every probe key.
 const PROBES: [&str; 3] = [
     r#"probe = { kind = "http", path = "/", status = 204, headers = { HEADER = "x" }, timeout = "1s" }"#,
     r#"probe = { kind = "grpc", service = "x" }"#,
     r#"probe = { kind = "command", command = ["/bin/true"] }"#,
 ];
 
-/// Every kind of balancer, with every key of it.
+/// Each kind of balancer, with all its keys.
 const BALANCERS: [&str; 4] = [
     r#"balancer = { kind = "check", port = 79, address = "::", interval = "1s", fall = 2, rise = 2, drain = "1s", from = ["::1"] }"#,
     r#"balancer = { kind = "program", command = ["/bin/true"], timeout = "1s" }"#,
@@ -117,7 +117,7 @@ const BALANCERS: [&str; 4] = [
     r#"balancer = { kind = "aws", target_groups = [{ arn = "arn:aws:elasticloadbalancing:eu-west-1:123456789012:targetgroup/web/0123456789abcdef", port = 8080 }] }"#,
 ];
 
-/// Every kind of inventory, with every key of it.
+/// Each kind of inventory, with all its keys.
 const INVENTORIES: [&str; 3] = [
     r#"inventory = { kind = "program", command = ["/bin/true"], timeout = "1s" }"#,
     r#"inventory = { kind = "static", hosts = [{ host = "h1", address = "127.0.0.1:7400", zone = "a" }] }"#,
@@ -158,9 +158,9 @@ fn the_reference_names_the_keys_that_are_read_and_no_others() {
         crate::parse("dir", &[("all.toml".into(), text.clone())]).expect("every key here is read");
         keys_of(&toml::from_str(&text).unwrap(), "", &mut read);
     }
-    // It does not go with all of the others; `tests/beside.rs` reads it.
+    // `beside` conflicts with other keys here, so `tests/beside.rs` covers it.
     read.insert("service.NAME.beside".to_owned());
-    // The demo's balancer is not for users.
+    // The demo's balancer is deliberately undocumented.
     read.remove("service.NAME.balancer.url");
     read.remove("service.NAME.balancer.group");
     // The program and its arguments are one value.

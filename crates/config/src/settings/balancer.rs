@@ -11,14 +11,14 @@ use super::Program;
 pub enum Balancer {
     /// The demo's load balancer.
     Local {
-        /// Where its API is: `http://HOST:PORT`, without a slash at the end.
+        /// The API's URL: `http://HOST:PORT`, without a trailing slash.
         url: String,
-        /// The group of targets that the service is one of.
+        /// The service's target group.
         group: String,
     },
-    /// Target groups of AWS: of an Application or a Network Load Balancer.
+    /// Target groups of an AWS Application or Network Load Balancer.
     Aws {
-        /// The host is a target of each of them. At least one, all of one region, each once.
+        /// The groups to register the host in. Non-empty, distinct, and all in one region.
         groups: Vec<TargetGroup>,
     },
     /// Any balancer with active health checks, which the host answers.
@@ -27,20 +27,20 @@ pub enum Balancer {
     Program(Program),
 }
 
-/// A target group of AWS, and where the first instance of a service listens for it.
+/// An AWS target group, and the port to register in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TargetGroup {
-    /// Its whole name: `arn:aws:elasticloadbalancing:REGION:ACCOUNT:targetgroup/NAME/ID`.
+    /// `arn:aws:elasticloadbalancing:REGION:ACCOUNT:targetgroup/NAME/ID`.
     pub arn: String,
-    /// The region in it.
+    /// The region from the ARN.
     pub region: String,
-    /// The name in it.
+    /// The name from the ARN.
     pub name: String,
-    /// The port of the service's first instance as a target; the others' follow.
+    /// The first instance's port. Further instances use consecutive ports.
     pub port: u16,
 }
 
-/// The health checks of a balancer, as they are configured in it.
+/// Health check parameters. They must match the balancer's own configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckBalancer {
     /// The address of the check responder.

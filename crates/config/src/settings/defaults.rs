@@ -7,7 +7,7 @@ use ports::supervisor::{Readiness, StopSignal};
 use super::{AddressKind, LogFormat, Timers};
 use crate::SystemDeadlines;
 
-/// What holds where the files are silent.
+/// Values for keys that the files do not set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Defaults {
     /// `agent.state_dir`.
@@ -68,7 +68,7 @@ pub struct Defaults {
     pub alarm_timeout: Duration,
 }
 
-/// The only place where a default stands.
+/// The single source of default values.
 pub const DEFAULTS: Defaults = Defaults {
     state_dir: "/var/lib/deployinator",
     log: "info",

@@ -1,4 +1,4 @@
-//! Makes the settings of who should be in the fleet.
+//! Validates the `[inventory]` table.
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -35,7 +35,7 @@ pub(super) fn inventory(
 fn ec2(fragment: InventoryFragment, agent: Option<&Agent>, sink: &Sink) -> Option<Ec2> {
     let tags = match fragment.tags {
         Field::Given(tags, place) if tags.is_empty() => {
-            // What could not be read has had its word.
+            // The tags may be empty because of an error that was already reported.
             if sink.is_empty() {
                 sink.at(&place, NO_TAGS);
             }
@@ -95,13 +95,13 @@ fn list(
         sink.at(&place, format!("must list this host, {} at {}", agent.host, agent.advertise));
     }
     let listed = fragments.into_iter().zip(0..).map(|(fragment, launched)| listed(fragment, launched, sink));
-    // Collected before the first bad one ends it, so that each gets its word.
+    // Collect first, so that one invalid entry does not hide the problems of the others.
     let listed: Vec<Option<Listed>> = listed.collect();
     kind?;
     listed.into_iter().collect()
 }
 
-/// What the list says of this host must be what this host says of itself.
+/// Checks that this host's inventory entry matches its `[agent]` table.
 fn check_own(listed: &HostFragment, agent: &Agent, sink: &Sink) {
     if listed.host.given().is_none_or(|(host, _)| *host != agent.host) {
         return;

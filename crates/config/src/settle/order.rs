@@ -1,5 +1,4 @@
-//! Which service of a host waits for which others: every name is one of the host's own services, and none waits for itself,
-//! through others neither.
+//! Validates the `after` dependencies: each must be a service on this host, and there must be no cycle.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,11 +38,11 @@ pub(super) fn check(fragments: &[(ServiceName, ServiceFragment)], sink: &Sink) {
     }
 }
 
-/// The way from `first` back to itself, if it is the first by name of those on it: so each circle is told once.
+/// Finds a cycle in which `first` has the smallest name, so that each cycle is reported only once.
 fn circle<'a>(first: &'a ServiceName, after: &After<'a>) -> Option<Vec<&'a ServiceName>> {
     let mut tried = BTreeSet::new();
     let mut way = vec![first];
-    // What is left to be tried at each step of the way.
+    // The unvisited dependencies at each level of the depth-first search.
     let mut left = vec![next(first, after)];
     while let Some(choices) = left.last_mut() {
         match choices.pop() {

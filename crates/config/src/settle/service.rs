@@ -1,4 +1,4 @@
-//! Makes the settings of services.
+//! Validates the `[service.NAME]` tables.
 
 use std::{
     collections::BTreeMap,
@@ -43,7 +43,7 @@ pub(super) fn services(
     made.into_iter().collect()
 }
 
-/// A port belongs to one instance or the check responder of one service, and none takes the agent's.
+/// Reports port conflicts between instances, check responders and the agent.
 fn check_ports(fragments: &[(ServiceName, ServiceFragment)], agent: Option<&Agent>, sink: &Sink) {
     let mut taken: BTreeMap<u16, &Place> = BTreeMap::new();
     let ranges = fragments.iter().flat_map(|(_, fragment)| {
@@ -78,7 +78,7 @@ fn check_ports(fragments: &[(ServiceName, ServiceFragment)], agent: Option<&Agen
     }
 }
 
-/// Says who has the port `found` already: of the first instance, or of a further one.
+/// Reports that port `found` is taken: at the port's key for the first instance, and at `instances` for the others.
 fn clash(found: u16, by: &str, (port, place): (u16, &Place), further: &Place, sink: &Sink) {
     if found == port {
         sink.at(place, format!("{port} is already used by {by}"));
@@ -91,7 +91,7 @@ fn clash(found: u16, by: &str, (port, place): (u16, &Place), further: &Place, si
     }
 }
 
-/// Says what is wrong with an address of something beside the fleet that is reached in plaintext.
+/// Reports a plaintext endpoint, such as a channel or a balancer, that is not on loopback.
 fn check_plaintext(ip: IpAddr, place: &Place, sink: &Sink) {
     if !ip.is_loopback() {
         sink.at(
@@ -102,7 +102,7 @@ fn check_plaintext(ip: IpAddr, place: &Place, sink: &Sink) {
     }
 }
 
-/// Where a service listens that was told nothing else: where its agent does.
+/// A service's address defaults to that of its agent.
 fn default_ip(agent: &Agent) -> IpAddr {
     if agent.listen.ip().is_unspecified() { agent.advertise.ip() } else { agent.listen.ip() }
 }
@@ -160,7 +160,7 @@ fn service(
     Some(service)
 }
 
-/// The service's port, or 0 for a worker that listens nowhere.
+/// The service's port, or 0 for a worker without one.
 fn port(fragment: &ServiceFragment, sink: &Sink) -> Option<u16> {
     let probe = fragment.probe.given().and_then(|(probe, _)| probe.kind.given());
     let users = [
@@ -180,7 +180,7 @@ fn port(fragment: &ServiceFragment, sink: &Sink) -> Option<u16> {
     }
 }
 
-/// Why two releases of this service cannot take turns at two ports.
+/// Returns the reason why the service cannot use `beside`, if any.
 fn against_beside(service: &Service) -> Option<&'static str> {
     match &service.balancer {
         None => Some("needs a balancer to switch between the two ports; without one use socket = \"held\""),

@@ -1,4 +1,4 @@
-//! Where releases come from and are kept.
+//! Validates the `[store]` table.
 
 use crate::{
     fragment::{StoreFragment, StoreKind},

@@ -1,4 +1,4 @@
-//! What is asked of AWS, and what is left to the instance.
+//! AWS settings, and defaults from instance metadata.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,4 @@
-//! Where CI leaves word of what it has released.
+//! The `channel` table.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Keys that are right by themselves, and wrong together.
+//! Keys that are valid individually, but conflict with each other.
 
 use super::*;
 
@@ -35,7 +35,7 @@ fn plaintext_stays_on_loopback_unless_it_is_allowed() {
     assert_eq!(problems.len(), keys.len() + balancers.len(), "{problems:#?}");
     of_balancers(&problems);
 
-    // TLS protects what agents say to each other, and nothing else.
+    // TLS covers only the agents' connections, not those to balancers.
     let tls = format!("transport.tls = \"/tls\"\n{more}");
     let problems = read(&[("10.toml", EXAMPLE), ("20.toml", &tls)]).unwrap_err();
     assert_eq!(problems.len(), balancers.len(), "{problems:#?}");

@@ -1,4 +1,4 @@
-//! Why a service waits, and the commands that help.
+//! Renders a service's holds, with suggested commands.
 
 use api::{
     format::{seconds, shortened, some_of},
@@ -45,7 +45,7 @@ pub(super) fn attention(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     }
 }
 
-/// The holds that end by themselves.
+/// The holds that clear without intervention.
 pub(super) fn waits(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     let groups: Vec<_> =
         hold_groups(&service.holds).into_iter().filter(|it| !it.first.waits_for_person()).collect();
@@ -66,7 +66,7 @@ pub(super) fn waits(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     }
 }
 
-/// Advice that is written in this program, and contains no text from the fleet except names.
+/// Renders trusted advice. It must be hard-coded, and contain no text from the fleet except names.
 pub(super) fn own(page: &Page<'_>, advice: &str) -> Markup {
     suggestions(page, &command::split(advice, |_| true))
 }

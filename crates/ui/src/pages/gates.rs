@@ -27,7 +27,7 @@ pub(super) fn freeze(page: &Page<'_>) -> Markup {
     }
 }
 
-/// The holds that a gate, an alarm or the freeze has on a rollout.
+/// A rollout's holds that are caused by a gate, an alarm or the freeze.
 fn holds<'a>(service: &'a ServiceStatus, rollout: &'a Rollout) -> impl Iterator<Item = &'a Hold> {
     service.holds.iter().filter(|hold| hold.rollout == Some(rollout.id) && hold.gate.is_some())
 }
@@ -45,7 +45,7 @@ pub(super) fn held(service: &ServiceStatus, rollout: &Rollout) -> Option<(Tone, 
     states.min().map(|(tone, word)| (tone, word.to_owned()))
 }
 
-/// Replaces "is being updated", which could otherwise stand for two weeks.
+/// The headline while a time window is closed. "Is being updated" would be misleading for a wait of days.
 pub(super) fn window_headline(service: &ServiceStatus) -> Option<String> {
     let is_closed = service.holds.iter().any(|hold| hold.name == "gate_closed");
     (is_closed && service.holds.iter().all(|hold| hold.gate.is_some()))
@@ -88,7 +88,7 @@ fn current(gate: &GateStatus, is_holding: bool) -> Markup {
     row(&gate.name, state, point, &gate.text)
 }
 
-/// The history has no states of gates, only what people and alarms did.
+/// The history does not record gate states, only approvals, overrides and fired alarms.
 fn recorded(rollout: &Rollout) -> Vec<Markup> {
     let fired =
         rollout.fired_alarm.iter().map(|name| row(name, (Tone::Bad, "fired"), "", "it stopped the rollout"));

@@ -1,4 +1,4 @@
-//! The hosts of a service. Those with trouble come first, and in a large fleet those that are alike share a row.
+//! The hosts of a service, unhealthy ones first. In a large fleet, hosts in the same state share a row.
 
 use std::collections::BTreeMap;
 
@@ -84,7 +84,7 @@ pub(super) fn condition(host: &HostStatus) -> (Tone, &'static str) {
             (Tone::Off, if host.parked.is_some() { "drained" } else { "stopped" })
         }
         (Some(HostPhase::Stuck), _) => (Tone::Bad, "stuck"),
-        // It may be rebooting.
+        // The host may be rebooting.
         _ if host.silent_ms.is_some() && changes_system => (Tone::Unknown, "silent"),
         _ if host.silent_ms.is_some() => (Tone::Bad, "unreachable"),
         (Some(HostPhase::Reverting | HostPhase::Aborting), _) => (Tone::Warn, "rolling back"),

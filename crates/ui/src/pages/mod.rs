@@ -26,7 +26,7 @@ pub(crate) struct Page<'a> {
     /// A secret that the browser never sends. With it, the script notices when another program has taken the port.
     pub(crate) instance: &'a str,
     pub(crate) fleet_options: &'a [String],
-    /// Long lists are not shortened.
+    /// Disables the truncation of long lists.
     pub(crate) shows_all: bool,
 }
 
@@ -65,7 +65,7 @@ impl Page<'_> {
         format!("/{}/{}", self.token, route.path())
     }
 
-    /// The number of entries to show of a list.
+    /// The maximum number of list entries to show.
     fn limit(&self, usual: usize) -> usize {
         if self.shows_all { usize::MAX } else { usual }
     }

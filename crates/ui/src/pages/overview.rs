@@ -33,7 +33,7 @@ pub(super) fn render(page: &Page<'_>) -> Markup {
         }
         @for service in &services { (advice::attention(page, service)) }
         (notices(page))
-        // The steps of single hosts would drown everything else.
+        // Omit routine per-host events, which would crowd out the rest.
         (activity::render(page, snapshot.events.iter().map(AsRef::as_ref).filter(|it| activity::is_notable(it)), true))
     }
 }

@@ -26,7 +26,7 @@ pub(super) fn render(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout
     }
 }
 
-/// What it changes, who started it, and its steps.
+/// The summary card: the rollout's releases, initiator and steps.
 pub(super) fn card(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout) -> Markup {
     html! {
         section.card #rollout {
@@ -52,7 +52,7 @@ pub(super) fn card(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout) 
     }
 }
 
-/// Its failures, gates and timeline, including those of its rollback.
+/// The failures, gates and timeline of a rollout and its rollback.
 pub(super) fn details(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout) -> Markup {
     let events = events(page, service, rollout);
     html! {
@@ -62,7 +62,7 @@ pub(super) fn details(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollou
     }
 }
 
-/// Its state, or the kind of gate that holds it.
+/// The rollout's state, or the kind of gate that holds it.
 pub(super) fn live_state(service: &ServiceStatus, rollout: &Rollout) -> (Tone, String) {
     gates::held(service, rollout).unwrap_or_else(|| state(rollout))
 }

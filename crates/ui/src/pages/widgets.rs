@@ -1,4 +1,4 @@
-//! Small parts that several sections use.
+//! Shared page components.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -62,7 +62,7 @@ pub(super) fn state(state: State) -> (Tone, &'static str) {
     }
 }
 
-/// "web is down".
+/// A headline such as "web is down".
 pub(super) fn headline(subject: &str, state: State, is_plural: bool) -> String {
     let (is, needs) = if is_plural { ("are", "need") } else { ("is", "needs") };
     match state {
@@ -95,12 +95,12 @@ pub(super) fn release(release: Option<&Release>, service: &str) -> Markup {
     }
 }
 
-/// A program's output. It can get the focus, so that it scrolls by keyboard.
+/// A program's output. The element is focusable, to allow keyboard scrolling.
 pub(super) fn output(tail: &str) -> Markup {
     html! { pre tabindex="0" { samp { (tail.trim_end()) } } }
 }
 
-/// The link to the whole of a shortened list.
+/// The link that expands a truncated list.
 pub(super) fn show_all(section: &str, shown: usize, total: usize) -> Markup {
     html! {
         @if shown < total {
@@ -122,7 +122,7 @@ pub(super) fn operator(by: &Operator) -> String {
     if by.reason.is_empty() { by.attribution() } else { format!("{}: {}", by.attribution(), by.reason) }
 }
 
-/// The time of day in UTC. The date comes first unless it is that of `now_ms`.
+/// The time of day in UTC, preceded by the date if it differs from that of `now_ms`.
 pub(super) fn time(at_ms: u64, now_ms: u64) -> Markup {
     const DAY_MS: u64 = 86_400_000;
     /// The formatter fails after the year 9999.

@@ -7,10 +7,9 @@ use std::collections::BTreeMap;
 
 use api::v1::{Event, HostPhase, MigrationWord, Rollout, RolloutWord, event::Detail};
 
-/// Longer waits, such as for a time window, would squeeze the steps into one pixel.
+/// Longer waits, such as for a time window, are omitted. They would squeeze the steps into one pixel.
 const MAX_IDLE_MS: u64 = 600_000;
 
-/// What a span's time was spent on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Activity {
     Rollout(RolloutWord),
@@ -45,7 +44,7 @@ pub(crate) struct Timeline<'a> {
     pub(crate) length_ms: u64,
     /// The total of the long waits that are left out.
     pub(crate) omitted_ms: u64,
-    /// The rollout's first event is still known.
+    /// Whether the rollout's first event is still retained.
     pub(crate) is_complete: bool,
     phase: Option<RolloutWord>,
     is_paused: bool,
@@ -186,7 +185,7 @@ impl<'a> Timeline<'a> {
             Detail::HostSettled(_) | Detail::Dropped(_) | Detail::LockBroken(_) => None,
             Detail::HostFailed(_) => {
                 lane.failed_at_ms = Some(self.length_ms);
-                // A failure during a change starts the way back, without an event for that step.
+                // A failure during a change starts a revert, which has no event of its own.
                 lane.is_open.then_some(Activity::Host(HostPhase::Reverting))
             }
             _ => return,

@@ -43,7 +43,7 @@ pub(crate) struct GroupFragment {
     pub(crate) port: Field<u16>,
 }
 
-/// The whole name of a target group.
+/// A parsed target group ARN.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Arn {
     pub(crate) text: String,
@@ -58,7 +58,7 @@ const KINDS: [(&str, BalancerKind); 4] = [
     ("local", BalancerKind::Local),
 ];
 
-/// Most target groups that one service may have.
+/// Maximum number of target groups per service.
 const GROUPS_LIMIT: usize = 16;
 
 pub(super) fn read(mut section: Section<'_>) -> BalancerFragment {
@@ -160,7 +160,7 @@ fn arn(value: &Value) -> Result<Arn, String> {
     Err(right.into())
 }
 
-/// `http://HOST:PORT`, with at most one slash after it, which is left out.
+/// Parses `http://HOST:PORT`, and strips an optional trailing slash.
 fn url(value: &Value) -> Result<String, String> {
     let url = text(value)?;
     let right = "must be http://HOST:PORT, with nothing after it";

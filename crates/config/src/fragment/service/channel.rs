@@ -15,9 +15,8 @@ pub(crate) struct ChannelFragment {
     pub(crate) poll: Field<Duration>,
 }
 
-/// Longest address: it is told with each event of what the channel says.
+/// The URL is included in each channel event, so its length is limited.
 const ADDRESS_LIMIT_BYTES: usize = 512;
-/// Shortest time between two looks, and longest.
 const POLL: std::ops::RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(3600);
 
 pub(crate) fn read(mut section: Section<'_>) -> ChannelFragment {

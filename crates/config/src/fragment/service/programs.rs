@@ -1,4 +1,4 @@
-//! What the files say of how a service's programs are run.
+//! Parses the keys that control how a service's programs are run.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -34,11 +34,11 @@ pub(crate) struct LimitsFragment {
     pub(crate) cpu_weight: Field<u64>,
 }
 
-/// Fewest open files: the keeper itself starts a program under this limit.
+/// The keeper must be able to start a program under this limit.
 const OPEN_FILES_LEAST: u64 = 256;
-/// Least memory, in bytes: nothing runs in less.
+/// No program can run in less memory.
 const MEMORY_LEAST: u64 = 1 << 20;
-/// Above any limit of the kernel's own.
+/// Upper bound for limits in bytes (1 TiB).
 const MOST: u64 = 1 << 40;
 
 pub(super) fn read(section: &mut Section<'_>) -> ProgramsFragment {
@@ -88,7 +88,7 @@ fn hook(value: &Value) -> Result<Vec<String>, String> {
     host_command(value)
 }
 
-/// A user or a group, by name or number. Whether it is there is known on the host only.
+/// Parses a user or group, by name or number. Its existence can be checked only on the host.
 fn account(value: &Value) -> Result<String, String> {
     let name = text(value)?;
     let fits = |c: char| !c.is_whitespace() && !c.is_control() && !matches!(c, ':' | '/');

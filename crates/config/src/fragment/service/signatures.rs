@@ -1,4 +1,4 @@
-//! What the files say of who must sign a service's releases.
+//! Parses a `signatures` table.
 
 use std::path::PathBuf;
 

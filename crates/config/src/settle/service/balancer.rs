@@ -1,4 +1,4 @@
-//! Makes the settings of a service's load balancer.
+//! Validates a service's `balancer` table.
 
 use std::{
     collections::BTreeMap,
@@ -18,7 +18,7 @@ use crate::{
     settings::{Balancer, CheckBalancer, DEFAULTS, TargetGroup},
 };
 
-/// `ip` and `ports` are the service's own: the first port, and how many.
+/// `ip` is the service's address. `ports` is its first port and its number of instances.
 pub(super) fn balancer(
     name: &ServiceName,
     fragment: BalancerFragment,
