@@ -1,15 +1,15 @@
-//! What a target group says of a target, in our words.
+//! Maps ELB target states to [`TargetHealth`].
 
 use ports::TargetHealth;
 
-/// What `DescribeTargetHealth` says of one target.
+/// One target's entry in a `DescribeTargetHealth` response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Health<'a> {
     /// `TargetHealth.State`.
     pub state: &'a str,
     /// `TargetHealth.Reason`; absent when healthy.
     pub reason: Option<&'a str>,
-    /// `TargetHealth.Description`: why, in the balancer's words.
+    /// `TargetHealth.Description`.
     pub description: Option<&'a str>,
     /// `AdministrativeOverride.State`, which is independent of the health.
     pub administrative_override: Option<&'a str>,
@@ -17,36 +17,36 @@ pub struct Health<'a> {
     pub is_network: bool,
 }
 
-/// What a zonal shift says of a target in the zone that it evacuates.
+/// The override state of a target whose zone is being evacuated by a zonal shift.
 const SHIFTED: &str = "zonal_shift_active";
 
-/// The balancer does not know itself, or says something that this agent has no word for.
+/// The load balancer could not determine the target's health, or returned an unrecognized state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the balancer says {0}")]
 pub struct Unsaid(pub String);
 
 impl Health<'_> {
-    /// The standing of the target in this group.
+    /// The target's health in this group.
     ///
     /// # Errors
-    /// It says nothing that can be relied on; then nothing is known.
+    /// The state is unrecognized, or results from an internal load balancer error.
     pub fn standing(&self) -> Result<TargetHealth, Unsaid> {
         let unused = || TargetHealth::Unused { reason: self.words() };
         Ok(match (self.state, self.reason) {
-            // Whatever the state is called: it is not there.
+            // An unregistered target is absent in any state.
             (_, Some("Target.NotRegistered")) => TargetHealth::Absent,
-            // An NLB needs minutes to take a target up, whatever runs there, and then as many checks as its threshold says.
+            // An NLB takes minutes to register a target and then run its checks, regardless of the release's health.
             ("initial", _) if self.is_network => unused(),
             ("initial", _) => TargetHealth::Initial,
-            // Nobody checks the health of the second, so it gets requests.
+            // A target also receives requests when health checks are disabled.
             ("healthy", _) | ("unavailable", Some("Target.HealthCheckDisabled")) => match self.is_shifted() {
                 true => unused(),
                 false => TargetHealth::InService,
             },
             ("draining", _) => TargetHealth::Draining,
-            // The group is behind no listener, the zone is not enabled, or the instance is stopped.
+            // The group has no listener, the zone is not enabled, or the instance is stopped.
             ("unused", _) => unused(),
-            // Its checks failed for a reason of the load balancer's own.
+            // `Elb.*` reasons are load balancer errors, not target failures.
             ("unhealthy", Some(reason)) if reason.starts_with("Elb.") => return Err(Unsaid(self.words())),
             ("unhealthy" | "unhealthy.draining", _) => TargetHealth::Unhealthy { reason: self.words() },
             _ => return Err(Unsaid(self.words())),
@@ -57,7 +57,7 @@ impl Health<'_> {
         self.administrative_override == Some(SHIFTED)
     }
 
-    /// The balancer's own words, the state first.
+    /// Joins the state, zonal shift, reason and description for display.
     #[must_use]
     pub fn words(&self) -> String {
         let mut words = self.state.to_owned();

@@ -1,17 +1,15 @@
-//! AWS behind our ports: the fleet's hosts by EC2 tags, the targets of target groups, channels in S3, alarms, the identity of
-//! the instance that a host runs on, and the Auto Scaling group that takes it away. With `sdk` also who somebody is, by a
-//! question to STS that he signed (`proof`).
+//! AWS adapters: EC2 inventory by tags, ELB target groups, S3 channels, alarms, instance identity and Auto Scaling
+//! hooks. With `sdk`, the `proof` module also authenticates callers through signed STS requests.
 //!
-//! Everything that decides is compiled always and needs no client: what a state or an error means ([`health`],
-//! [`trouble`]), what a listing says ([`listing`]), what S3 returns in place of an object ([`object`]), how often
-//! anything is asked ([`pace`]), and what a role must allow ([`permissions`]). AWS's clients are behind the feature
-//! `sdk`, because they take the compiler minutes and up to 9 GB of memory.
+//! The decision logic needs no client and is always compiled: target states ([`health`]), error classification
+//! ([`error`]), instance listings ([`listing`]), S3 URLs and errors ([`object`]), rate limits ([`rate_limit`]) and the
+//! IAM policy ([`permissions`]). The SDK clients are behind the `sdk` feature, because compiling them takes minutes and
+//! up to 9 GB of memory.
 //!
-//! Promises: an answer that is missing, late or partial removes no host. A terminated instance stays terminated. Every
-//! call has a deadline, a known permission and a rate limit.
+//! Guarantees: a missing, late or partial response never removes a host. A terminated instance stays terminated. Every
+//! call has a timeout, a known permission and a rate limit.
 //!
-//! Absent on purpose: retries, which the host machine makes and `status` shows; and anything that creates or deletes
-//! what an operator owns.
+//! Out of scope: retries (the host machine retries, and `status` shows that), and creating or deleting AWS resources.
 //!
 //! # Building
 //!
@@ -19,20 +17,20 @@
 //!
 //! # Limits
 //!
-//! - The leader asks whole target groups for all hosts at rest, with an allowance of its own: 5 calls a second are 50
-//!   groups. With more of them, some questions are refused and made again, and `status` says so.
-//! - Regions that AWS opens after a release are not known to its proofs.
-//! - ELBv2 has no dry run, so a missing permission to register shows at the first host that changes.
+//! - The leader polls whole target groups on behalf of all steady hosts. Its separate rate limit of 5 calls per second
+//!   covers 50 groups. Beyond that, some requests are rejected and retried, which `status` reports.
+//! - Identity proofs support only the regions that are listed in this version.
+//! - ELBv2 has no dry run, so a missing `RegisterTargets` permission is only detected when the first host is updated.
 //!
 //! # Why it is built this way
 //!
-//! - **No client of our own for EC2.** It would build with a tenth of the memory, but has to know the endpoints of
-//!   every partition, dual stack, and the XML of every answer. It remains the way out if the build becomes a burden.
-//! - **An Auto Scaling group's plans come from the instance's metadata**, every few seconds and around each registration.
-//!   That needs no permission, and nobody else limits how often it is asked. The group's API is only told when the host
-//!   may go.
-//! - **A target that another program deregistered stays out.** Two programs that fight for one target never end. The host counts
-//!   as out, and `status` says so.
+//! - **EC2 uses the SDK client.** A custom client would build with a tenth of the memory, but would have to handle
+//!   every partition's endpoints, dual stack and the XML responses. It is an option if the build becomes too costly.
+//! - **The Auto Scaling lifecycle state is read from instance metadata**, every few seconds and around each
+//!   registration. This needs no permission and uses no shared quota. During termination, the Auto Scaling API is only
+//!   used for the lifecycle hook.
+//! - **A target that another program deregistered is not registered again.** The two programs would otherwise undo each
+//!   other's changes forever. The host counts as out of service, which `status` reports.
 
 pub mod health;
 pub mod lifecycle;
@@ -56,32 +54,31 @@ use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-/// Which instances are hosts of the fleet, and where their agents are reached.
+/// Settings for EC2 discovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fleet {
-    /// An instance has all of these tags, each with one of its values.
+    /// An instance must have all of these tags, each with one of the listed values.
     pub tags: BTreeMap<String, Vec<String>>,
-    /// Which of its addresses its agent is reached at.
+    /// The instance address used to reach its agent.
     pub address: AddressKind,
-    /// Where every agent listens.
+    /// The port that all agents listen on.
     pub port: u16,
-    /// Time between two questions while nothing changes.
+    /// The poll interval while the listing is unchanged.
     pub poll: Duration,
 }
 
 /// One of an instance's addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AddressKind {
-    /// The primary one inside its network.
+    /// The primary private address.
     PrivateIpv4,
-    /// The one that the world sees.
     PublicIpv4,
-    /// Its first of version 6.
+    /// The first IPv6 address.
     Ipv6,
 }
 
 impl AddressKind {
-    /// For people.
+    /// The display name.
     #[must_use]
     pub fn words(self) -> &'static str {
         match self {
@@ -92,44 +89,40 @@ impl AddressKind {
     }
 }
 
-/// Whether a host is named as instances are.
+/// Whether `host` looks like an EC2 instance id.
 #[must_use]
 pub fn is_instance_id(host: &str) -> bool {
     host.strip_prefix("i-")
         .is_some_and(|rest| !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_alphanumeric()))
 }
 
-/// What an agent knows of its targets that their groups forget when they leave, for the next run of it.
+/// Target state that must survive an agent restart, because target groups discard it on deregistration.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Before {
-    /// How long ago it had them leave, unless it registered them again.
+    /// Time since the targets were deregistered. `None` if they have been registered since.
     pub left: Option<Duration>,
-    /// How they were registered.
     pub targets: Vec<Registered>,
 }
 
-/// How a target is registered with a group. Agents keep it in a file.
+/// A target's registration parameters. Agents persist them in a file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registered {
     /// The group's ARN.
     pub group: String,
-    /// The target's id there: an instance or an address.
+    /// An instance id or an IP address.
     pub id: String,
-    /// Its port there.
     pub port: i32,
-    /// Where its requests come from, if that was said: a zone, or `all`.
+    /// The `AvailabilityZone` parameter, if set: a zone name or `all`.
     pub zone: Option<String>,
-    /// Its id among the servers that speak QUIC, if it has one.
     pub quic_server_id: Option<String>,
 }
 
-/// A target group, and where the first instance of a service listens for it.
+/// A target group of a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Group {
-    /// Its ARN.
     pub arn: String,
-    /// Its name, for people.
+    /// Used in messages.
     pub name: String,
-    /// The port of the first instance.
+    /// The target port of the service's first instance.
     pub port: u16,
 }

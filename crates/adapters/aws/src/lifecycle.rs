@@ -1,13 +1,13 @@
 //! Termination notices in an instance's metadata: the target lifecycle state, and spot interruptions.
 //!
-//! The words are those of "Retrieve the target lifecycle state through instance metadata" in the user guide of Amazon EC2 Auto Scaling, and of
-//! "Spot Instance interruption notices" in that of Amazon EC2.
+//! The values are documented in "Retrieve the target lifecycle state through instance metadata" (EC2 Auto Scaling user
+//! guide) and "Spot Instance interruption notices" (EC2 user guide).
 
 use model::notice::{Notice, Taker};
 use serde_json::Value;
 
-/// Why an instance in this target lifecycle state is not to be registered; nothing where it may be. A word that is not known is no objection:
-/// whoever comes up with it did not have this agent in mind.
+/// Returns why an instance in this target lifecycle state must not be registered. Unknown states allow registration,
+/// so that a new AWS state does not block the agent.
 #[must_use]
 pub fn objection(state: &str) -> Option<&'static str> {
     match state {
@@ -18,8 +18,8 @@ pub fn objection(state: &str) -> Option<&'static str> {
     }
 }
 
-/// Whether the instance is about to be taken away, by its target lifecycle state and its spot instance action, where it has any. A group comes
-/// first: it may wait for the host.
+/// Derives a termination notice from the target lifecycle state and the spot instance action. The Auto Scaling notice
+/// takes precedence, because a lifecycle hook may be waiting for the host.
 #[must_use]
 pub fn notice(state: Option<&str>, spot: Option<&str>) -> Option<Notice> {
     if let Some("Terminated" | "Warmed:Terminated") = state {
@@ -29,7 +29,7 @@ pub fn notice(state: Option<&str>, spot: Option<&str>) -> Option<Notice> {
     let said: Value = serde_json::from_str(spot?).unwrap_or_default();
     let reason = match (said["action"].as_str(), said["time"].as_str()) {
         (Some(action), Some(time)) => format!("EC2 is to {action} the instance at {time}"),
-        // There is such a word only while there is an interruption.
+        // The metadata path exists only during an interruption, so an unparsable value still counts.
         _ => "EC2 is to take the instance back".to_owned(),
     };
     Some(Notice { taker: Taker::Spot, reason })

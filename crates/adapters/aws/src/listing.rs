@@ -1,6 +1,6 @@
-//! What an answer of EC2 says about the fleet.
+//! Builds the host list from EC2 responses.
 //!
-//! Promise: a host that is missing from an answer stays in the fleet. A terminated host stays terminated, although EC2
+//! Guarantees: a host that is missing from a response stays in the fleet. A terminated host stays terminated, although EC2
 //! forgets it within an hour.
 
 use std::{
@@ -13,37 +13,31 @@ use ports::{Listed, ListedState};
 
 use crate::AddressKind;
 
-/// Most terminated hosts that are remembered; the fleet has its own, lasting memory of its hosts.
+/// Maximum number of terminated hosts to track. The replicated state holds the durable record of hosts.
 const TERMINATED_LIMIT: usize = 4096;
 
-/// An instance as EC2 describes it.
+/// An instance in a `DescribeInstances` response.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Described {
-    /// Its id.
     pub id: String,
-    /// The name of its state.
+    /// The state name, such as `running`.
     pub state: String,
-    /// Its addresses.
     pub addresses: Addresses,
-    /// The availability zone that it is in.
     pub zone: Option<String>,
-    /// When it was launched first, in seconds since 1970.
+    /// The first launch time, in Unix seconds.
     pub launched_secs: u64,
 }
 
-/// The addresses of an instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Addresses {
-    /// The primary one inside its network.
+    /// The primary private address.
     pub private_ipv4: Option<IpAddr>,
-    /// The one that the world sees.
     pub public_ipv4: Option<IpAddr>,
-    /// Its first of version 6.
+    /// The first IPv6 address.
     pub ipv6: Option<IpAddr>,
 }
 
 impl Addresses {
-    /// The one of this kind.
     #[must_use]
     pub fn of(&self, kind: AddressKind) -> Option<IpAddr> {
         match kind {
@@ -54,60 +48,59 @@ impl Addresses {
     }
 }
 
-/// What is true of an instance's first interface, of all that it has with their indices. EC2 lists them in any order, and the agent is told the address
-/// of that one by its instance's metadata.
+/// Picks the value for device index 0 from `(index, value)` pairs. EC2 lists interfaces in any order, and instance
+/// metadata gives the agent the address of interface 0.
 pub fn of_first_interface<T>(interfaces: impl IntoIterator<Item = (Option<i32>, Option<T>)>) -> Option<T> {
     interfaces.into_iter().find(|(index, _)| *index == Some(0))?.1
 }
 
-/// A text as a value of a filter: EC2 takes a backslash for the beginning of an escape.
+/// Escapes backslashes in an EC2 filter value.
 #[must_use]
 pub fn literal(value: &str) -> String {
     value.replace('\\', r"\\")
 }
 
-/// All that was learned of the fleet's instances.
+/// The known state of the fleet's instances.
 #[derive(Debug)]
 pub struct Listing {
     address: AddressKind,
     port: u16,
-    /// As listed last, oldest first.
+    /// The hosts in the latest response, oldest first.
     hosts: Vec<Listed>,
     terminated: BTreeMap<HostId, Listed>,
-    /// Those that were said to have no address.
+    /// Hosts already reported as having no usable address.
     unreachable: BTreeSet<HostId>,
 }
 
-/// What an answer has changed.
+/// The result of applying a response.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct News {
-    /// Whether anything did.
     pub changed: bool,
-    /// What to say about it, once.
+    /// New warnings to log.
     pub words: Vec<String>,
 }
 
 impl Listing {
-    /// Of nobody yet. Agents are reached at addresses of this kind, at this port.
+    /// Creates an empty listing. `address` and `port` determine the agents' addresses.
     #[must_use]
     pub fn new(address: AddressKind, port: u16) -> Self {
         let (hosts, terminated, unreachable) = Default::default();
         Self { address, port, hosts, terminated, unreachable }
     }
 
-    /// Everybody who is there, oldest first, and everybody who was terminated.
+    /// Present hosts, oldest first, followed by terminated hosts.
     #[must_use]
     pub fn all(&self) -> Vec<Listed> {
         self.hosts.iter().chain(self.terminated.values()).cloned().collect()
     }
 
-    /// How many hosts there are.
+    /// The number of present hosts.
     #[must_use]
     pub fn present(&self) -> usize {
         self.hosts.len()
     }
 
-    /// The instances that there are, by the zone that they are in.
+    /// The ids of present instances, grouped by zone.
     #[must_use]
     pub fn by_zone(&self) -> BTreeMap<String, Vec<String>> {
         let mut zones: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -117,13 +110,13 @@ impl Listing {
         zones
     }
 
-    /// Those of `hosts` that were terminated.
+    /// The subset of `hosts` known to be terminated.
     #[must_use]
     pub fn terminated_of(&self, hosts: &BTreeSet<HostId>) -> BTreeSet<HostId> {
         hosts.iter().filter(|host| self.terminated.contains_key(*host)).cloned().collect()
     }
 
-    /// Takes a whole answer to the question who has the fleet's tags.
+    /// Applies a complete response to the tag query.
     pub fn take(&mut self, answer: Vec<Described>) -> News {
         let mut news = News::default();
         let mut hosts = Vec::new();
@@ -144,21 +137,21 @@ impl Listing {
                         unreachable.insert(host);
                     }
                 },
-                // It does not answer, and is not gone for good: it is not listed, which removes nobody.
+                // The instance is down but may return. Omitting it does not remove it from the fleet.
                 _ => {}
             }
         }
         hosts.sort_by(|a, b| (a.launched, &a.host).cmp(&(b.launched, &b.host)));
         hosts.dedup_by(|a, b| a.host == b.host);
-        // It cannot come back under this id, whatever an answer from the past says.
+        // Termination is final, even if a stale response lists the instance as running.
         hosts.retain(|listed| !self.terminated.contains_key(&listed.host));
         news.changed |= hosts != self.hosts;
         (self.hosts, self.unreachable) = (hosts, unreachable);
         news
     }
 
-    /// Takes an answer to the question what became of some hosts that are not listed. Only who was terminated counts: tags of such an instance go
-    /// before it does.
+    /// Applies a response to a query by instance id, recording only terminations. The tag query can miss these, because
+    /// EC2 may drop a terminated instance's tags first.
     pub fn take_fates(&mut self, answer: &[Described]) -> News {
         let mut news = News::default();
         for described in answer.iter().filter(|described| described.state == "terminated") {
@@ -179,12 +172,12 @@ impl Listing {
         }
     }
 
-    /// Remembers that the host was terminated. Returns whether that is news.
+    /// Returns whether the termination was newly recorded.
     fn bury(&mut self, host: HostId, described: &Described) -> bool {
         if self.terminated.contains_key(&host) || TERMINATED_LIMIT <= self.terminated.len() {
             return false;
         }
-        // A terminated instance has no address any more: the last one that it had names it.
+        // A terminated instance has no address, so keep the last known one.
         let last = self.hosts.iter().find(|listed| listed.host == host).map(|listed| listed.address);
         let nowhere = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), self.port);
         let listed = Listed {

@@ -1,4 +1,4 @@
-//! An object of S3 as an address, and what S3 says in place of it.
+//! S3 object URLs and error messages.
 
 #[cfg(feature = "sdk")]
 mod arriving;
@@ -12,16 +12,14 @@ use crate::{
     trouble::Trouble,
 };
 
-/// An object of S3.
+/// The location of an S3 object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Place {
-    /// Its bucket.
     pub bucket: String,
-    /// Its key.
     pub key: String,
 }
 
-/// The domain of AWS in a region, by the beginning of the region's name. All others are below `amazonaws.com`.
+/// Endpoint domains by region prefix. All other regions use `amazonaws.com`.
 const DOMAINS: [(&str, &str); 6] = [
     ("cn-", "amazonaws.com.cn"),
     ("eusc-", "amazonaws.eu"),
@@ -31,17 +29,17 @@ const DOMAINS: [(&str, &str); 6] = [
     ("us-isof-", "csp.hci.ic.gov"),
 ];
 
-/// Which of S3's endpoints is used, as AWS's own clients are told.
+/// Selects the S3 endpoint, using the same settings as the AWS SDKs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Variant {
-    /// The one that has IPv6 addresses too: `AWS_USE_DUALSTACK_ENDPOINT`.
+    /// Set by `AWS_USE_DUALSTACK_ENDPOINT`.
     pub dual_stack: bool,
-    /// The one with validated cryptography: `AWS_USE_FIPS_ENDPOINT`.
+    /// Set by `AWS_USE_FIPS_ENDPOINT`.
     pub fips: bool,
 }
 
 impl Place {
-    /// Where it is in `region`, or below an endpoint that stands in for all of S3.
+    /// The object's URL in `region`, or under `endpoint` if the S3 endpoint is overridden.
     #[must_use]
     pub fn url(&self, region: &str, variant: Variant, endpoint: Option<&str>) -> String {
         let Self { bucket, key } = self;
@@ -55,14 +53,14 @@ impl Place {
         let stack = if variant.dual_stack { ".dualstack" } else { "" };
         let host = format!("{service}{stack}.{region}.{domain}");
         if bucket.contains('.') {
-            // A certificate of S3 stands for one label before its own name.
+            // S3's wildcard certificate matches only one label, so use a path-style URL.
             return format!("https://{host}/{bucket}/{key}");
         }
         format!("https://{bucket}.{host}/{key}")
     }
 }
 
-/// A key as a path.
+/// Percent-encodes a key for use as a URL path.
 fn encoded(key: &str) -> String {
     let mut path = String::new();
     for byte in key.bytes() {
@@ -75,13 +73,13 @@ fn encoded(key: &str) -> String {
     path
 }
 
-/// Whether S3 says that there is no such object. Whoever may not list the bucket is told that he may not read it.
+/// Whether S3 returned `NoSuchKey`. A role without `s3:ListBucket` gets `AccessDenied` for a missing object instead.
 #[must_use]
 pub fn is_nothing(trouble: &Trouble) -> bool {
     matches!(trouble, Trouble::Refused { code, .. } if code == "NoSuchKey")
 }
 
-/// How it is classified that an archive is not there: no later try finds it either.
+/// Classifies an archive download error. A missing archive or a wrong region is permanent.
 #[must_use]
 pub fn kind(trouble: &Trouble) -> FaultKind {
     let is_elsewhere =
@@ -92,11 +90,11 @@ pub fn kind(trouble: &Trouble) -> FaultKind {
     }
 }
 
-/// Codes that mean: ask for this bucket in another region.
+/// Error codes returned when the bucket is in another region.
 const OTHER_REGION: [&str; 3] =
     ["PermanentRedirect", "AuthorizationHeaderMalformed", "IllegalLocationConstraintException"];
 
-/// Why it cannot be read and what to do, for people. `region` is the bucket's, where S3 has said it.
+/// An error message with a suggested fix. `region` is the bucket's region, if S3 reported it.
 #[must_use]
 pub fn words(trouble: &Trouble, region: Option<&str>) -> String {
     match (trouble, region) {

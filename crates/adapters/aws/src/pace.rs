@@ -1,27 +1,27 @@
-//! How often anything is asked.
+//! Rate limits and poll intervals.
 //!
-//! [`Bucket`] bounds all calls of one agent, except reads of [`secrets`]. AWS counts calls per account, so a rollout must leave some to other
-//! programs. [`Rhythm`] says when the inventory is asked again.
+//! [`Bucket`] limits an agent's calls, except reads of [`secrets`]. AWS quotas are per account, so a rollout must leave
+//! capacity for other programs. [`PollSchedule`] sets the delay between inventory polls.
 
 pub mod secrets;
 
 use std::time::Duration;
 
-/// Calls that one agent makes in a second at most, in the long run.
+/// The sustained rate limit per agent.
 pub const CALLS_PER_SECOND: u32 = 5;
-/// Calls that it may make at once after a rest.
+/// The number of calls allowed at once after an idle period.
 pub const BURST: u32 = 20;
-/// Longest wait for a turn. Whoever would wait longer is told so instead, and asks again later.
+/// A call that would wait longer than this for a token is rejected, and the caller retries later.
 pub const LONGEST_WAIT: Duration = Duration::from_secs(3);
 
-/// Turns to call, a number of them a second. Time is what the caller says it is.
+/// A token bucket. The caller supplies the time.
 #[derive(Debug)]
 pub struct Bucket {
-    /// The time at which the last turn that was given out is due.
+    /// The time at which the bucket is full again.
     due: Duration,
-    /// Between two turns.
+    /// The time to refill one token.
     every: Duration,
-    /// How far behind `due` may be.
+    /// The time to refill a whole burst.
     slack: Duration,
 }
 
@@ -32,14 +32,15 @@ impl Default for Bucket {
 }
 
 impl Bucket {
-    /// So many calls a second, and so many at once after a rest. Neither is 0.
+    /// Arguments of 0 are treated as 1.
     #[must_use]
     pub fn new(calls_per_second: u32, burst: u32) -> Self {
         let every = Duration::from_secs(1) / calls_per_second.max(1);
         Self { due: Duration::ZERO, every, slack: every * burst.max(1) }
     }
 
-    /// Takes a turn at `now`, which never goes back. Returns how long to wait for it; none when that is too long, and no turn is taken.
+    /// Reserves a token and returns how long to wait for it. Returns `None` and reserves nothing if the wait would exceed
+    /// [`MAX_WAIT`]. `now` must be monotonic.
     pub fn take(&mut self, now: Duration) -> Option<Duration> {
         let wait = self.wait(now);
         if LONGEST_WAIT < wait {
@@ -49,27 +50,26 @@ impl Bucket {
         Some(wait)
     }
 
-    /// The time until the next turn.
+    /// The time until the next token is available.
     fn wait(&self, now: Duration) -> Duration {
-        // A rest fills it, up to the burst: shifted by it, so that nothing is below zero.
+        // Add the burst window to `now`, because subtracting it from `due` could underflow.
         (self.due.max(now) + self.every).saturating_sub(now + self.slack)
     }
 
-    /// Discards the burst: the next turn is at `time`, or later.
+    /// Discards the burst, so that no token is available before `time`.
     fn empty_until(&mut self, time: Duration) {
         self.due = self.due.max(time + self.slack - self.every);
     }
 }
 
-/// Shortest time between two questions to the inventory: just after something has changed, as when a fleet starts.
+/// The poll interval right after a change, for example while a fleet is starting.
 const QUICK: Duration = Duration::from_secs(2);
-/// Longest time between two, after many failures.
 const SLOW: Duration = Duration::from_secs(300);
-/// Agents that ask for themselves alone wait so much longer for each host that is listed: also with the shortest pauses, they make less than one
-/// call a second together, however many they are.
+/// Extra delay per listed host when each agent polls on its own. It keeps the combined rate below one call per second
+/// at any fleet size.
 const SHARE: Duration = Duration::from_millis(1250);
 
-/// When the inventory is asked again.
+/// Computes the delay between inventory polls.
 #[derive(Debug)]
 pub struct Rhythm {
     poll: Duration,
@@ -77,26 +77,22 @@ pub struct Rhythm {
     failures: u32,
 }
 
-/// How a question went.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Went {
-    /// It was answered, and something was different.
     Changed,
-    /// It was answered, with the same as before.
     Same,
-    /// It was not answered.
     Failed,
 }
 
 impl Rhythm {
-    /// `poll` is the time between two questions while nothing changes.
+    /// `poll` is the interval while the listing is unchanged.
     #[must_use]
     pub fn new(poll: Duration) -> Self {
         Self { poll, pause: QUICK.min(poll), failures: 0 }
     }
 
-    /// The pause after a question that went like this: short after a change, then longer and longer. `alike` is how many hosts ask for themselves as this
-    /// one does. `chance` is from 0 to 1, and spreads those that were started together by a fifth.
+    /// The delay until the next poll: short after a change, then increasing. `pollers` is the number of hosts that poll on
+    /// their own. `jitter`, from 0 to 1, varies the delay by ±20% to spread out hosts that started together.
     pub fn next(&mut self, went: Went, alike: usize, chance: f64) -> Duration {
         match went {
             Went::Failed => self.failures = self.failures.saturating_add(1),
@@ -120,7 +116,7 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    /// When calls are made that are wanted at these times, as fast as they may be.
+    /// Returns the earliest times at which the bucket allows calls requested at the `wanted` times.
     fn made(bucket: &mut Bucket, wanted: impl IntoIterator<Item = Duration>) -> Vec<Duration> {
         let mut free = Duration::ZERO;
         let call = |at: Duration| {

@@ -1,46 +1,43 @@
-//! What the agent calls, and what a host's role must allow for it: nothing more.
+//! The AWS actions that the agent calls, and the least-privilege IAM policy for them.
 //!
-//! Every call names its [`Action`], so that a call without a permission here cannot be made.
+//! Every call takes an [`Action`], so no call can be missing from the policy.
 
-/// A call to AWS that the agent makes.
+/// An AWS API action that the agent calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Action {
-    /// Who is in the fleet.
+    /// Lists the fleet's instances.
     DescribeInstances,
-    /// Whether a target group can be used, and how.
+    /// Reads a target group's type and settings.
     DescribeTargetGroups,
-    /// How long a drain takes.
+    /// Reads the deregistration delay.
     DescribeTargetGroupAttributes,
-    /// Where a load balancer sends requests to.
+    /// Reads a load balancer's enabled zones.
     DescribeLoadBalancers,
-    /// What a target group says of a target.
     DescribeTargetHealth,
-    /// Admits a target.
     RegisterTargets,
-    /// Drains a target.
     DeregisterTargets,
-    /// How an Auto Scaling group checks the health of its instances.
+    /// Reads an Auto Scaling group's health check type and size.
     DescribeAutoScalingGroups,
-    /// What an Auto Scaling group waits for before it terminates an instance.
+    /// Finds the termination hook.
     DescribeLifecycleHooks,
-    /// Has it wait longer.
+    /// Extends the termination hook's timeout.
     RecordLifecycleActionHeartbeat,
-    /// Has it wait no more.
+    /// Lets the termination proceed.
     CompleteLifecycleAction,
-    /// What CI has left in a channel.
+    /// Reads a channel or an archive from S3.
     GetObject,
-    /// A secret of a service, in Parameter Store.
+    /// Reads a secret from Parameter Store.
     GetParameter,
-    /// The same in Secrets Manager.
+    /// Reads a secret from Secrets Manager.
     GetSecretValue,
-    /// The state of an alarm in CloudWatch.
+    /// Reads the state of a CloudWatch alarm.
     DescribeAlarms,
 }
 
-/// What a role needs beside [`Action::GetObject`], and for secrets, where they are encrypted with a key of your own in KMS.
+/// Also required for S3 objects and secrets that are encrypted with a customer managed KMS key.
 pub const DECRYPT: &str = "kms:Decrypt";
 
-/// A part of the policy, by its `Sid`.
+/// A policy statement. The variant name is its `Sid`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Statement {
     FindTheFleet,
@@ -67,7 +64,7 @@ impl Statement {
         Self::ReadSecrets,
     ];
 
-    /// What its actions are held to. AWS holds none to anything that only describe.
+    /// The statement's `Resource`. Most `Describe*` actions do not support resource-level permissions.
     fn resource(self) -> &'static str {
         match self {
             Self::FindTheFleet | Self::LookAtTargetGroups | Self::LookAtTheScalingGroup => "*",
@@ -86,7 +83,6 @@ impl Statement {
 }
 
 impl Action {
-    /// All of them.
     pub const ALL: [Self; 15] = [
         Self::DescribeInstances,
         Self::DescribeTargetGroups,
@@ -105,7 +101,7 @@ impl Action {
         Self::DescribeAlarms,
     ];
 
-    /// Its name in a policy.
+    /// The action's name in an IAM policy.
     #[must_use]
     pub fn permission(self) -> &'static str {
         match self {
@@ -127,7 +123,7 @@ impl Action {
         }
     }
 
-    /// Its name in the API.
+    /// The API operation name.
     #[must_use]
     pub fn name(self) -> &'static str {
         self.permission().split_once(':').map_or_else(|| self.permission(), |(_, name)| name)
@@ -155,8 +151,8 @@ impl Action {
     }
 }
 
-/// The policy of a host's role, as JSON. The groups in it stand for the cluster's own, the object for its channel, the key for the one that the object
-/// is encrypted with. `arn:*` is every partition: China and GovCloud have their own.
+/// The IAM policy for a host's role, as JSON, with upper-case placeholders for resource names. `arn:*` matches every
+/// partition, including China and GovCloud.
 #[must_use]
 pub fn policy() -> String {
     let text = |sid: &str, permissions: &[&str], resource: &str| {
@@ -172,7 +168,7 @@ pub fn policy() -> String {
         let permissions: Vec<&str> = own.map(Action::permission).collect();
         text(&format!("{statement:?}"), &permissions, statement.resource())
     };
-    // S3 asks for it in the role's name.
+    // S3 calls KMS on behalf of the role.
     let decrypt = text("Decrypt", &[DECRYPT], "arn:*:kms:REGION:ACCOUNT:key/ID");
     let statements: Vec<String> = Statement::ALL.into_iter().map(statement).chain([decrypt]).collect();
     format!("{{\n  \"Version\": \"2012-10-17\",\n  \"Statement\": [\n{}\n  ]\n}}\n", statements.join(",\n"))
@@ -199,7 +195,7 @@ mod tests {
             "cloudwatch:",
         ];
         let named: usize = services.into_iter().map(|of| policy.matches(of).count()).sum();
-        // Two resources have one more each.
+        // Two resource ARNs also contain a service prefix.
         assert_eq!(named, Action::ALL.len() + 2);
     }
 

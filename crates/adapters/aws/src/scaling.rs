@@ -1,52 +1,51 @@
-//! The Auto Scaling group of a host: which of its lifecycle hooks the agent answers, and what in it works against the fleet.
+//! Selects the agent's lifecycle hook, and checks the Auto Scaling group's configuration.
 
 use std::time::Duration;
 
 use crate::trouble::Trouble;
 
-/// The tag by which each instance of a group names it.
+/// The instance tag that holds the Auto Scaling group's name.
 pub const TAG: &str = "aws:autoscaling:groupName";
-/// The transition of hooks that hold an instance before it is terminated.
+/// The lifecycle transition of termination hooks.
 const TERMINATING: &str = "autoscaling:EC2_INSTANCE_TERMINATING";
-/// What is in the name of a hook that is the agent's.
+/// The agent handles the hook whose name contains this string.
 const OURS: &str = "deployinator";
 
-/// A lifecycle hook: while nobody completes it, an instance waits.
+/// A lifecycle hook. An instance waits until the hook is completed or times out.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hook {
-    /// Its name.
     pub name: String,
-    /// Which instances wait.
+    /// The lifecycle transition that the hook delays.
     pub transition: String,
-    /// How long they do after the last heartbeat.
+    /// The heartbeat timeout.
     pub timeout: Duration,
 }
 
 impl Hook {
-    /// How long after a heartbeat the next one is due: early enough for another try.
+    /// The heartbeat interval: half the timeout, which leaves time for a retry.
     #[must_use]
     pub fn pause(&self) -> Duration {
-        // AWS knows no hook of less than 30 s.
+        // AWS requires a timeout of at least 30 s.
         (self.timeout / 2).max(Duration::from_secs(1))
     }
 }
 
-/// The hook that the agent is to complete: the one that is named after it. Whoever completes another's hook cuts off what that one does with the
-/// instance.
+/// Finds the agent's termination hook by name. Completing another program's hook would interrupt that program's work
+/// on the instance.
 #[must_use]
 pub fn ours(hooks: &[Hook]) -> Option<&Hook> {
     hooks.iter().find(|hook| hook.transition == TERMINATING && hook.name.contains(OURS))
 }
 
-/// Whether the instance waits for no such hook now: it was completed, or has timed out. Or it does not wait yet, as a group drains the targets that it
-/// has registered first.
+/// Whether the error means that no lifecycle action is active. Either the action has completed or timed out, or it has
+/// not started because the group is still draining its own targets.
 #[must_use]
 pub fn is_no_wait(trouble: &Trouble) -> bool {
     matches!(trouble, Trouble::Refused { code, message, .. }
         if code == "ValidationError" && message.contains("No active Lifecycle Action"))
 }
 
-/// What is wrong with the hooks of a group, and what to do.
+/// Warns if the group has no termination hook for the agent.
 #[must_use]
 pub fn about_hooks(group: &str, hooks: &[Hook]) -> Option<String> {
     if ours(hooks).is_some() {
@@ -59,7 +58,7 @@ pub fn about_hooks(group: &str, hooks: &[Hook]) -> Option<String> {
     ))
 }
 
-/// What is wrong with the health checks of a group, and what to do.
+/// Warns if the group uses ELB health checks.
 #[must_use]
 pub fn about_health(group: &str, health_check_type: &str) -> Option<String> {
     health_check_type.split(',').any(|kind| kind.trim() == "ELB").then(|| {
@@ -70,7 +69,7 @@ pub fn about_health(group: &str, health_check_type: &str) -> Option<String> {
     })
 }
 
-/// What is wrong with `cluster.bootstrap_expect` for a group of this size, and what to do.
+/// Warns if `cluster.bootstrap_expect` is not a majority of the group.
 #[must_use]
 pub fn about_size(group: &str, size: usize, expected: usize) -> Option<String> {
     let least = size / 2 + 1;

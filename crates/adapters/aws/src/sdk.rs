@@ -1,4 +1,4 @@
-//! The clients of AWS, and the one way that every call goes.
+//! The AWS clients, and the rate limit and timeout that their calls share.
 
 mod alarms;
 mod credentials;
@@ -51,17 +51,16 @@ use crate::{
     trouble::{Renewal, Trouble},
 };
 
-/// Longest time for one call, from its first byte to its last. Nothing is retried within it.
+/// Timeout for a whole call. There are no retries.
 const CALL_LIMIT: Duration = Duration::from_secs(6);
-/// Longest time for a connection to be made.
 const CONNECT_LIMIT: Duration = Duration::from_secs(2);
 
-/// What all calls of one agent share: where they go, what signs them, and how many there may be. Clones share it.
+/// The endpoints, credentials and rate limit for an agent's AWS calls. Clones share them.
 #[derive(Debug, Clone)]
 pub struct Session {
     config: SdkConfig,
     api: Arc<Api>,
-    /// The metadata of the instance that this is.
+    /// The local instance's metadata service, when running on EC2.
     instance: Option<Service>,
     /// Shared by the secrets of all services.
     secret_queues: Arc<Queues>,
@@ -69,11 +68,11 @@ pub struct Session {
 }
 
 impl Session {
-    /// Finds region, endpoints and credentials where AWS's own tools find them: in the environment, in a profile, in the instance's role.
+    /// Loads the region, endpoints and credentials from the standard sources: environment, profile and instance role.
     pub async fn open(region: Option<&str>) -> Self {
         let limits = TimeoutConfig::builder().connect_timeout(CONNECT_LIMIT).operation_timeout(CALL_LIMIT);
         let mut loader = aws_config::defaults(BehaviorVersion::v2026_01_12())
-            // Retries are decided by whoever asks, who knows what it costs to wait.
+            // Callers decide on retries, because they know the cost of waiting.
             .retry_config(RetryConfig::disabled())
             .http_client(SdkClient::default())
             .timeout_config(limits.build());
@@ -83,7 +82,7 @@ impl Session {
         Self::new(loader.load().await)
     }
 
-    /// With what was found already.
+    /// Creates a session from a loaded configuration.
     #[must_use]
     pub fn new(config: SdkConfig) -> Self {
         let limits = TimeoutConfig::builder().connect_timeout(CONNECT_LIMIT).operation_timeout(CALL_LIMIT);
@@ -104,37 +103,36 @@ impl Session {
         }
     }
 
-    /// On an instance, which is not registered with any target group while its Auto Scaling group is about to take it away.
+    /// Enables the instance metadata service, so that an instance that is about to be terminated is not registered.
     #[must_use]
     pub fn on_instance(self) -> Self {
         Self { instance: Some(Service::usual()), ..self }
     }
 
-    /// The same of an instance whose metadata service is elsewhere.
+    /// Like [`Self::on_instance`], with a custom metadata endpoint.
     ///
     /// # Errors
-    /// The endpoint is no address.
+    /// The endpoint is not a valid URL.
     pub fn on_instance_of(self, endpoint: &str) -> Result<Self, IdentityError> {
         Ok(Self { instance: Some(Service::at(endpoint)?), ..self })
     }
 
-    /// With another allowance of calls: where all of AWS is a stand-in whose clocks are fast.
+    /// Replaces the rate limiter, to get a separate budget or to speed up tests.
     #[must_use]
     pub fn paced_by(self, bucket: Bucket) -> Self {
         let kept = self.api.kept.clone();
         Self { api: Arc::new(Api::new(bucket, kept)), ..self }
     }
 
-    /// The region that was found.
     #[must_use]
     pub fn region(&self) -> Option<&str> {
         self.config.region().map(AsRef::as_ref)
     }
 
-    /// Whether the instance that this is is about to be taken away. Needs no permission.
+    /// The local instance's termination notice, if any. Needs no IAM permission.
     ///
     /// # Errors
-    /// Its metadata service does not say.
+    /// The metadata request failed.
     pub async fn notice(&self) -> Result<Option<Notice>, IdentityError> {
         match &self.instance {
             Some(instance) => instance.notice().await,
@@ -142,13 +140,12 @@ impl Session {
         }
     }
 
-    /// Who is in the fleet.
     #[must_use]
     pub fn inventory(&self, fleet: Fleet) -> Ec2Inventory {
         Ec2Inventory::new(aws_sdk_ec2::Client::new(&self.config), self.api.clone(), fleet)
     }
 
-    /// The balancer of a service whose first instance listens on `first_port`: these target groups, all in `region`.
+    /// The balancer for a service whose first instance listens on `first_port`. All `groups` must be in `region`.
     #[must_use]
     pub fn target_groups(&self, region: &str, groups: Vec<Group>, first_port: u16) -> TargetGroups {
         let config = aws_sdk_elasticloadbalancingv2::config::Builder::from(&self.config)
@@ -165,12 +162,11 @@ impl Session {
     }
 }
 
-/// The one way to AWS.
+/// Applies the rate limit, timeout and credential refresh to AWS calls.
 #[derive(Debug)]
 struct Api {
     bucket: Mutex<Bucket>,
     began: Instant,
-    /// The credentials in use.
     kept: Kept,
     renewal: Mutex<Renewal>,
 }
@@ -180,12 +176,12 @@ impl Api {
         Self { bucket: Mutex::new(bucket), began: Instant::now(), kept, renewal: Mutex::default() }
     }
 
-    /// Whether the credentials that were refused like this are to be asked for again.
+    /// Whether this error should invalidate the cached credentials.
     fn is_due(&self, renewal: &Mutex<Renewal>, trouble: &Trouble) -> bool {
         renewal.lock().unwrap_or_else(PoisonError::into_inner).is_due(trouble, self.began.elapsed())
     }
 
-    /// Makes one call, in its turn and in bounded time.
+    /// Makes an SDK call with the rate limit and timeout.
     async fn call<T, E>(
         &self,
         action: Action,
@@ -203,7 +199,7 @@ impl Api {
         answer
     }
 
-    /// The same, of a call that has said already what went wrong.
+    /// Like [`Self::call`], for a future that converts its own errors. Does not refresh credentials.
     async fn within<T>(
         &self,
         action: Action,
@@ -215,14 +211,13 @@ impl Api {
     }
 }
 
-/// Makes a call that has had its turn.
+/// Applies the timeout to a call that has passed the rate limiter.
 async fn timed<T>(action: Action, call: impl Future<Output = Result<T, Trouble>>) -> Result<T, Trouble> {
     let answer = timeout(CALL_LIMIT, call).await.unwrap_or(Err(Trouble::Late));
     tracing::debug!(permission = action.permission(), worked = answer.is_ok(), "called AWS");
     answer
 }
 
-/// What an error of the clients means.
 fn trouble<E>(error: &SdkError<E, HttpResponse>) -> Trouble
 where
     E: ProvideErrorMetadata + Error + 'static,
@@ -246,13 +241,12 @@ where
     }
 }
 
-/// Why there is nothing to sign a call with, if that is what went wrong.
+/// Returns the root cause if the error is a failure to load credentials.
 fn missing_credentials(error: &(dyn Error + 'static)) -> Option<String> {
     let found = causes(error).find(|cause| cause.is::<CredentialsError>())?;
     Some(root(found).to_string())
 }
 
-/// What is at the bottom of an error.
 fn root<'e>(error: &'e (dyn Error + 'static)) -> &'e (dyn Error + 'static) {
     causes(error).last().unwrap_or(error)
 }

@@ -1,4 +1,4 @@
-//! What went wrong with a call, in one of the three kinds of [`Fault`], and what to do about it.
+//! Classifies failed AWS calls as [`Fault`]s, with messages that suggest a fix.
 
 use std::time::Duration;
 
@@ -6,40 +6,36 @@ use ports::{Fault, FaultKind};
 
 use crate::permissions::Action;
 
-/// Why a call did not work.
+/// A failed AWS call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Trouble {
-    /// AWS said why.
+    /// AWS returned an error response.
     Refused {
-        /// Its code, such as `Throttling`.
+        /// The error code, such as `Throttling`.
         code: String,
-        /// Its words.
         message: String,
         /// The HTTP status.
         status: u16,
     },
-    /// Something answered, but not as AWS does.
+    /// The response is not in AWS's format.
     Unreadable {
         /// The HTTP status.
         status: u16,
     },
-    /// No answer in time.
     Late,
-    /// The call did not get there, or its answer did not come back whole.
+    /// The request could not be sent, or the response was incomplete.
     Cut {
-        /// Why.
         words: String,
     },
-    /// There is nothing to sign the call with.
+    /// No credentials are available to sign the request.
     NoCredentials {
-        /// Why.
         words: String,
     },
-    /// This agent asks too much already.
+    /// The agent's own rate limit rejected the call.
     Paced,
 }
 
-/// Codes that mean: slow down.
+/// Error codes for throttling.
 const THROTTLED: [&str; 14] = [
     "Throttling",
     "ThrottlingException",
@@ -56,12 +52,12 @@ const THROTTLED: [&str; 14] = [
     "LimitExceededException",
     "TransactionInProgressException",
 ];
-/// Codes that mean: not with this role.
+/// Error codes for missing permissions.
 const DENIED: [&str; 5] =
     ["AccessDenied", "AccessDeniedException", "UnauthorizedOperation", "UnauthorizedAccess", "OptInRequired"];
-/// Codes that mean: these credentials are no longer good. Those of a role renew themselves.
+/// Error codes for expired credentials. Role credentials are renewed automatically.
 const EXPIRED: [&str; 3] = ["ExpiredToken", "ExpiredTokenException", "RequestExpired"];
-/// Codes that mean: these credentials are not good at all.
+/// Error codes for invalid credentials or signatures.
 const NOT_GOOD: [&str; 8] = [
     "AuthFailure",
     "IncompleteSignature",
@@ -72,7 +68,7 @@ const NOT_GOOD: [&str; 8] = [
     "SignatureDoesNotMatch",
     "UnrecognizedClientException",
 ];
-/// Codes that trying again does not change: what was asked for is not there, or cannot be.
+/// Error codes for missing resources and invalid requests, which a retry cannot fix.
 const WRONG: [&str; 18] = [
     "DecryptionFailure",
     "InvalidConfigurationRequest",
@@ -94,17 +90,17 @@ const WRONG: [&str; 18] = [
     "ValidationException",
 ];
 
-/// The code of a target that a group does not know, or cannot take.
+/// The error code for a target that is not in the group or cannot be registered.
 pub const INVALID_TARGET: &str = "InvalidTarget";
 
 impl Trouble {
-    /// What an answer says that is an error: in XML as S3 and the Query APIs write it, or in JSON, which has two forms.
+    /// Parses an error response in XML (S3 and the Query APIs) or in either JSON format.
     #[must_use]
     pub fn read(status: u16, body: &str) -> Self {
         if let Ok(said) = serde_json::from_str::<serde_json::Value>(body) {
             let said = said.get("Error").unwrap_or(&said);
             if let Some(code) = said["__type"].as_str().or(said["Code"].as_str()) {
-                // Some have their name space before it.
+                // Some codes have a namespace prefix.
                 let code = code.rsplit('#').next().unwrap_or(code).to_owned();
                 let message =
                     said["message"].as_str().or(said["Message"].as_str()).unwrap_or_default().to_owned();
@@ -121,7 +117,7 @@ impl Trouble {
         }
     }
 
-    /// How it is classified. What is not known is transient.
+    /// Unknown errors are transient.
     #[must_use]
     pub fn kind(&self) -> FaultKind {
         match self {
@@ -142,7 +138,7 @@ impl Trouble {
         }
     }
 
-    /// Why it did not work and what to do, for people. `action` was called.
+    /// The error message for a failed `action`, with a suggested fix.
     #[must_use]
     pub fn words(&self, action: Action) -> String {
         let permission = action.permission();
@@ -165,7 +161,7 @@ impl Trouble {
         }
     }
 
-    /// Why it did not work, for people who need no advice about this host's role.
+    /// The error message, without advice on permissions or rejected credentials.
     #[must_use]
     pub fn plain(&self) -> String {
         match self {
@@ -184,20 +180,19 @@ impl Trouble {
         }
     }
 
-    /// As a fault of `attempted`.
     #[must_use]
     pub fn into_fault(self, action: Action, attempted: impl Into<String>) -> Fault {
         Fault::new(self.kind(), attempted, self.words(action))
     }
 
-    /// Whether AWS itself fails, as EC2 does for everybody who asks about all instances while one of its zones is out of order.
+    /// Whether this is a server-side failure, such as EC2 returns for region-wide queries during a zone outage.
     #[must_use]
     pub fn is_outage(&self) -> bool {
         let (Self::Refused { status, .. } | Self::Unreadable { status }) = self else { return false };
         500 <= *status && self.kind() == FaultKind::Transient
     }
 
-    /// Whether AWS blames whoever signed the call: for the signature, or for the credentials behind it.
+    /// Whether AWS rejected the signature or the credentials.
     #[must_use]
     pub fn blames_the_signer(&self) -> bool {
         self.is_one_of(&EXPIRED) || self.is_one_of(&NOT_GOOD)
@@ -207,30 +202,29 @@ impl Trouble {
         matches!(self, Self::Refused { code, .. } if codes.contains(&code.as_str()))
     }
 
-    /// Whether AWS says that the target is none that the group has or takes.
     #[must_use]
     pub fn is_invalid_target(&self) -> bool {
         matches!(self, Self::Refused { code, .. } if code == INVALID_TARGET)
     }
 }
 
-/// Says when credentials that AWS refuses are to be asked for again, long before they expire.
+/// Decides when to reload credentials that AWS rejects before their expiry.
 #[derive(Debug, Default)]
 pub struct Renewal {
-    /// When that was done last for credentials that are not good at all.
+    /// The time of the last reload caused by invalid credentials.
     last: Option<Duration>,
 }
 
-/// Time between two attempts to replace credentials that are not good. They may be wrong for good.
+/// Minimum interval between reloads of invalid credentials, which may be permanently wrong.
 const RENEWAL_PAUSE: Duration = Duration::from_secs(60);
 
 impl Renewal {
-    /// Whether `trouble`, met at `now`, is a reason to ask for them. `now` never goes back.
+    /// Whether this error should trigger a reload. `now` must be monotonic.
     pub fn is_due(&mut self, trouble: &Trouble, now: Duration) -> bool {
         if trouble.is_one_of(&EXPIRED) {
             return true;
         }
-        // So are those of a role that was deleted and made again: the instance has new ones.
+        // A reload helps if the role was deleted and recreated, because the instance then has new credentials.
         let due = trouble.is_one_of(&NOT_GOOD)
             && self.last.is_none_or(|last| RENEWAL_PAUSE <= now.saturating_sub(last));
         if due {
@@ -240,7 +234,7 @@ impl Renewal {
     }
 }
 
-/// One line, without a full stop.
+/// Collapses a message to one line without a trailing period.
 fn tidy(message: &str) -> String {
     let line = message.split_whitespace().collect::<Vec<_>>().join(" ");
     line.trim_end_matches('.').to_owned()

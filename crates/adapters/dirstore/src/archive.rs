@@ -1,7 +1,7 @@
 //! Releases that come as one file from a bucket or a web server: a `.tar.zst`, a `.tar.gz` or a single executable.
 //!
-//! The digest in its name, or beside its address, proves that it arrived as it was made. What the release is called is up to its content, as
-//! with a directory: the same content is the same release, however it was packed.
+//! The SHA-256 in the file name or URL fragment verifies the download. The release id is a hash of the unpacked content,
+//! as for a directory, so it does not depend on how the release was packed.
 
 mod arriving;
 mod download;
@@ -26,12 +26,12 @@ pub use self::{
 /// SHA-256 of an archive.
 type Digest = [u8; 32];
 
-/// What stands between an address and a digest that is not in the archive's name.
+/// Separates an address from an explicit digest.
 const BESIDE: &str = "#sha256=";
-/// Parameters that open an archive to whoever knows them.
+/// Query parameters that carry credentials.
 const SECRETS: [&str; 5] = ["x-amz-signature", "x-goog-signature", "signature", "sig", "token"];
 
-/// Where an archive lies, and the digest that it must have.
+/// An archive's address and expected digest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Archive {
     address: Address,
@@ -39,16 +39,16 @@ pub struct Archive {
 }
 
 impl Archive {
-    /// Whether a push names an archive, and no directory.
+    /// Whether `source` is an archive URL rather than a directory.
     #[must_use]
     pub fn is_named(source: &str) -> bool {
         ["s3://", "https://", "http://"].iter().any(|kind| source.starts_with(kind))
     }
 
-    /// The archive that a push names, as `ADDRESS` with the digest in its last part, or as `ADDRESS#sha256=DIGEST`.
+    /// Parses `ADDRESS#sha256=DIGEST`, or an `ADDRESS` whose file name contains the digest.
     ///
     /// # Errors
-    /// The address or the digest makes no sense.
+    /// The address is invalid or contains credentials, or the digest is missing or invalid.
     pub fn read(source: &str) -> Result<Self, String> {
         let (address, beside) = match source.split_once(BESIDE) {
             Some((address, digest)) => (address, Some(digest)),
@@ -69,7 +69,7 @@ impl Archive {
         Ok(Self { address, sha256 })
     }
 
-    /// The address of an archive with a digest beside it, as [`Self::read`] takes it.
+    /// Appends a digest to an address, in the format that [`Self::read`] accepts.
     #[must_use]
     pub fn with_digest(address: &str, sha256: &str) -> String {
         format!("{address}{BESIDE}{sha256}")
@@ -85,14 +85,14 @@ fn digest_of(text: &str) -> Option<Digest> {
     Some(digest)
 }
 
-/// Whether the address brings along what opens the archive, as presigned ones do.
+/// Whether the address contains credentials, as a presigned URL does.
 fn is_signed(address: &str) -> bool {
     let query = address.split_once('?').map_or("", |(_, query)| query);
     let names = query.split('&').filter_map(|part| part.split('=').next());
     names.map(str::to_ascii_lowercase).any(|name| SECRETS.contains(&name.as_str()))
 }
 
-/// The digest in the last part of an address.
+/// Extracts the digest from the address's file name.
 fn in_name(address: &str) -> Option<Digest> {
     let path = address.split('?').next()?;
     path.rsplit('/').next()?.rsplit(|letter: char| !letter.is_ascii_hexdigit()).find_map(digest_of)

@@ -1,7 +1,7 @@
-//! File capabilities, as `setcap` gives them: a program may then listen on port 80 without being root.
+//! File capabilities (`setcap`), which for example let a program bind port 80 without root.
 //!
-//! They are kept where the agent runs as root. They are no content, as an id must not change its meaning: the same files with others are
-//! the same release.
+//! They are preserved if the agent runs as root. They are not part of the release id, whose definition must stay stable,
+//! so releases that differ only in capabilities have the same id.
 
 use std::path::Path;
 
@@ -25,14 +25,14 @@ fn of(path: &Path) -> Result<Option<Vec<u8>>, Trouble> {
     }
 }
 
-/// Gives one file the capabilities of another. To write to the file or to change its owner would take them away.
+/// Copies capabilities between files. A later write or chown clears them.
 pub(crate) fn carry(from: &Path, to: &Path) -> Result<(), Trouble> {
     let Some(value) = of(from)? else { return Ok(()) };
     rustix::fs::lsetxattr(to, NAME, &value, XattrFlags::empty())
         .map_err(|error| Trouble::io("copy file capabilities to", to)(error.into()))
 }
 
-/// What is wrong with the capabilities of a release: only root can give them to a copy.
+/// Rejects a release with capabilities unless the agent is root, because only root can copy them.
 pub(crate) fn check(root: &Path, entries: &[Entry]) -> Result<(), Trouble> {
     if rustix::process::geteuid().is_root() {
         return Ok(());
@@ -42,7 +42,7 @@ pub(crate) fn check(root: &Path, entries: &[Entry]) -> Result<(), Trouble> {
     none(root, entries, way_out)
 }
 
-/// Finds fault with a release that has any. `way_out` says why, and what to do.
+/// Fails if any executable has capabilities. `way_out` is the advice appended to the error message.
 pub(crate) fn none(root: &Path, entries: &[Entry], way_out: &str) -> Result<(), Trouble> {
     for entry in entries.iter().filter(|entry| matches!(entry.kind, Kind::File { executable: true, .. })) {
         refuse(&root.join(&entry.path), &entry.path, way_out)?;

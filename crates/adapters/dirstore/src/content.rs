@@ -1,4 +1,4 @@
-//! What a release consists of. Pure: files are read elsewhere.
+//! The entries of a release, and the rules for its layout. No I/O.
 
 use std::{
     cmp::Ordering,
@@ -11,15 +11,15 @@ use ports::store::Target;
 /// One file, directory or link below the release's root.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Entry {
-    /// Its path below the root.
+    /// Relative to the release's root.
     pub(crate) path: PathBuf,
     pub(crate) kind: Kind,
-    /// What every account of the host may do with it, as the last digit of a mode.
+    /// The permission bits for other users (the last octal digit of the mode).
     pub(crate) others: u8,
 }
 
 impl Entry {
-    /// What its owner may do with it once it is staged, as the first digit of a mode: never write.
+    /// The owner's permission bits after staging. They never include write.
     pub(crate) fn own(kind: &Kind) -> u8 {
         match kind {
             Kind::File { executable: false, .. } => 4,
@@ -35,7 +35,7 @@ pub(crate) enum Kind {
     Link { target: PathBuf },
 }
 
-/// The order of hashing and copying: by the bytes of the path, which puts a directory before what is in it.
+/// The order for hashing and copying: bytewise by path, so a directory precedes its contents.
 pub(crate) fn order(one: &Path, other: &Path) -> Ordering {
     one.as_os_str().as_bytes().cmp(other.as_os_str().as_bytes())
 }
@@ -44,7 +44,7 @@ pub(crate) fn sort(entries: &mut [Entry]) {
     entries.sort_unstable_by(|one, other| order(&one.path, &other.path));
 }
 
-/// All bytes of all files.
+/// The total size of all files.
 pub(crate) fn bytes(entries: &[Entry]) -> u64 {
     entries.iter().fold(0, |sum, entry| match entry.kind {
         Kind::File { bytes, .. } => sum.saturating_add(bytes),
@@ -52,7 +52,7 @@ pub(crate) fn bytes(entries: &[Entry]) -> u64 {
     })
 }
 
-/// Whether a release of these entries migrates, or why it is not a release.
+/// Validates the entry points, and returns whether the release has a migration.
 pub(crate) fn migrates(entries: &[Entry], target: Target) -> Result<bool, String> {
     if program(entries, entry_point(target))? {
         return Ok(target == Target::Service && program(entries, "bin/migrate")?);
@@ -81,7 +81,7 @@ pub(crate) fn entry_point(target: Target) -> &'static str {
     }
 }
 
-/// Whether the program is there; it is a problem if it is there and cannot be run.
+/// Whether `path` exists. Fails if it exists but is not an executable file.
 fn program(entries: &[Entry], path: &str) -> Result<bool, String> {
     let Some(entry) = entries.iter().find(|entry| entry.path == Path::new(path)) else { return Ok(false) };
     match entry.kind {

@@ -1,20 +1,21 @@
-//! Keeps releases that come from directories, or as archives of directories.
+//! A release store for directories and archives.
 //!
-//! A release is a directory with `bin/serve`. Its id is a hash of its content, so the same content is the same release
-//! wherever it lies, and however it came (`archive`). Staging copies it beside its place, flushes it, hashes the copy and moves it to `ID` in one step,
-//! read-only. So whatever has its place is whole. Before every use all that was staged is hashed again, whose cost grows
-//! with its size.
+//! A release is a directory with `bin/serve`. Its id is a hash of its content, independent of its location and packaging
+//! (see `archive`). Staging makes a read-only copy in a temporary directory, flushes and hashes it, and renames it to
+//! `ID`, so a staged release is always complete. The release is hashed again before every use, at a cost proportional
+//! to its size.
 //!
-//! What a host has, stays: a service may write in its release if it runs as root. What it adds is left alone, and what it
-//! changes is put back before the next start (`mend`, `originals`). Nothing is removed before there is another.
+//! A service that runs as root can write to its release. Added files are left alone, and modified files are restored
+//! before the next start (`repair`, `originals`). A file is never removed until its replacement is available.
 //!
-//! A release has at most 100,000 entries and 8 GiB, and 64 MiB must stay free beside it. `bin/serve` must be a file,
-//! not a link; where other links may lead is in `links`, who may read private files and which times files have in `uses`.
+//! A release is limited to 100,000 entries and 8 GiB, and must leave 64 MiB of disk space free. `bin/serve` must be a
+//! regular file. See `links` for the symlink rules, and `uses` for private files and modification times.
 //!
-//! Absent on purpose: owners, times, extended
-//! attributes and permissions other than "executable", which are not content; and a cache of hashes, which would miss a
-//! file that was changed. Hard links instead of copies would change with their source. Flags and mounts that keep even
-//! root from writing would surprise whoever removes a state directory, and older agents.
+//! Out of scope:
+//! - Owners, times, extended attributes and permissions other than the executable bit are not part of the id.
+//! - Hashes are not cached, because a cache could miss a modified file.
+//! - Files are not hard-linked, because they would change with their source.
+//! - Immutable flags and read-only mounts would get in the way of older agents, and of deleting the state directory.
 
 mod archive;
 mod capabilities;
@@ -50,25 +51,25 @@ pub use listing::digest;
 
 use crate::{shelf::Shelf, trouble::Trouble};
 
-/// The releases of one host, in one folder. One store at a time may have it.
+/// A host's staged releases. Only one store may use a directory at a time.
 #[derive(Debug, Clone)]
 pub struct Store {
     shelf: Arc<Shelf>,
-    /// Held by whoever changes what is staged.
+    /// Serializes staging and garbage collection.
     changing: Arc<Mutex<()>>,
 }
 
 impl Store {
-    /// Opens the store in `folder`, making it when there is none, and removes what an interrupted attempt left
-    /// there. It keeps `keep_releases` releases, within the usual [`Limits`]. Blocks for as long as that takes.
+    /// Opens or creates the store in `folder`, and removes leftovers of interrupted operations. The store retains
+    /// `keep_releases` releases and uses the default [`Limits`]. Blocking.
     ///
     /// # Errors
-    /// When the folder cannot be made, read or cleaned.
+    /// The directory cannot be created, read or cleaned.
     pub fn open(folder: PathBuf, keep_releases: usize) -> Result<Self, Fault> {
         Self::with_limits(folder, keep_releases, Limits::default())
     }
 
-    /// Opens the store with limits of its own.
+    /// Opens the store with custom limits.
     ///
     /// # Errors
     /// As [`Self::open`].
@@ -96,11 +97,11 @@ impl Store {
         Ok(Self { shelf: Arc::new(shelf), changing: Arc::default() })
     }
 
-    /// Lets the account that `service` runs as, by the number of its user, read what is private in a staged release, and no longer the one
-    /// that the service had before. None is the agent's own account.
+    /// Gives the uid `user` read access to the release's private files, replacing the previous grant for `service`.
+    /// `None` means the agent's own user.
     ///
     /// # Errors
-    /// When the file system does not let it.
+    /// The ACLs cannot be set.
     pub async fn lend(
         &self,
         release: &ReleaseId,
@@ -112,11 +113,11 @@ impl Store {
         blocking(&attempted, move || shelf.lend(&id, &service, user)).await
     }
 
-    /// Makes a release that was just verified ready for `service`, which runs as `user`: puts back what was changed in it, lends it, and dates
-    /// its files, unless the service ran it last (see `uses`).
+    /// Prepares a verified release for `service`: restores modified files, grants `user` access, and updates modification
+    /// times if the service last ran a different release (see `uses`).
     ///
     /// # Errors
-    /// When something cannot be put back, or as [`Self::lend`].
+    /// A file cannot be restored, or access cannot be granted.
     pub async fn begin(
         &self,
         release: &ReleaseId,
@@ -128,10 +129,10 @@ impl Store {
         blocking(&attempted, move || shelf.begin(&id, &service, user)).await
     }
 
-    /// Refuses a staged release whose migration would be skipped: that it has none is only the word of the agent that took the push.
+    /// Checks `release.migrates`, which the agent that received the push supplied, so that no migration is skipped.
     ///
     /// # Errors
-    /// It has one.
+    /// The staged release has an undeclared `bin/migrate`.
     pub fn check_migrates(&self, release: &Release) -> Result<(), Fault> {
         if release.migrates
             || self.shelf.target == Target::System
@@ -143,7 +144,7 @@ impl Store {
         Err(Fault::new(FaultKind::Permanent, format!("stage {}", release.id), why))
     }
 
-    /// Runs `work` where it may block; one at a time.
+    /// Runs `work` on a blocking thread while holding the write lock.
     async fn change<T: Send + 'static>(
         &self,
         attempted: String,
@@ -151,7 +152,7 @@ impl Store {
     ) -> Result<T, Fault> {
         let (shelf, changing) = (Arc::clone(&self.shelf), Arc::clone(&self.changing));
         let exclusive = move || {
-            // What is staged is read from the disk every time, so a panic under the lock has broken nothing.
+            // Poisoning is harmless, because all state is read from disk.
             let _guard = changing.lock().unwrap_or_else(PoisonError::into_inner);
             work(&shelf)
         };
@@ -159,7 +160,7 @@ impl Store {
     }
 }
 
-/// Runs `work` where it may block. It is not cut short when the caller gives up.
+/// Runs `work` on a blocking thread. It runs to completion even if the caller is cancelled.
 async fn blocking<T: Send + 'static>(
     attempted: &str,
     work: impl FnOnce() -> Result<T, Trouble> + Send + 'static,

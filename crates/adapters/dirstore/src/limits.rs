@@ -1,19 +1,19 @@
-//! How much a release may be.
+//! Size limits for releases.
 
 use std::path::Path;
 
 use crate::trouble::Trouble;
 
-/// How much a release may be, and what must be left on the disk.
+/// Limits on release size and disk usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Most files, directories and links in it.
+    /// Maximum number of files, directories and links.
     pub entries: usize,
-    /// Most bytes in all its files.
+    /// Maximum total size of all files.
     pub bytes: u64,
-    /// Bytes that must stay free on the disk once it is staged.
+    /// Disk space that must stay free after staging.
     pub reserve_bytes: u64,
-    /// So much of the disk, in hundredths, is left free by the copies that staged releases are mended from: services need room, too.
+    /// The percentage of the disk that repair copies must leave free for services.
     pub copies_leave_percent: u64,
 }
 
@@ -24,7 +24,7 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// What must stay free where copies are made on a disk of `total` bytes.
+    /// The stricter limits that apply to repair copies on a disk of `total` bytes.
     pub(crate) fn beside_copies(&self, total: u64) -> Self {
         let share = total / 100 * self.copies_leave_percent;
         Self { reserve_bytes: self.reserve_bytes.max(share), ..*self }
@@ -38,9 +38,9 @@ impl Limits {
         (bytes > self.bytes).then(|| format!("contains more than {}", shown(self.bytes)))
     }
 
-    /// What is wrong with the disk, for a tree of this size.
+    /// Returns an error message if a tree of this size does not fit in `free` bytes.
     pub(crate) fn shortage(&self, entries: usize, bytes: u64, free: u64) -> Option<String> {
-        // The last block of each file is not full.
+        // Allow for one partly used block per entry.
         const BLOCK_BYTES: u64 = 4096;
         let blocks = BLOCK_BYTES.saturating_mul(entries as u64);
         let needed = bytes.saturating_add(blocks).saturating_add(self.reserve_bytes);
@@ -48,7 +48,7 @@ impl Limits {
     }
 }
 
-/// The disk that releases are on, in bytes.
+/// File system capacity, in bytes.
 #[derive(Debug)]
 pub(crate) struct Disk {
     pub(crate) free: u64,
@@ -64,7 +64,7 @@ impl Disk {
     }
 }
 
-/// Bytes as people read them.
+/// Formats a size with binary units.
 pub(crate) fn shown(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
     let mut value = bytes as f64;

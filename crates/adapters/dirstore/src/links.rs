@@ -1,9 +1,10 @@
-//! Which links a release may hold.
+//! Validates the symlinks in a release.
 //!
-//! A link within the release is content like any other. One to an absolute path is content as well, but what it leads to belongs to the
-//! host, as the interpreter of a script does: a Python environment has such a link to its interpreter. It has to be there on each host
-//! before a release that needs it is staged. A relative link that leads out is refused: hosts run a copy in another place, and from there
-//! it would lead elsewhere. So is an absolute one into the directory that is pushed, which may be gone tomorrow.
+//! - Relative links must stay inside the release. Hosts run a copy in another location, where an escaping link would
+//!   resolve differently.
+//! - Absolute links may point to host files, as a Python virtual environment does for its interpreter. The target must
+//!   exist on each host before staging.
+//! - Absolute links must not point into the pushed directory, which may be deleted later.
 
 use std::{
     fs,
@@ -13,12 +14,12 @@ use std::{
 
 use crate::content::{Entry, Kind};
 
-/// What is wrong with a link of the release in `root`.
+/// Validates the links of the release in `root`.
 pub(crate) fn check(root: &Path, entries: &[Entry]) -> Result<(), String> {
     check_with(root, entries, missing)
 }
 
-/// The same of a release that runs on other hosts only.
+/// Like [`check`], but absolute targets need not exist on this machine.
 pub(crate) fn check_for_others(root: &Path, entries: &[Entry]) -> Result<(), String> {
     check_with(root, entries, |_| None)
 }
@@ -28,7 +29,7 @@ fn check_with(
     entries: &[Entry],
     missing: fn(&Path) -> Option<&'static str>,
 ) -> Result<(), String> {
-    // Somebody else may have moved it meanwhile; then that is noticed where it is read.
+    // If the directory has been moved, a later read reports the error.
     let real = fs::canonicalize(root).unwrap_or_else(|_| root.to_owned());
     for entry in entries {
         let Kind::Link { target } = &entry.kind else { continue };
@@ -44,14 +45,14 @@ fn check_with(
     Ok(())
 }
 
-/// What is wrong with a link to an absolute path that leads back.
+/// Rejects an absolute link into the pushed directory.
 fn inside(root: &Path, real: &Path, target: &Path) -> Option<&'static str> {
     let into = |target: &Path| target.starts_with(root) || target.starts_with(real);
     let leads_back = into(target) || fs::canonicalize(target).is_ok_and(|target| into(&target));
     leads_back.then_some("inside the pushed directory; hosts run a copy of it, so make the link relative")
 }
 
-/// What is wrong with a link to what is not here.
+/// Rejects an absolute link whose target does not exist.
 fn missing(target: &Path) -> Option<&'static str> {
     match fs::metadata(target) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
@@ -61,10 +62,10 @@ fn missing(target: &Path) -> Option<&'static str> {
     }
 }
 
-/// What is wrong with a relative link.
+/// Rejects a relative link that could escape the release.
 ///
-/// With `..` only at the start of each target, counting them is enough: the folder of a link is real, and every
-/// other relative link that the rest of the target passes keeps the same rule.
+/// `..` is allowed only at the start of a target, so counting is enough: the link's parent is a real directory, and any
+/// relative link on the rest of the path follows the same rule.
 fn within(path: &Path, target: &Path) -> Option<&'static str> {
     let depth = path.components().count() - 1;
     let mut up = 0;

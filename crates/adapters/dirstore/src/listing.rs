@@ -1,7 +1,7 @@
-//! The list of all that a release consists of, and the id that is made of it.
+//! The list of a release's entries, from which its id is derived.
 //!
-//! The list is kept beside a staged release. Its text is what is hashed for the id, so that a list that does not belong to its release is
-//! noticed, and whatever else lies in the release's folder is known to have been added.
+//! The listing is stored with a staged release. The id is the hash of its encoding, so a wrong listing is detected, and
+//! any unlisted file is known to have been added after staging.
 
 use std::{
     ffi::OsStr,
@@ -14,19 +14,19 @@ use sha2::{Digest, Sha256};
 
 use crate::content::{Entry, Kind};
 
-/// SHA-256 of one file's content, or of where a link leads.
+/// SHA-256 of a file's content or a link's target.
 pub(crate) type FileHash = [u8; 32];
 
-// The number is raised when anything below changes: an id never means two things.
+// Increment the version whenever the encoding changes, so that ids stay unambiguous.
 const HEAD: &[u8] = b"deployinator directory 1\n";
 
-/// One file, directory or link of a release, as its id knows it.
+/// A file, directory or link with its content hash.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Listed {
     pub(crate) path: PathBuf,
     pub(crate) mark: Mark,
     pub(crate) content: FileHash,
-    /// What every account of the host may do with it, as the last digit of a mode. No part of the id.
+    /// The permission bits for other users. Not part of the id.
     pub(crate) others: u8,
 }
 
@@ -48,7 +48,7 @@ impl Mark {
 }
 
 impl Listed {
-    /// `content` is a file's hash, and means nothing for others.
+    /// `content` is the file's hash. It is ignored for directories and links.
     pub(crate) fn new(entry: &Entry, content: FileHash) -> Self {
         let (mark, content) = match &entry.kind {
             Kind::Directory => (Mark::Directory, [0; 32]),
@@ -59,28 +59,28 @@ impl Listed {
         Self { path: entry.path.clone(), mark, content, others: entry.others }
     }
 
-    /// What its owner may do with it, as the first digit of a mode.
+    /// The owner's permission bits.
     pub(crate) fn own(&self) -> u8 {
         if self.mark == Mark::File { 4 } else { 5 }
     }
 
-    /// Its mode once it is staged.
+    /// The mode after staging.
     pub(crate) fn mode(&self) -> u32 {
         u32::from(self.own()) << 6 | u32::from(self.others) << 3 | u32::from(self.others)
     }
 
-    /// Whether some accounts of the host may not read it.
+    /// Whether the entry is not world-readable.
     pub(crate) fn is_private(&self) -> bool {
         self.mark != Mark::Link && self.others != self.own()
     }
 }
 
-/// The hash of where a link leads.
+/// Hashes a link's target.
 pub(crate) fn hash_of(target: &Path) -> FileHash {
     Sha256::digest(target.as_os_str().as_bytes()).into()
 }
 
-/// All entries of a release, in their order.
+/// All entries of a release, sorted by path.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Listing(pub(crate) Vec<Listed>);
 
@@ -102,12 +102,12 @@ impl Listing {
         self.0.iter().filter(|listed| matches!(listed.mark, Mark::File | Mark::Program))
     }
 
-    /// The first 160 bits, which is more than enough to tell any two apart.
+    /// The first 160 bits of the listing's SHA-256.
     pub(crate) fn id(&self) -> ReleaseId {
         id_of(&self.text())
     }
 
-    /// As it is kept: the length of its text, the text, and for each entry what others may do with it.
+    /// The on-disk format: the length of the hashed encoding, that encoding, and one `others` byte per entry.
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         let text = self.text();
         let mut bytes = (text.len() as u64).to_le_bytes().to_vec();
@@ -116,7 +116,7 @@ impl Listing {
         bytes
     }
 
-    /// Reads what [`Self::to_bytes`] made; nothing where it is damaged, or the list of another release.
+    /// Parses the output of [`Self::to_bytes`]. Returns `None` if it is corrupt or belongs to another release.
     pub(crate) fn read(bytes: &[u8], release: &ReleaseId) -> Option<Self> {
         let (length, rest) = bytes.split_first_chunk()?;
         let (text, others) = rest.split_at_checked(usize::try_from(u64::from_le_bytes(*length)).ok()?)?;
@@ -138,7 +138,7 @@ impl Listing {
     }
 }
 
-/// The SHA-256 of a list of what a release contains, in hexadecimal digits.
+/// The SHA-256 of a content listing, in hex.
 #[must_use]
 pub fn digest(list: &[u8]) -> String {
     Sha256::digest(list).iter().map(|byte| format!("{byte:02x}")).collect()
@@ -198,7 +198,7 @@ mod tests {
         ])
     }
 
-    /// Ids are stored for ever: this one must never change.
+    /// Ids are persisted, so this value must never change.
     #[test]
     fn an_id_means_what_it_always_meant() {
         assert_eq!(golden().id().as_str(), "dir-fc2189ab3448af5004a721816d283fc3c7b908b0");

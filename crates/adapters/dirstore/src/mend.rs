@@ -1,7 +1,7 @@
-//! Compares a staged release with the list of what belongs to it, and puts back what was changed.
+//! Compares a staged release with its listing, and restores modified entries.
 //!
-//! What was added is left alone: a service that may write there keeps its caches, pid files and uploads, and everything that was staged is
-//! still run as it was staged. What was changed is moved aside, not deleted: it may be all that there is of somebody's data.
+//! Added files are left alone, so a service keeps its caches, pid files and uploads. Modified files are moved aside
+//! rather than deleted, because they may hold the only copy of user data.
 
 use std::{
     fs::{self, Permissions},
@@ -18,10 +18,10 @@ use crate::{
     write,
 };
 
-/// Whether something is not what was staged, and can be put back.
+/// Whether any entry was modified. Fails if a modified entry has no repair copy.
 pub(crate) fn is_worn(place: &Path, listing: &Listing, originals: &Originals) -> Result<bool, Trouble> {
     let mut worn = false;
-    // What lies in the place of a folder may look the same from outside, as a link to another one does.
+    // Entries below a replaced directory count as modified, even if they look intact through a symlink.
     let mut gone: Vec<&Path> = Vec::new();
     for listed in &listing.0 {
         let is_within = gone.iter().any(|folder| listed.path.starts_with(folder));
@@ -69,8 +69,8 @@ fn is_whole(place: &Path, listed: &Listed) -> Result<bool, Trouble> {
     })
 }
 
-/// Puts back everything in `place` that is not what was staged. `aside` is a folder for what was there, `beside` a name on the same disk that
-/// nobody else uses. Returns what was put back.
+/// Restores all modified entries of the release, and returns their paths. The modified versions are moved to `aside`.
+/// `temp_path` is an unused path on the same file system.
 pub(crate) fn mend(
     place: &Path,
     listing: &Listing,
@@ -79,7 +79,7 @@ pub(crate) fn mend(
     beside: &Path,
 ) -> Result<Vec<PathBuf>, Trouble> {
     let mut mended = Vec::new();
-    // In their order: a folder comes before what is in it.
+    // The listing order restores a directory before its contents.
     for listed in &listing.0 {
         if is_whole(place, listed)? {
             continue;
@@ -105,10 +105,10 @@ pub(crate) fn mend(
     Ok(mended)
 }
 
-/// Each path has one place there, so that a file which changes at every start takes room once.
+/// Keeps only the latest version of each path, so that a file modified on every start does not fill the disk.
 fn set_aside(target: &Path, aside: &Path, listed: &Listed) -> Result<(), Trouble> {
     match fs::symlink_metadata(target) {
-        // A folder that may not be written to cannot be moved, but by root.
+        // Only root can move a read-only directory.
         Ok(found) if found.is_dir() => fs::set_permissions(target, Permissions::from_mode(0o700))
             .map_err(Trouble::io("make writable", target))?,
         Ok(_) => (),
@@ -124,7 +124,7 @@ fn set_aside(target: &Path, aside: &Path, listed: &Listed) -> Result<(), Trouble
     Ok(())
 }
 
-/// An agent that is not root obeys the modes that it has set itself.
+/// Makes `folder` writable during `work`, which a non-root agent needs.
 fn while_writable(folder: &Path, work: impl FnOnce() -> Result<(), Trouble>) -> Result<(), Trouble> {
     let before = fs::metadata(folder).map_err(Trouble::io("inspect", folder))?.permissions();
     let writable = Permissions::from_mode(before.mode() | 0o700);

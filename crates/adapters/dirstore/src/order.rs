@@ -1,4 +1,4 @@
-//! In which order releases were staged. It is a file, as a wall clock that jumps must not choose what is removed.
+//! Records the staging order in a file, so that clock jumps cannot affect which releases are removed.
 
 use std::{collections::BTreeSet, fs, io::ErrorKind, path::PathBuf};
 
@@ -6,12 +6,12 @@ use model::ReleaseId;
 
 use crate::{trouble::Trouble, write};
 
-/// The file `.order` in this folder.
+/// The `.order` file in the given directory.
 #[derive(Debug)]
 pub(crate) struct Order(pub(crate) PathBuf);
 
 impl Order {
-    /// The ids as they were staged, the least recently first. Some may be gone.
+    /// Release ids, least recently staged first. May include removed releases.
     pub(crate) fn read(&self) -> Result<Vec<ReleaseId>, Trouble> {
         let path = self.0.join(".order");
         match fs::read(&path) {
@@ -23,7 +23,7 @@ impl Order {
         }
     }
 
-    /// Notes that a release is staged, and forgets those that stand here no more.
+    /// Marks `id` as the most recently staged, and drops releases that are no longer on disk.
     pub(crate) fn note(&self, id: &ReleaseId, standing: &BTreeSet<ReleaseId>) -> Result<(), Trouble> {
         let mut order = self.read()?;
         if order.last() == Some(id) {
@@ -36,8 +36,8 @@ impl Order {
     }
 }
 
-/// Which releases go, so that `limit` are left: the least recently staged first, none that is kept. What is in
-/// no order counts as the oldest.
+/// Selects releases to remove so that `limit` remain: least recently staged first, and never those in `keep`. Releases
+/// missing from `order` count as the oldest.
 pub(crate) fn surplus(
     order: &[ReleaseId],
     staged: &BTreeSet<ReleaseId>,

@@ -1,9 +1,9 @@
-//! What staged releases consist of, kept beside them: `lists/ID` says what belongs to a release, and `files/HASH` is one copy of each content.
+//! Repair data for staged releases: `lists/ID` holds a release's listing, and `files/HASH` a copy of each file.
 //!
-//! A service that runs as root, or as the agent's own account, can write in its release, and the directory that was pushed may be gone by
-//! then. With the list, what a service has added is told from what was staged; with the copies, what it has changed is put back. Contents
-//! that releases share are kept once, and on file systems that share blocks between files a copy takes no room. Where the disk is too full
-//! for copies, releases are staged without one: then what is changed is copied from its source again, as long as that is there.
+//! A service that runs as root or as the agent's user can modify its release, and the source may be gone by then. The
+//! listing distinguishes added files from staged ones, and the copies restore modified files. Copies are deduplicated
+//! across releases, and take no extra space on file systems with reflinks. If the disk is too full, a release is staged
+//! without copies and can only be repaired from its source.
 
 use std::{
     collections::BTreeSet,
@@ -33,7 +33,7 @@ pub(crate) struct Originals {
 }
 
 impl Originals {
-    /// Below `releases`, under a name that no release can have. Nobody else may look into it: some of it is private.
+    /// The directory's name is not a valid release id. Its mode is 0700, because it holds copies of private files.
     pub(crate) fn open(releases: &Path) -> Result<Self, Trouble> {
         let folder = releases.join(".originals");
         for below in ["lists", "files", "changed"] {
@@ -58,7 +58,7 @@ impl Originals {
         self.folder.join("files").join(name)
     }
 
-    /// What belongs to a staged release; nothing where an older agent staged it, or the list is damaged.
+    /// The stored listing. `None` if it is corrupt, or if an older agent staged the release.
     pub(crate) fn listing(&self, release: &ReleaseId) -> Result<Option<Listing>, Trouble> {
         let path = self.list(release);
         match fs::read(&path) {
@@ -68,13 +68,13 @@ impl Originals {
         }
     }
 
-    /// Notes what belongs to a release.
+    /// Stores a release's listing.
     pub(crate) fn note(&self, release: &ReleaseId, listing: &Listing) -> Result<(), Trouble> {
         let path = self.list(release);
         write::replace(&path, &listing.to_bytes())
     }
 
-    /// Bytes and files of the release in `root` of which there is no copy yet.
+    /// The total size and number of files in `root` that have no copy yet.
     pub(crate) fn missing(&self, root: &Path, listing: &Listing) -> (u64, usize) {
         let missing = self
             .without_copy(listing)
@@ -89,7 +89,7 @@ impl Originals {
             .filter(|listed| listed.mark != Mark::Directory && !self.file(&listed.content).exists())
     }
 
-    /// Copies what the release in `root` consists of. Nothing is flushed: a copy is checked before it is used.
+    /// Makes the missing copies. They are not flushed, because each is verified before use.
     pub(crate) fn copy(&self, root: &Path, listing: &Listing) -> Result<(), Trouble> {
         let beside = self.folder.join("copy");
         for listed in self.without_copy(listing) {
@@ -103,7 +103,7 @@ impl Originals {
                 fs::copy(&from, &beside).map_err(Trouble::io("copy", &from))?;
                 capabilities::carry(&from, &beside)?;
             }
-            // What a service has changed meanwhile is no original.
+            // Discard the copy if the service has already modified the file.
             if read::content(&beside)? == Some(listed.content) {
                 fs::rename(&beside, &to).map_err(Trouble::io("keep", to))?;
             }
@@ -111,24 +111,24 @@ impl Originals {
         write::remove(&beside)
     }
 
-    /// Gives up all copies.
+    /// Deletes all copies.
     pub(crate) fn make_room(&self) -> Result<(), Trouble> {
         let files = self.folder.join("files");
         names(&files)?.into_iter().try_for_each(|name| write::remove(&files.join(name)))
     }
 
-    /// Whether there is a copy of an entry, and it is whole.
+    /// Whether an intact copy of the entry exists.
     pub(crate) fn has(&self, listed: &Listed) -> Result<bool, Trouble> {
         let kept = self.file(&listed.content);
         if listed.mark == Mark::Directory || read::content(&kept)? == Some(listed.content) {
             return Ok(true);
         }
-        // It was not written to its end before the host went down, say. The next copy is a better one.
+        // Remove a corrupt copy, for example one truncated by a crash, so that it can be made again.
         write::remove(&kept)?;
         Ok(false)
     }
 
-    /// Puts the copy of an entry at `to`, where nothing is.
+    /// Recreates the entry at `to`, which must not exist.
     pub(crate) fn put(&self, listed: &Listed, to: &Path) -> Result<(), Trouble> {
         let kept = self.file(&listed.content);
         match listed.mark {
@@ -141,17 +141,17 @@ impl Originals {
         }
     }
 
-    /// Where what was changed in a release is kept, for as long as the release.
+    /// The directory for a release's modified files. It is removed with the release.
     pub(crate) fn aside(&self, release: &ReleaseId) -> PathBuf {
         self.folder.join("changed").join(release.as_str())
     }
 
-    /// Where it is noted who uses which release.
+    /// The file that records which services use which releases.
     pub(crate) fn uses(&self) -> PathBuf {
         self.folder.join("uses.json")
     }
 
-    /// Forgets what only releases needed that stand here no more.
+    /// Removes data that only deleted releases needed.
     pub(crate) fn sweep(&self, standing: &BTreeSet<ReleaseId>) -> Result<(), Trouble> {
         let mut needed = BTreeSet::new();
         for name in names(&self.folder.join("lists"))? {

@@ -1,4 +1,4 @@
-//! Reads a directory: what is in it, and the hash of that.
+//! Scans and hashes a directory.
 
 use std::{
     fs::{self, File, Metadata, OpenOptions},
@@ -21,9 +21,9 @@ use crate::{
 
 const BUFFER_BYTES: usize = 128 * 1024;
 
-/// What the release in `root` consists of, and whether it migrates; or what is wrong with it.
+/// Scans and validates the release in `root`. Returns its entries, and whether it has a migration.
 pub(crate) fn release(root: &Path, limits: &Limits, target: Target) -> Result<(Vec<Entry>, bool), Trouble> {
-    // Its links into the Nix store would give a less useful error.
+    // Check this first, because a NixOS system's links into the store would give a less useful error.
     if root.join("bin/switch-to-configuration").exists() && !root.join(content::entry_point(target)).exists()
     {
         let problem =
@@ -36,7 +36,7 @@ pub(crate) fn release(root: &Path, limits: &Limits, target: Target) -> Result<(V
     Ok((entries, migrates))
 }
 
-/// The same of a release for other hosts: what links of it lead to is there, and need not be here.
+/// Like [`release`], but absolute link targets need not exist on this machine.
 pub(crate) fn release_for_others(
     root: &Path,
     limits: &Limits,
@@ -48,12 +48,12 @@ pub(crate) fn release_for_others(
     Ok(entries)
 }
 
-/// Everything below `root`, in order. Links are not followed, but `root` itself may be one.
+/// Returns all entries below `root`, sorted. Symlinks are not followed, except for `root` itself.
 pub(crate) fn scan(root: &Path, limits: &Limits) -> Result<Vec<Entry>, Trouble> {
     scan_those(root, limits, |_| true)
 }
 
-/// Everything below `root` that `counts`, in order. What does not count is not entered either.
+/// Like [`scan`], but skips the entries and subtrees that `include` rejects.
 pub(crate) fn scan_those(
     root: &Path,
     limits: &Limits,
@@ -120,8 +120,8 @@ fn look(root: &Path, path: PathBuf, counts: impl Fn(&Metadata) -> bool) -> Resul
     Ok(Some(Entry { path, kind, others }))
 }
 
-/// What every account may do with what is staged: as much as before, but never write. Whoever may read a file may run it, too: its owner's
-/// bit says whether it is a program.
+/// The staged permission bits for other users. Read access is preserved, and write access is removed. A readable file is
+/// executable if the owner's execute bit is set.
 pub(crate) fn others(kind: &Kind, mode: u32) -> u8 {
     match kind {
         Kind::Link { .. } => 7,
@@ -131,12 +131,12 @@ pub(crate) fn others(kind: &Kind, mode: u32) -> u8 {
     }
 }
 
-/// The owner's bit counts: who owns a file is not content, who may run it is the same for all.
+/// Only the owner's execute bit is considered, so the result does not depend on who runs the scan.
 fn is_executable(found: &Metadata) -> bool {
     found.permissions().mode() & 0o100 != 0
 }
 
-/// The list of what lies below `root`, which was scanned as `entries`.
+/// Hashes the scanned `entries` below `root`.
 pub(crate) fn list(root: &Path, entries: &[Entry]) -> Result<Listing, Trouble> {
     list_counting(root, entries, drop)
 }
@@ -160,7 +160,7 @@ pub(crate) fn list_counting(
     Ok(Listing(listed.collect::<Result<_, Trouble>>()?))
 }
 
-/// The hash of the file that is at `path` now; nothing where there is none.
+/// Hashes the file at `path`. `None` if there is no regular file.
 pub(crate) fn content(path: &Path) -> Result<Option<FileHash>, Trouble> {
     let (mut file, found) = match open(path) {
         Err(Trouble::Changing(_)) => return Ok(None),
@@ -169,7 +169,7 @@ pub(crate) fn content(path: &Path) -> Result<Option<FileHash>, Trouble> {
     if !found.is_file() {
         return Ok(None);
     }
-    // Whatever is longer than it was a moment ago is being written to.
+    // Stop at the initial length, in case the file is still growing.
     let mut read = file.by_ref().take(found.len());
     let mut hash = Sha256::new();
     let mut buffer = vec![0; BUFFER_BYTES];
@@ -183,8 +183,7 @@ pub(crate) fn content(path: &Path) -> Result<Option<FileHash>, Trouble> {
     }
 }
 
-/// Reads the file once, from its beginning to its end, into `sink`, and hashes what was read. It must still be
-/// what was scanned.
+/// Streams the file to `sink` and returns its hash. Fails if its type, size or executable bit changed since the scan.
 pub(crate) fn file(
     root: &Path,
     entry: &Entry,
@@ -217,7 +216,7 @@ pub(crate) fn file(
     }
 }
 
-/// Opens without following a link and without waiting for a pipe's other end: it may have become either.
+/// Opens without following symlinks or blocking on FIFOs, because the file may have been replaced since the scan.
 pub(crate) fn open(path: &Path) -> Result<(File, Metadata), Trouble> {
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;
     let opened = OpenOptions::new().read(true).custom_flags(flags.bits().cast_signed()).open(path);

@@ -1,6 +1,9 @@
-//! The folder in which a host's releases stand: `ID/` for each, `.order` with their ids, the least recently
-//! staged first, `.originals/` with what is needed to tell that they are whole and to mend them, and `.tmp-…` for
-//! what is being made or removed.
+//! The store's directory layout:
+//!
+//! - `ID/`: a staged release
+//! - `.order`: release ids, least recently staged first
+//! - `.originals/`: data to verify and repair releases
+//! - `.tmp-…`: entries being created or removed
 
 mod staging;
 
@@ -42,11 +45,11 @@ pub(crate) struct Shelf {
     pub(crate) target: Target,
     order: Order,
     pub(crate) originals: Originals,
-    /// What stands here and was found to be changed: it counts as not staged, until it is staged again.
+    /// Modified releases that cannot be repaired locally. They count as missing until they are staged again.
     changed: Mutex<BTreeSet<ReleaseId>>,
-    /// What was found to be changed, and is put back before it is run again.
+    /// Modified releases to repair before their next start.
     worn: Mutex<BTreeSet<ReleaseId>>,
-    /// Held by whoever changes what stands here already.
+    /// Serializes in-place changes to staged releases.
     mending: Mutex<()>,
 }
 
@@ -74,7 +77,7 @@ impl Shelf {
         Ok(Self { folder, keep, limits, target, order, originals, changed, worn, mending })
     }
 
-    /// Which release `source` holds.
+    /// Validates and hashes the release in `source`.
     pub(crate) fn resolve(&self, source: &Path) -> Result<(ReleaseId, Summary), Trouble> {
         let (entries, migrates) = self.look_at_source(source)?;
         Ok((read::list(source, &entries)?.id(), Summary::read(source, migrates, self.target)))
@@ -86,7 +89,7 @@ impl Shelf {
         Ok((entries, migrates))
     }
 
-    /// The root of the staged release, if all that was staged is there as it was, or can be put back. Nothing is changed: it may be running.
+    /// Returns the release's root if it is intact or repairable. Does not repair it, because it may be running.
     pub(crate) fn verify(&self, id: &ReleaseId) -> Result<PathBuf, Trouble> {
         let verified = self.look_through(id);
         match &verified {
@@ -97,17 +100,16 @@ impl Shelf {
         verified
     }
 
-    /// Whoever panicked with it held a whole set.
+    /// Ignores poisoning, because a panic cannot leave the set inconsistent.
     fn changed(&self) -> MutexGuard<'_, BTreeSet<ReleaseId>> {
         self.changed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// As [`Self::changed`].
     fn worn(&self) -> MutexGuard<'_, BTreeSet<ReleaseId>> {
         self.worn.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What stands here is looked at anew by whoever mends it, so a panic under the lock has broken nothing.
+    /// Ignores poisoning, because each holder rereads the state from disk.
     fn mending(&self) -> MutexGuard<'_, ()> {
         self.mending.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -137,8 +139,8 @@ impl Shelf {
         self.originals.listing(id)?.map_or_else(|| self.recognise(id), Ok)
     }
 
-    /// Finds out what belongs to a release that an older agent has staged, which kept no list. It made everything
-    /// read-only; what is not has been added, if the rest makes up the id.
+    /// Reconstructs the listing of a release that an older agent staged without one. Staged entries are read-only, so
+    /// writable ones count as additions if the rest match the id.
     fn recognise(&self, id: &ReleaseId) -> Result<Listing, Trouble> {
         let place = self.place(id);
         let list =
@@ -159,7 +161,7 @@ impl Shelf {
         Err(Trouble::Tampered { path: place, why: found })
     }
 
-    /// Lets the account that `service` runs as read what is private in the release; none is the agent's own.
+    /// Gives `user` read access to the release's private files. `None` means the agent's own user.
     pub(crate) fn lend(
         &self,
         id: &ReleaseId,
@@ -181,7 +183,7 @@ impl Shelf {
         uses::grant(&self.place(id), &listing, &readers)
     }
 
-    /// Makes a release that was verified ready for `service`, which runs as `user`.
+    /// Prepares a verified release for `service`, which runs as `user`.
     pub(crate) fn begin(
         &self,
         id: &ReleaseId,
@@ -194,7 +196,7 @@ impl Shelf {
         }
         self.lend(id, service, user)?;
         if let Err(trouble) = self.date(id, service) {
-            // Caches may then show an old page for longer; that is no reason not to serve.
+            // HTTP caches may serve stale pages for longer, but that should not block the start.
             tracing::warn!(release = %id, "failed to update the release's modification times: {trouble}");
         }
         Ok(())
@@ -229,7 +231,7 @@ impl Shelf {
         uses.write(&path)
     }
 
-    /// What is staged, as far as anybody knows.
+    /// The releases on disk, except those known to be corrupt.
     pub(crate) fn staged(&self) -> Result<BTreeSet<ReleaseId>, Trouble> {
         let mut staged = self.standing()?;
         let changed = self.changed();
@@ -237,7 +239,7 @@ impl Shelf {
         Ok(staged)
     }
 
-    /// The releases that have a place here.
+    /// All release directories, including corrupt ones.
     fn standing(&self) -> Result<BTreeSet<ReleaseId>, Trouble> {
         let listing = || Trouble::io("list", &self.folder);
         let mut staged = BTreeSet::new();
@@ -263,11 +265,10 @@ impl Shelf {
         Ok(removed)
     }
 
-    /// Forgets what belonged to removed releases, learns what belongs to those that an older agent has staged, and copies what is not copied
-    /// yet.
+    /// Deletes the repair data of removed releases, and creates missing listings and repair copies.
     fn tidy(&self, standing: &BTreeSet<ReleaseId>) -> Result<(), Trouble> {
         let disk = Disk::of(&self.folder)?;
-        // Well below what they are to leave, so that they are not made and given up in turns.
+        // Use half the reserve as hysteresis, so that copies are not repeatedly created and deleted.
         if disk.free < self.limits.beside_copies(disk.total).reserve_bytes / 2 {
             self.originals.make_room()?;
         }
@@ -289,7 +290,7 @@ impl Shelf {
         if uses.forget(standing) { uses.write(&path) } else { Ok(()) }
     }
 
-    /// Out of its place in one step, and then file by file.
+    /// Renames the directory before deleting it, so that a partly deleted release is never visible.
     fn remove(&self, id: &ReleaseId) -> Result<(), Trouble> {
         let (place, unfinished) = (self.place(id), self.unfinished(id));
         write::remove(&unfinished)?;
@@ -310,7 +311,7 @@ impl Shelf {
         self.folder.join(format!("{UNFINISHED}{id}"))
     }
 
-    /// Where an archive is unpacked that has no id yet. Each has a number of its own.
+    /// The temporary directory for an archive whose release id is not yet known. `number` must be unique.
     pub(crate) fn unnamed(&self, number: u64) -> PathBuf {
         self.folder.join(format!("{UNFINISHED}archive-{number}"))
     }

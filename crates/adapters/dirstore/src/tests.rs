@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use super::*;
 
-/// A state directory and room for sources, both gone with the test.
+/// A store and its sources in a temporary directory.
 struct Around {
     folder: TempDir,
     store: Store,
@@ -35,7 +35,7 @@ impl Around {
         Self { store: store.expect("a new state directory is opened"), folder, made: AtomicUsize::new(0) }
     }
 
-    /// A new release with content of its own.
+    /// Creates a release directory with unique content.
     fn release(&self) -> PathBuf {
         let number = self.made.fetch_add(1, Ordering::Relaxed);
         let root = self.folder.path().join(format!("source-{number}"));
@@ -48,21 +48,21 @@ impl Around {
         self.folder.path().join("state/releases")
     }
 
-    /// The names in the store's folder, besides the one that is always there.
+    /// The names in the store's directory, except `.originals`.
     fn names(&self) -> BTreeSet<String> {
         let entries = fs::read_dir(self.releases()).expect("the store's folder is listed");
         let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
         names.filter(|name| name != ".originals").collect()
     }
 
-    /// Takes away the copies that staged releases are mended from, as on a disk that had no room for them.
+    /// Deletes the repair copies, as a full disk would.
     fn lose_copies(&self) {
         let files = self.releases().join(".originals/files");
         fs::remove_dir_all(&files).expect("there is a place for them");
         fs::create_dir(&files).expect("nothing is there");
     }
 
-    /// What happens before a service is started: the root of the release.
+    /// Verifies and prepares the release, as before a service start. Returns its root.
     async fn begin(&self, release: &Release) -> PathBuf {
         let root = self.store.verify(&release.id).await.expect("it is whole, or can be mended");
         let service = "web".parse().expect("the test's own name");
@@ -70,7 +70,7 @@ impl Around {
         root
     }
 
-    /// A new release that is staged, and whose source is gone.
+    /// Stages the release in `root`, then deletes the source.
     async fn staged(&self, root: &Path) -> (Release, PathBuf) {
         let release = self.resolve(root).await;
         self.store.stage(&release, &Progress::ignored()).await.expect("it is staged");
@@ -83,7 +83,7 @@ impl Around {
         self.store.resolve(text(root)).await.unwrap_or_else(|no| panic!("{}: {no:?}", root.display()))
     }
 
-    /// What is wrong with the release, in the words that a push is refused with.
+    /// The error message with which `root` is rejected.
     async fn refusal(&self, root: &Path) -> String {
         match self.store.resolve(text(root)).await {
             Err(NotARelease::Invalid { source_name, problem, .. }) => {
@@ -164,7 +164,7 @@ async fn the_content_makes_the_id_and_nothing_else() {
         fs::create_dir(root.join("empty")).unwrap();
         symlink("bin/serve", root.join("run")).unwrap();
     }
-    // Neither place, nor time, nor other permissions, nor a link to the root.
+    // Location, timestamps, other permission bits and a symlinked root do not affect the id.
     write(&two, "bin/serve", "the same", 0o700);
     let link = around.folder.path().join("current");
     symlink(&two, &link).unwrap();
@@ -239,7 +239,7 @@ async fn what_cannot_be_copied_is_refused() {
 #[tokio::test]
 async fn devices_are_refused() {
     let around = Around::new().await;
-    // Nobody may make devices here, but every system has some.
+    // Creating a device needs privileges, so use the existing ones.
     let refused = around.refusal(Path::new("/dev")).await;
     assert!(refused.contains("only files, directories and links are allowed"), "{refused}");
 }
@@ -311,7 +311,7 @@ async fn a_copy_is_whole_and_read_only() {
         assert_eq!(mode(&copy.join(path)), expected, "mode of {path:?}");
     }
     assert_eq!(fs::read(copy.join("bin/data")).unwrap().len(), 500_000);
-    // A staged release is a release itself, the same one.
+    // The staged copy resolves to the same id.
     assert_eq!(around.resolve(&copy).await.id, release.id);
     assert_eq!(around.names(), BTreeSet::from([".order".to_owned(), release.id.to_string()]));
 }

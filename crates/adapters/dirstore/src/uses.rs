@@ -1,13 +1,13 @@
-//! Who uses which release: the accounts that may read its private files, and what each service began to run last.
+//! Tracks which users may read each release's private files, and which release each service last started.
 //!
-//! **Private files.** A file that not everybody could read in the pushed directory belongs to the agent once it is staged, and nobody else may
-//! read it, except the account of each service that uses the release: it is named in the file's access list (see `acl(5)`). So no service can
-//! change what it may read, and two services can share a release under accounts of their own.
+//! **Private files.** A file that was not world-readable in the source is owned by the agent after staging. An ACL
+//! (`acl(5)`) grants read access to the user of each service that runs the release. Those users cannot modify the file,
+//! and services with different users can share a release.
 //!
-//! **Times.** Web servers send a file's time as `Last-Modified`, and many answer "304, not modified" to whoever has seen a later one. Whatever
-//! times staged files had, the original ones or one for all, a fleet that goes back would have the older time there and the newer one in
-//! the caches: these would go on showing the bad page. So all files of a release get the time at which a service begins to run it,
-//! forward or back, and at least a second more than any before. Starting the same release again changes nothing, and caches stay valid.
+//! **Modification times.** Web servers send a file's mtime as `Last-Modified`, and many return 304 to a client that has
+//! a later one. With preserved or fixed mtimes, caches would keep serving the bad page after a rollback. So when a
+//! service switches to a release, its files get the current time, at least one second later than any previous switch.
+//! Restarting the same release keeps the mtimes, so caches stay valid.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,7 +31,7 @@ use crate::{
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Uses {
-    /// The user that each service runs as, by its number.
+    /// The uid of each service that uses a release.
     #[serde(default)]
     readers: BTreeMap<ReleaseId, BTreeMap<ServiceName, u32>>,
     #[serde(default)]
@@ -41,12 +41,12 @@ pub(crate) struct Uses {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Begun {
     release: ReleaseId,
-    /// The time of its files.
+    /// The mtime given to the release's files.
     at_secs: i64,
 }
 
 impl Uses {
-    /// Reads what was written; a damaged file counts as none, as each start writes its own part again.
+    /// A corrupt file is treated as empty, because each service start rewrites its own entries.
     pub(crate) fn read(path: &Path) -> Result<Self, Trouble> {
         match fs::read(path) {
             Ok(text) => Ok(serde_json::from_slice(&text).unwrap_or_default()),
@@ -55,8 +55,8 @@ impl Uses {
         }
     }
 
-    /// Not flushed, as a start waits for it. A file system with a journal flushes it with the keeper's record, which is written next.
-    /// On another, a release that is gone back to right after a loss of power may keep its older times.
+    /// Skips fsync to keep starts fast. A journaling file system flushes the file with the keeper's record, which is written
+    /// next. On other file systems, a rollback right after a power loss may keep the old mtimes.
     pub(crate) fn write(&self, path: &Path) -> Result<(), Trouble> {
         let text = serde_json::to_vec(self).expect("names and numbers are JSON");
         let beside = path.with_extension("new");
@@ -64,7 +64,7 @@ impl Uses {
         fs::rename(beside, path).map_err(Trouble::io("replace", path))
     }
 
-    /// Notes that `service` uses the release as `user`; none is the agent's own. Returns all users that may read it.
+    /// Records that `service` runs the release as `user` (`None` for the agent's user). Returns all uids that may read it.
     pub(crate) fn lend(
         &mut self,
         release: &ReleaseId,
@@ -79,7 +79,7 @@ impl Uses {
         readers.values().copied().collect()
     }
 
-    /// Notes that `service` begins to run the release. Returns the time that its files get, in seconds; none where it ran last.
+    /// Records a start. Returns the new mtime in Unix seconds, or `None` if the service last ran the same release.
     pub(crate) fn begin(&mut self, release: &ReleaseId, service: &ServiceName, now_secs: i64) -> Option<i64> {
         if self.begun.get(service).is_some_and(|last| last.release == *release) {
             return None;
@@ -90,7 +90,7 @@ impl Uses {
         Some(at_secs)
     }
 
-    /// Forgets the readers of releases that are gone. Says whether there were any.
+    /// Drops the readers of removed releases. Returns whether anything changed.
     pub(crate) fn forget(&mut self, standing: &BTreeSet<ReleaseId>) -> bool {
         let before = self.readers.len();
         self.readers.retain(|release, _| standing.contains(release));
@@ -98,7 +98,7 @@ impl Uses {
     }
 }
 
-/// Lets these users read the private entries of the release in `place`, and nobody else but root and the agent.
+/// Restricts the release's private entries to `users`, root and the agent.
 pub(crate) fn grant(place: &Path, listing: &Listing, users: &BTreeSet<u32>) -> Result<(), Trouble> {
     let own = rustix::process::geteuid().as_raw();
     let users: Vec<u32> = users.iter().copied().filter(|user| *user != 0 && *user != own).collect();
@@ -127,7 +127,7 @@ fn open_for(path: &Path, listed: &Listed, users: &[u32]) -> Result<(), Trouble> 
     )
 }
 
-/// As Linux stores it: a version, and then for each entry its kind, what is allowed, and to whom.
+/// Encodes an ACL in Linux's xattr format: a version, then the tag, permissions and id of each entry.
 fn access_list(listed: &Listed, users: &[u32]) -> Vec<u8> {
     const OWNER: u16 = 1;
     const USER: u16 = 2;
@@ -148,7 +148,7 @@ fn access_list(listed: &Listed, users: &[u32]) -> Vec<u8> {
     list
 }
 
-/// Gives everything that belongs to the release in `place` one time.
+/// Sets the mtime of the release's root and of all listed entries.
 pub(crate) fn date(place: &Path, listing: &Listing, at_secs: i64) -> Result<(), Trouble> {
     let times = Timestamps {
         last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },

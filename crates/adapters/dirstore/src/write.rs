@@ -1,4 +1,4 @@
-//! Writes copies, and removes them.
+//! Copies and removes directory trees.
 
 use std::{
     fs::{self, File, OpenOptions, Permissions},
@@ -18,11 +18,11 @@ use crate::{
     trouble::Trouble,
 };
 
-/// The mode of a release's own folder.
+/// The mode of a release's root directory.
 pub(crate) const READ_ONLY: u32 = 0o555;
 
-/// Copies what was scanned below `from` to the new folder `to`, read-only and flushed to the disk. Returns the
-/// list of what was read, which need not be what was expected.
+/// Copies the scanned `entries` to the new directory `to`, read-only and flushed. Returns the listing of the data
+/// actually read, which the caller must check against the release id.
 pub(crate) fn copy(
     from: &Path,
     entries: &[Entry],
@@ -63,7 +63,7 @@ pub(crate) fn copy(
     }
     let folders = listing.0.iter().filter(|listed| listed.mark == Mark::Directory);
     let folders = folders.map(|listed| (to.join(&listed.path), listed.mode()));
-    // Those within before those around them: nothing can be changed in what is read-only already.
+    // Process children before their parents, because a read-only directory cannot be modified.
     for (folder, mode) in
         std::iter::once((to.to_owned(), READ_ONLY)).chain(folders).collect::<Vec<_>>().iter().rev()
     {
@@ -73,12 +73,12 @@ pub(crate) fn copy(
     Ok(listing)
 }
 
-/// Gives a folder the mode that it has once it is staged.
+/// Sets a directory's final, read-only mode.
 pub(crate) fn close(folder: &Path, mode: u32) -> Result<(), Trouble> {
     fs::set_permissions(folder, Permissions::from_mode(mode)).map_err(Trouble::io("make read-only", folder))
 }
 
-/// Puts a copy of the file `from` at `to`, as it is staged.
+/// Copies a file with its staged mode and capabilities, and flushes it.
 pub(crate) fn put_file(from: &Path, listed: &Listed, to: &Path) -> Result<(), Trouble> {
     fs::copy(from, to)
         .and_then(|_| fs::set_permissions(to, Permissions::from_mode(listed.mode())))
@@ -91,7 +91,7 @@ pub(crate) fn create(path: &Path, mode: u32) -> Result<File, Trouble> {
     OpenOptions::new().write(true).create_new(true).mode(mode).open(path).map_err(Trouble::io("create", path))
 }
 
-/// Makes what was created, renamed or removed in the folder last.
+/// Makes changes to the directory's entries durable.
 pub(crate) fn flush_folder(folder: &Path) -> Result<(), Trouble> {
     File::open(folder).and_then(|folder| folder.sync_all()).map_err(Trouble::io("flush", folder))
 }
@@ -100,7 +100,7 @@ pub(crate) fn replace(path: &Path, text: &[u8]) -> Result<(), Trouble> {
     atomicfile::replace(path, text, atomicfile::PUBLIC).map_err(Trouble::io("write", path))
 }
 
-/// Removes whatever is at `path`, read-only folders too. What is not there is removed already.
+/// Removes `path` recursively, including read-only directories. Succeeds if it does not exist.
 pub(crate) fn remove(path: &Path) -> Result<(), Trouble> {
     let removing = || Trouble::io("remove", path);
     match fs::symlink_metadata(path) {

@@ -2,14 +2,14 @@
 //!
 //! ```text
 //! GET  /groups                          names
-//! PUT  /groups/G                        group options: makes the group, or changes it
+//! PUT  /groups/G                        creates the group, or updates its options
 //! GET  /groups/G/targets                all targets
 //! POST /groups/G/register   {host, address}
 //! POST /groups/G/deregister {host, address}
 //! POST /groups/G/describe   {host, address}
 //! GET  /groups/G/counters
 //! POST /groups/G/counters/reset
-//! GET  /faults      PUT /faults         fault knobs, never themselves subject to faults
+//! GET  /faults      PUT /faults         fault injection settings; these calls are exempt from faults
 //! ```
 
 use std::{convert::Infallible, sync::Arc};
@@ -25,12 +25,11 @@ use crate::{
     wire::{Faults, GroupOptions, Refusal, TargetName},
 };
 
-/// Longest request body.
 const BODY_LIMIT_BYTES: usize = 64 * 1024;
 
 type Outcome = Result<Bytes, (StatusCode, String)>;
 
-/// Answers one call.
+/// Handles one admin request.
 pub(crate) async fn answer(
     shared: Arc<Shared>,
     request: Request<Incoming>,
@@ -78,7 +77,7 @@ async fn route(shared: &Arc<Shared>, request: Request<Incoming>) -> Outcome {
     }
 }
 
-/// Treats a call as the fault knobs say.
+/// Applies the injected faults to a call.
 async fn with_faults(shared: &Shared, call: impl FnOnce() -> Outcome) -> Outcome {
     let (treatment, wait) = shared.treatment();
     if !wait.is_zero() {
@@ -114,7 +113,7 @@ fn about_targets(shared: &Arc<Shared>, method: &Method, group: &str, verb: &str,
     }
 }
 
-/// Whether a group may have this name: it stands in a path.
+/// Group names must be usable as URL path segments.
 pub(crate) fn is_group_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
 }

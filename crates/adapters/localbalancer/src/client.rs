@@ -1,4 +1,4 @@
-//! The balancer's admin API as a [`ports::Balancer`], and the rest of it for demos and tests.
+//! An admin API client. It implements [`ports::Balancer`], and has extra calls for demos and tests.
 
 use std::{error::Error, time::Duration};
 
@@ -11,7 +11,7 @@ use crate::{
     wire::{Counters, Faults, GroupOptions, Refusal, TargetName, TargetState, TargetView},
 };
 
-/// Longest wait for a call, from its start to the end of its answer.
+/// Timeout for a whole call, including the response body.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A client of the admin API, for one target group.
@@ -23,18 +23,15 @@ pub struct Client {
     http: httpclient::Client,
 }
 
-/// Why a client cannot be made.
+/// An invalid argument to [`Client::new`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unusable {
-    /// Not `http://HOST:PORT`.
     #[error("balancer url {0:?}: must be http://HOST:PORT")]
     Url(String),
-    /// Not a name.
     #[error("target group {0:?}: may contain only letters, digits, `-`, `_` and `.`")]
     Group(String),
 }
 
-/// Why a call did not work.
 #[derive(Debug, thiserror::Error)]
 enum Failed {
     #[error(transparent)]
@@ -59,11 +56,11 @@ impl Failed {
 }
 
 impl Client {
-    /// A client of the balancer whose admin API is at `url` (`http://HOST:PORT`), for one target group. The group is
-    /// made with the balancer's own options at the first join.
+    /// Creates a client for one target group, without connecting. `url` is the admin API's `http://HOST:PORT`. The first
+    /// registration creates the group with the balancer's default options.
     ///
     /// # Errors
-    /// When the URL or the name cannot be used. Nothing is connected to yet.
+    /// The URL or the group name is invalid.
     pub fn new(url: &str, group: &str) -> Result<Self, Unusable> {
         let authority = url
             .strip_prefix("http://")
@@ -79,7 +76,7 @@ impl Client {
         Ok(Self { authority: authority.to_owned(), group: group.to_owned(), http })
     }
 
-    /// Makes the group with these options, or changes its options.
+    /// Creates the group, or updates its options.
     ///
     /// # Errors
     /// When the call fails.
@@ -87,7 +84,7 @@ impl Client {
         self.call("configure", Method::PUT, &self.of_group(""), options).await
     }
 
-    /// The group's targets that are registered or drain.
+    /// The group's registered and draining targets.
     ///
     /// # Errors
     /// When the call fails.
@@ -104,7 +101,7 @@ impl Client {
         self.call(&verb, Method::POST, &self.of_group("/describe"), &name(target)).await
     }
 
-    /// What happened to the group's requests since the last reset.
+    /// The group's request counters since the last reset.
     ///
     /// # Errors
     /// When the call fails.
@@ -112,7 +109,7 @@ impl Client {
         self.call("read counters of", Method::GET, &self.of_group("/counters"), &()).await
     }
 
-    /// Counts the group's requests from zero, and its minimum in service from now.
+    /// Zeroes the request counters, and resets `in_service_min` to the current count.
     ///
     /// # Errors
     /// When the call fails.
@@ -120,7 +117,7 @@ impl Client {
         self.call("reset counters of", Method::POST, &self.of_group("/counters/reset"), &()).await
     }
 
-    /// Sets all faults of the balancer anew.
+    /// Replaces the balancer's injected faults.
     ///
     /// # Errors
     /// When the call fails.
@@ -175,7 +172,7 @@ impl Balancer for Client {
         self.call(&verb, Method::POST, &self.of_group("/register"), &name(target)).await
     }
 
-    /// It does not say how long: a drain ends with the last request.
+    /// Returns no drain time, because a drain ends with the last request.
     async fn leave(&self, target: &Target) -> Result<Option<Duration>, Fault> {
         let verb = format!("deregister {} from", target.host);
         self.call::<()>(&verb, Method::POST, &self.of_group("/deregister"), &name(target)).await?;
@@ -193,7 +190,7 @@ impl Balancer for Client {
         })
     }
 
-    /// The group is made when the first target joins, so there is nothing to look at but the balancer itself.
+    /// Only checks that the balancer responds, because the group is created on first registration.
     async fn check(&self, target: &Target) -> Result<(), Fault> {
         self.describe(target).await.map(drop)
     }

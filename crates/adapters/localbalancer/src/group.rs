@@ -1,7 +1,8 @@
-//! One target group: who is registered, who gets the next request, and what became of the requests.
+//! The state of one target group: registrations, round-robin selection and request counters.
 //!
-//! Promise: only a target in service is ever picked, and each pick is matched by one end.
-//! Absent on purpose: I/O and clocks. Health checks and the deregistration delay report here from outside.
+//! Guarantees: only in-service targets are picked, and each picked request ends exactly once.
+//!
+//! Out of scope: I/O and clocks. The caller reports health check results and expired deregistration delays.
 
 use std::{collections::VecDeque, time::SystemTime};
 
@@ -14,7 +15,7 @@ use crate::{
     wire::{Change, Counters, GroupOptions, TargetState, TargetView},
 };
 
-/// Changes of targets that are kept, the oldest forgotten first.
+/// Maximum length of the change history. The oldest entries are dropped first.
 const CHANGES_LIMIT: usize = 10_000;
 
 #[derive(Debug)]
@@ -25,19 +26,19 @@ pub(crate) struct Group {
     turn: usize,
     counters: Counters,
     changes: VecDeque<Change>,
-    /// Changes that nobody has given the time of yet.
+    /// Changes that [`Group::stamp`] has not yet timestamped.
     fresh: Vec<(HostId, TargetState)>,
 }
 
 #[derive(Debug)]
 struct Member {
-    /// Names it as long as it is registered or drains.
+    /// Stable while the target is registered or draining.
     id: MemberId,
-    /// Changes when it joins or leaves, so that checks and delays of an earlier stay are told apart.
+    /// Changes on every registration and deregistration, so that stale health checks and timers are ignored.
     stay: Stay,
     target: Target,
     phase: Phase,
-    /// Checks in a row with the outcome of the last one.
+    /// Consecutive passed checks.
     passed: u32,
     failed: u32,
     in_flight: u32,
@@ -58,7 +59,7 @@ enum Phase {
     Draining,
 }
 
-/// Where a request goes.
+/// The target selected for a request.
 #[derive(Debug)]
 pub(crate) struct Pick {
     pub(crate) member: MemberId,
@@ -78,19 +79,19 @@ impl Group {
         }
     }
 
-    /// What changed since the last call happened at `now`.
+    /// Adds the pending changes to the history with the timestamp `now`.
     pub(crate) fn stamp(&mut self, now: SystemTime) {
         self.changes.extend(self.fresh.drain(..).map(|(host, state)| Change { at: now, host, state }));
         let excess = self.changes.len().saturating_sub(CHANGES_LIMIT);
         self.changes.drain(..excess);
     }
 
-    /// The changes of targets that were stamped, oldest first.
+    /// The change history, oldest first.
     pub(crate) fn changes(&self) -> Vec<Change> {
         self.changes.iter().cloned().collect()
     }
 
-    /// Registers a target. Returns the stay whose health checks must begin, if it is a new one.
+    /// Registers a target. Returns the epoch for which to start health checks, or `None` if it was already registered.
     pub(crate) fn register(&mut self, target: Target) -> Option<Stay> {
         let id = self.number();
         let stay = Stay(id);
@@ -108,7 +109,7 @@ impl Group {
         Some(stay)
     }
 
-    /// Deregisters a target. Returns the stay whose delay must begin, if it drains from now on.
+    /// Deregisters a target. If this starts a drain, returns the epoch for the deregistration timer.
     pub(crate) fn deregister(&mut self, target: &Target) -> Option<Stay> {
         let stay = Stay(self.number());
         let index = self.members.iter().position(|member| member.target == *target)?;
@@ -133,17 +134,17 @@ impl Group {
         self.remove_where(|member| member.target == *target);
     }
 
-    /// The deregistration delay of `stay` is over.
+    /// Ends a drain whose deregistration delay has elapsed.
     pub(crate) fn expire(&mut self, stay: Stay) {
         self.remove_where(|member| member.stay == stay && member.phase == Phase::Draining);
     }
 
-    /// Whether health checks of `stay` still mean something.
+    /// Whether health checks for `epoch` should continue.
     pub(crate) fn checks(&self, stay: Stay) -> bool {
         self.members.iter().any(|member| member.stay == stay && member.phase != Phase::Draining)
     }
 
-    /// A health check of `stay` ended. One of an earlier stay, or of a draining target, changes nothing.
+    /// Records a health check result. It has no effect for a stale epoch or a draining target.
     pub(crate) fn checked(&mut self, stay: Stay, outcome: Result<(), String>) {
         let (healthy, unhealthy) = (self.options.healthy_threshold, self.options.unhealthy_threshold);
         let Some(member) = self.members.iter_mut().find(|member| member.stay == stay) else { return };
@@ -164,7 +165,7 @@ impl Group {
         self.count_in_service();
     }
 
-    /// Picks the target for a request that arrived, in turn. It is in flight until [`Group::ended`].
+    /// Picks a target round-robin. The request counts as in flight until [`Group::finish_request`].
     pub(crate) fn pick(&mut self) -> Option<Pick> {
         self.counters.requests += 1;
         let in_service = self.counters.in_service as usize;
@@ -178,7 +179,7 @@ impl Group {
         Some(Pick { member: member.id, way: Way { address: member.target.address, cut: member.cut.clone() } })
     }
 
-    /// A request that was picked a target for came to its end.
+    /// Records the outcome of a request from [`Group::pick`].
     pub(crate) fn ended(&mut self, id: MemberId, end: End) {
         let counter = match end {
             End::Completed => &mut self.counters.completed,
@@ -198,13 +199,12 @@ impl Group {
         }
     }
 
-    /// What is known of one target.
     pub(crate) fn describe(&self, target: &Target) -> TargetView {
         let known = self.members.iter().find(|member| member.target == *target);
         known.map_or_else(|| absent(target), Member::view)
     }
 
-    /// What is known of all targets that are registered or drain.
+    /// All registered and draining targets.
     pub(crate) fn list(&self) -> Vec<TargetView> {
         self.members.iter().map(Member::view).collect()
     }

@@ -1,4 +1,4 @@
-//! Health checks: asks a target again and again, as long as it is registered.
+//! Periodic health checks of registered targets.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -8,7 +8,7 @@ use hyper::{Request, StatusCode};
 
 use crate::{group::Stay, http, shared::Shared};
 
-/// Checks one target until its stay is over.
+/// Checks one target until it is deregistered.
 pub(crate) async fn check(shared: Arc<Shared>, group: String, stay: Stay, address: SocketAddr) {
     while let Some(options) = shared.check_options(&group, stay) {
         let outcome =

@@ -1,6 +1,6 @@
-//! How the balancer reaches its targets: one request over one new connection.
+//! Sends requests to targets, with a new connection for each.
 //!
-//! This is not the `web` client, because a forwarded request keeps its headers and streams its body.
+//! This does not use `httpclient`, because a forwarded request keeps its headers and streams its body.
 
 use std::{io, time::Duration};
 
@@ -13,33 +13,30 @@ use hyper_util::rt::TokioIo;
 use tokio::net::{TcpStream, ToSocketAddrs};
 use tokio_util::task::AbortOnDropHandle;
 
-/// Longest wait for a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why there is no answer.
+/// A request that got no response.
 #[derive(Debug, thiserror::Error)]
 pub enum Unanswered {
-    /// No connection.
     #[error("connect")]
     Connect(#[source] io::Error),
-    /// The connection ended before the answer began.
+    /// The connection closed before the response headers arrived.
     #[error("exchange")]
     Exchange(#[source] hyper::Error),
 }
 
-/// An answer, and the connection that its body comes over: dropping that closes it.
+/// A response, and the connection that streams its body.
 #[derive(Debug)]
 pub struct Answer {
-    /// Its head, and its body as it comes in.
     pub response: Response<Incoming>,
-    /// The connection.
+    /// Dropping this closes the connection.
     pub connection: AbortOnDropHandle<()>,
 }
 
-/// Sends one request to `address` over a connection of its own.
+/// Sends one request to `address` over a new connection.
 ///
 /// # Errors
-/// When there is no answer.
+/// No response was received.
 pub async fn send<B>(address: impl ToSocketAddrs, request: Request<B>) -> Result<Answer, Unanswered>
 where
     B: Body<Data = Bytes> + Send + 'static,
@@ -52,14 +49,14 @@ where
         .map_err(Unanswered::Connect)?;
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(Unanswered::Exchange)?;
-    // Its errors reach the caller through the response and its body.
+    // Connection errors reach the caller through the response and its body.
     let connection = AbortOnDropHandle::new(tokio::spawn(async move { drop(connection.await) }));
     let response = sender.send_request(request).await.map_err(Unanswered::Exchange)?;
     Ok(Answer { response, connection })
 }
 
-/// A connection for each request would leave tens of thousands of them waiting for late packets, and run out of
-/// ports; with a linger of zero the side that closes first keeps nothing. The answer was read before.
+/// Zero linger avoids `TIME_WAIT`, which would exhaust the ports with one connection per request. No data is lost,
+/// because the response is read before the close.
 fn prepare(stream: TcpStream) -> io::Result<TcpStream> {
     stream.set_nodelay(true)?;
     stream.set_zero_linger()?;

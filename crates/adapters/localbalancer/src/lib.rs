@@ -1,11 +1,11 @@
 //! A small HTTP/1.1 balancer for the demo and for tests, and the [`Client`] that admits and drains targets with it.
 //!
-//! Promise: a request goes to a target that is registered and healthy, once, and every failure is returned to the
-//! caller and counted. A target that left gets no new request. It is gone when its last request has ended, or when its
-//! deregistration delay is over.
+//! Guarantees: each request is sent once, to a registered and healthy target. Every failure is returned to the caller
+//! and counted. A deregistered target gets no new requests, and is removed when its last request ends or its
+//! deregistration delay expires.
 //!
-//! Absent on purpose: retries, which would hide what a rollout did wrong; connection reuse to targets, which would add
-//! failures of its own; TLS, and everything else that a balancer on the Internet needs.
+//! Out of scope: retries, which would hide rollout errors; connection reuse to targets, which would add its own
+//! failures; TLS and the other features of a production load balancer.
 //!
 //! # How an ALB differs
 //!

@@ -1,4 +1,4 @@
-//! The data path: one request to one target, and its answer back, both streamed.
+//! The data path: streams a request to a target, and the response back.
 
 use std::{
     error::Error,
@@ -27,49 +27,48 @@ use crate::http::{self, Answer, Unanswered};
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
-/// The body of what a caller is answered.
+/// The body of a response to the caller.
 pub type AnswerBody = UnsyncBoxBody<Bytes, BoxError>;
 
-/// Headers that are about one connection and are not passed on.
+/// Headers that apply to a single connection and are not forwarded.
 const HOP_BY_HOP: [HeaderName; 7] =
     [CONNECTION, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE];
 
-/// Where one request goes.
+/// The destination of one request.
 #[derive(Debug, Clone)]
 pub struct Way {
-    /// The target.
     pub address: SocketAddr,
     /// Cancelled when the target is removed while the request is in flight.
     pub cut: CancellationToken,
 }
 
-/// What became of a request that was sent to a target.
+/// The outcome of a forwarded request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// Answered in full, whatever the status was.
+    /// The whole response was forwarded, with any status.
     Completed,
-    /// The target did not take the connection.
+    /// The connection to the target failed.
     Unreachable,
-    /// The target broke off before its answer began.
+    /// The target disconnected before sending response headers.
     NoAnswer,
-    /// The target broke off in its answer.
+    /// The target disconnected during the response body.
     BrokenAnswer,
     /// Still in flight when the target was removed.
     Cut,
-    /// The caller broke off.
+    /// The caller disconnected.
     CallerGone,
 }
 
-/// A request in flight. Whoever drops it before its end was the caller breaking off.
+/// Tracks an in-flight request. Dropping it early reports that the caller disconnected.
 pub struct Flight(Option<Box<dyn FnOnce(End) + Send>>);
 
 impl Flight {
-    /// A flight whose end is told to `ended`, once.
+    /// `ended` is called exactly once, with the outcome.
     pub fn new(ended: impl FnOnce(End) + Send + 'static) -> Self {
         Self(Some(Box::new(ended)))
     }
 
-    /// Says what became of the request. Only the first word counts.
+    /// Reports the outcome. Later calls are ignored.
     pub fn end(&mut self, end: End) {
         if let Some(ended) = self.0.take() {
             ended(end);
@@ -89,11 +88,11 @@ impl fmt::Debug for Flight {
     }
 }
 
-/// Marks, in its extensions, an answer that a target gave: without it, the answer is the balancer's own.
+/// A response extension that distinguishes a target's responses from those that the balancer generates.
 #[derive(Debug, Clone, Copy)]
 pub struct Answered;
 
-/// Answers one request with what a target says to it; 502 where the target says nothing.
+/// Forwards a request and returns the target's response, or 502 if there is none.
 pub async fn pass<B>(
     way: Way,
     mut flight: Flight,
@@ -171,7 +170,7 @@ fn strip(headers: &mut HeaderMap) {
     headers.remove("keep-alive");
 }
 
-/// Answers a caller in the target's place.
+/// Builds a plain-text error response.
 #[must_use]
 pub fn refuse(status: StatusCode, why: &'static str) -> Response<AnswerBody> {
     let body = Full::new(Bytes::from(format!("{why}\n"))).map_err(|never| match never {});
@@ -180,12 +179,12 @@ pub fn refuse(status: StatusCode, why: &'static str) -> Response<AnswerBody> {
     response
 }
 
-/// An answer's body on its way to the caller. The request is in flight until it ends.
+/// A response body that is being forwarded. The request is in flight until the body ends.
 struct Passing {
     inner: Incoming,
     flight: Flight,
     cut: Pin<Box<WaitForCancellationFutureOwned>>,
-    /// Closed with the body.
+    /// Keeps the connection open until the body is dropped.
     _connection: AbortOnDropHandle<()>,
 }
 
@@ -205,7 +204,7 @@ impl Body for Passing {
         let frame = ready!(Pin::new(&mut this.inner).poll_frame(cx));
         match &frame {
             Some(Err(_)) => this.flight.end(End::BrokenAnswer),
-            // The caller's side may never ask again once it has all.
+            // Check `is_end_stream` now, because hyper may not poll again after the last frame.
             Some(Ok(_)) if !this.inner.is_end_stream() => (),
             Some(Ok(_)) | None => this.flight.end(End::Completed),
         }

@@ -1,4 +1,4 @@
-//! The balancer as a thing to start and to stop.
+//! The balancer's listeners, startup and shutdown.
 
 use std::{convert::Infallible, io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
@@ -20,24 +20,23 @@ use crate::{
     wire::{Change, Counters, Faults, GroupOptions, TargetView},
 };
 
-/// Names the target group of a request. Without it, the group that was made first gets the request.
+/// Selects a request's target group. Defaults to the first group created.
 pub const GROUP_HEADER: &str = "x-target-group";
 
-/// How long requests may go on after a shutdown began.
+/// How long in-flight requests may continue after shutdown begins.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 
-/// Pause after a connection could not be accepted: the process is out of descriptors, and asking at once changes
-/// nothing.
+/// Delay after a failed `accept`. The usual cause is running out of file descriptors, so an immediate retry would spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// How a balancer is started.
+/// Configuration of a [`Server`].
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Where requests arrive. Port 0: any free one.
+    /// The listen address for traffic. Port 0 picks a free port.
     pub data: SocketAddr,
-    /// Where the admin API listens. Port 0: any free one.
+    /// The listen address of the admin API. Port 0 picks a free port.
     pub admin: SocketAddr,
-    /// What groups are made with, unless their options are set by name.
+    /// Default options for new groups.
     pub groups: GroupOptions,
 }
 
@@ -49,7 +48,7 @@ impl Default for Options {
     }
 }
 
-/// A balancer that runs. Dropping it stops it too, without waiting.
+/// A running balancer. Dropping it starts a shutdown without waiting.
 #[derive(Debug)]
 pub struct Server {
     shared: Arc<Shared>,
@@ -61,7 +60,7 @@ impl Server {
     /// Starts a balancer on the current runtime.
     ///
     /// # Errors
-    /// When one of the addresses cannot be listened on.
+    /// An address cannot be bound.
     pub async fn start(options: Options) -> io::Result<Self> {
         let data_listener = TcpListener::bind(options.data).await?;
         let admin_listener = TcpListener::bind(options.admin).await?;
@@ -74,58 +73,58 @@ impl Server {
         Ok(Self { shared, data, admin })
     }
 
-    /// Where requests arrive.
+    /// The bound address for traffic.
     #[must_use]
     pub fn data_address(&self) -> SocketAddr {
         self.data
     }
 
-    /// What a [`Client`](crate::Client) takes.
+    /// The URL to pass to a [`Client`](crate::Client).
     #[must_use]
     pub fn admin_url(&self) -> String {
         format!("http://{}", self.admin)
     }
 
-    /// Makes a group with these options, or changes those of one that is there.
+    /// Creates a group, or updates its options.
     pub fn configure(&self, group: &str, options: GroupOptions) {
         self.shared.configure(group, options);
     }
 
-    /// The targets of a group that are registered or drain.
+    /// A group's registered and draining targets.
     #[must_use]
     pub fn targets(&self, group: &str) -> Vec<TargetView> {
         self.shared.list(group)
     }
 
-    /// The last changes of a group's targets, oldest first: the balancer's own account of when who was in service.
+    /// The recent state changes of a group's targets, oldest first.
     #[must_use]
     pub fn changes(&self, group: &str) -> Vec<Change> {
         self.shared.changes(group)
     }
 
-    /// What happened to a group's requests since the last reset.
+    /// A group's request counters since the last reset.
     #[must_use]
     pub fn counters(&self, group: &str) -> Counters {
         self.shared.counters(group)
     }
 
-    /// Counts a group's requests from zero, and its minimum in service from now.
+    /// Zeroes a group's request counters, and resets `in_service_min` to the current count.
     pub fn reset_counters(&self, group: &str) {
         self.shared.reset_counters(group);
     }
 
-    /// The faults that are set, with what is left of the counted ones.
+    /// The injected faults, with their remaining counts.
     #[must_use]
     pub fn faults(&self) -> Faults {
         self.shared.faults()
     }
 
-    /// Sets all faults anew.
+    /// Replaces the injected faults.
     pub fn set_faults(&self, faults: Faults) {
         self.shared.set_faults(faults);
     }
 
-    /// Stops listening and checking, and lets requests in flight go on for up to 2 s.
+    /// Stops the listeners and health checks, and waits up to 2 s for in-flight requests.
     pub async fn shutdown(self) {
         self.shared.tasks.end().await;
     }
@@ -137,7 +136,7 @@ impl Drop for Server {
     }
 }
 
-/// Answers one request with what a target says to it.
+/// Forwards a request to a target, or returns 503 if none is in service.
 async fn forward(
     shared: Arc<Shared>,
     request: Request<Incoming>,
@@ -150,7 +149,7 @@ async fn forward(
     Ok(proxy::pass(way, flight, request, caller).await)
 }
 
-/// The tasks of a server, and their end.
+/// Tracks a server's tasks for graceful shutdown.
 #[derive(Debug, Default)]
 pub struct Tasks {
     stop: CancellationToken,
@@ -164,8 +163,8 @@ impl Tasks {
         self.running.spawn(async move { stop.run_until_cancelled(work).await });
     }
 
-    /// Accepts connections until the server stops, and serves each with `answer`. An error of `answer` closes the
-    /// connection without a word.
+    /// Accepts connections until the server stops, and serves each with `handler`. If `handler` fails, the connection is
+    /// closed without a response.
     pub fn listen<H, F, B, E>(&self, listener: TcpListener, answer: H)
     where
         H: Fn(Request<Incoming>, SocketAddr) -> F + Clone + Send + Sync + 'static,
@@ -193,12 +192,12 @@ impl Tasks {
         });
     }
 
-    /// Stops listening and all work, without waiting. Requests in flight go on for up to 2 s.
+    /// Starts a shutdown without waiting. In-flight requests may continue for up to 2 s.
     pub fn stop(&self) {
         self.stop.cancel();
     }
 
-    /// Stops, and waits for the end of what is in flight.
+    /// Shuts down, and waits for all tasks to finish.
     pub async fn end(&self) {
         self.stop.cancel();
         self.running.close();

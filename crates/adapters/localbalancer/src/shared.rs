@@ -1,4 +1,4 @@
-//! What the two listeners, the health checks and the delays share.
+//! State shared by the listeners, health checks and deregistration timers.
 
 use std::{
     collections::BTreeMap,
@@ -25,13 +25,13 @@ pub(crate) struct Shared {
 #[derive(Debug)]
 struct State {
     groups: BTreeMap<String, Group>,
-    /// Gets the requests that name no group.
+    /// The group for requests without a group header.
     first: Option<String>,
     defaults: GroupOptions,
     faults: Faults,
 }
 
-/// How a call to the admin API is treated.
+/// The fault to inject into an admin call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Treatment {
     Normal,
@@ -115,7 +115,7 @@ impl Shared {
         self.lock().faults = faults;
     }
 
-    /// Uses up one counted fault, and says how the call is treated and how long it waits first.
+    /// Consumes one injected fault. Also returns the delay to apply before the call.
     pub(crate) fn treatment(&self) -> (Treatment, Duration) {
         let faults = &mut self.lock().faults;
         let counted = [
@@ -134,7 +134,7 @@ impl Shared {
         (treatment, Duration::from_millis(faults.slow_ms))
     }
 
-    /// The options to check by, while checks of this stay still mean something.
+    /// The health check options, or `None` if checks for `epoch` should stop.
     pub(crate) fn check_options(&self, group: &str, stay: Stay) -> Option<GroupOptions> {
         let state = self.lock();
         let members = state.groups.get(group)?;
@@ -147,7 +147,7 @@ impl Shared {
         }
     }
 
-    /// Picks a target of `group`, or of the group that was made first.
+    /// Picks a target from `group`, which defaults to the first group created.
     pub(crate) fn pick(self: &Arc<Self>, group: Option<&str>) -> Option<(Way, Flight)> {
         let mut state = self.lock();
         let group = group.or(state.first.as_deref())?.to_owned();
@@ -167,7 +167,7 @@ impl Shared {
 }
 
 impl Group {
-    /// Does something that may change targets, now.
+    /// Runs `act` and timestamps the resulting state changes.
     fn changed<T>(&mut self, act: impl FnOnce(&mut Self) -> T) -> T {
         let done = act(self);
         self.stamp(SystemTime::now());
@@ -176,7 +176,7 @@ impl Group {
 }
 
 impl State {
-    /// The group of that name, made if there is none.
+    /// Returns the named group, creating it if necessary.
     fn group(&mut self, name: &str) -> &mut Group {
         self.first.get_or_insert_with(|| name.to_owned());
         self.groups.entry(name.to_owned()).or_insert_with(|| Group::new(self.defaults.clone()))

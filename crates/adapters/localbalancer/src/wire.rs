@@ -1,4 +1,4 @@
-//! What the admin API speaks: JSON, durations in milliseconds.
+//! The admin API's JSON types. Durations are in milliseconds.
 
 use std::{
     net::SocketAddr,
@@ -8,30 +8,29 @@ use std::{
 use model::HostId;
 use serde::{Deserialize, Serialize};
 
-/// How a target group treats its targets.
+/// Health check and drain settings of a target group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct GroupOptions {
-    /// Path that a health check asks for; 200 is healthy.
+    /// The health check path. Only status 200 is healthy.
     pub health_path: String,
     /// Time from the end of one check to the next.
     #[serde(rename = "health_interval_ms", with = "millis")]
     pub health_interval: Duration,
-    /// Longest wait for the answer to one check.
     #[serde(rename = "health_timeout_ms", with = "millis")]
     pub health_timeout: Duration,
-    /// Checks in a row that must pass before a target is in service.
+    /// Consecutive passed checks that put a target in service.
     pub healthy_threshold: u32,
-    /// Checks in a row that must fail before a target is unhealthy.
+    /// Consecutive failed checks that make a target unhealthy.
     pub unhealthy_threshold: u32,
-    /// How long a target that left may finish its requests; then they are cut.
+    /// How long a deregistered target may finish its requests before they are aborted.
     #[serde(rename = "deregistration_delay_ms", with = "millis")]
     pub deregistration_delay: Duration,
     /// A drain lasts the whole delay even with nothing in flight, as an ALB reports it.
     pub drains_in_full: bool,
 }
 
-/// What holds where nothing else was said. Fast, for a demo: an ALB's own defaults are minutes.
+/// Short timers for demos. An ALB's defaults take minutes.
 impl Default for GroupOptions {
     fn default() -> Self {
         Self {
@@ -46,7 +45,7 @@ impl Default for GroupOptions {
     }
 }
 
-/// Which target a call is about.
+/// Identifies a target in a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct TargetName {
@@ -54,66 +53,59 @@ pub(crate) struct TargetName {
     pub(crate) address: SocketAddr,
 }
 
-/// What the balancer knows of one target.
+/// The status of one target.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetView {
-    /// The host it was registered for.
     pub host: HostId,
-    /// Where its requests go.
     pub address: SocketAddr,
-    /// Whether it gets requests.
     pub state: TargetState,
-    /// Why it is in that state, where there is more to say.
+    /// An explanation of the state, if any.
     pub reason: Option<String>,
-    /// Requests that were sent to it and are not answered in full.
+    /// The number of unfinished requests.
     pub in_flight: u32,
 }
 
-/// Whether a target gets requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TargetState {
     /// Not registered, and nothing in flight.
     Absent,
-    /// Registered, not yet found healthy.
+    /// Registered, and waiting for its first health checks.
     Initial,
-    /// It gets requests.
+    /// Healthy and receiving requests.
     InService,
-    /// Found unhealthy.
     Unhealthy,
-    /// It left; what is in flight goes on.
+    /// Deregistered, but in-flight requests may finish.
     Draining,
 }
 
-/// A target came into another state.
+/// A target's state transition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// When.
     pub at: SystemTime,
-    /// The target's host.
     pub host: HostId,
-    /// The state that it has since then.
+    /// The new state.
     pub state: TargetState,
 }
 
-/// What happened to a group's requests since the last reset.
+/// A group's request statistics since the last reset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Counters {
-    /// Requests that arrived.
+    /// All requests received.
     pub requests: u64,
-    /// Of these, answered in full, whatever the target's status was.
+    /// Requests with a complete response from the target, with any status.
     pub completed: u64,
     /// No target was in service: 503.
     pub no_target: u64,
-    /// The target did not take the connection: 502.
+    /// The connection to the target failed: 502.
     pub unreachable: u64,
-    /// The target broke off before its answer began: 502.
+    /// The target disconnected before sending response headers: 502.
     pub no_answer: u64,
-    /// The target broke off in its answer: the caller's connection was closed.
+    /// The target disconnected during the response body, so the caller's connection was closed.
     pub broken_answer: u64,
     /// Still in flight when the target was removed.
     pub cut: u64,
-    /// The caller broke off. No failure of ours.
+    /// The caller disconnected. Not counted as a failure.
     pub caller_gone: u64,
     /// Targets in service now.
     pub in_service: u32,
@@ -122,33 +114,32 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// Requests that failed through the balancer or its targets.
+    /// Requests that failed because of the balancer or a target.
     #[must_use]
     pub fn failed(&self) -> u64 {
         self.no_target + self.unreachable + self.no_answer + self.broken_answer + self.cut
     }
 }
 
-/// Faults that the admin API makes on demand. They touch calls about targets, never this knob itself. At most one of
-/// the counted ones is used up by a call, in the order in which they stand here.
+/// Faults to inject into the admin API's target calls. Each call consumes at most one counted fault, in field order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Faults {
-    /// So many calls are answered 429, without effect.
+    /// The number of calls to reject with 429.
     pub throttle_calls: u32,
-    /// So many calls are answered 500, without effect.
+    /// The number of calls to reject with 500.
     pub error_calls: u32,
-    /// So many calls are answered 403, without effect.
+    /// The number of calls to reject with 403.
     pub refuse_calls: u32,
-    /// So many calls have their effect and are answered 500.
+    /// The number of calls that take effect but return 500.
     pub lose_answers: u32,
-    /// Every call waits so long first.
+    /// A delay before every call.
     pub slow_ms: u64,
-    /// A target that leaves is removed at once and its requests are cut: the control that shows whether load notices.
+    /// Skips draining and aborts in-flight requests. Load tests use this as a control, to show that they detect failures.
     pub drain_off: bool,
 }
 
-/// Why a call was not carried out.
+/// The body of an error response.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Refusal {
     pub(crate) error: String,

@@ -1,4 +1,4 @@
-//! What staging costs beside Nix itself, with 200 MB in 4 paths. Run it on a machine that does nothing else:
+//! Measures the overhead of staging over plain Nix, with 200 MB in 4 paths. Run it on an idle machine:
 //! `cargo run --release -p nixstore --example cost`.
 
 #[path = "../tests/real/nixery.rs"]

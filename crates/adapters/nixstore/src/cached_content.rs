@@ -1,4 +1,4 @@
-//! Inspects a release in a cache without adding it to the store. The answers are unverified, so staging checks them again.
+//! Inspects a release in a cache without adding it to the store. The results are unverified, so staging checks them again.
 
 use std::{fs, io::Read as _, path::Path, sync::atomic::Ordering, time::Duration};
 
@@ -18,11 +18,11 @@ use crate::{
     trouble::Trouble,
 };
 
-/// Longest wait for a whole path, from a cache that keeps no listing of it.
+/// Timeout for downloading a whole path from a cache that has no listing for it.
 const UNPACKING: Duration = Duration::from_secs(45);
-/// How much of a listing is read: it has some hundred bytes for each file.
+/// Maximum listing size. A listing takes a few hundred bytes per file.
 const LISTING_BYTES: u64 = 64 << 20;
-/// How many links `bin` may be away.
+/// Maximum length of a symlink chain.
 const LINKS: usize = 5;
 
 /// One release in one cache.
@@ -154,7 +154,7 @@ impl Inner {
     }
 }
 
-/// Reads and validates what `nix store prefetch-file` has put into the store below `aside`.
+/// Reads and validates the file that `nix store prefetch-file` put into `temp_store`.
 fn read_listing(said: &str, aside: &Path, place: &Place) -> Result<String, String> {
     let said: Value = serde_json::from_str(said).map_err(|error| error.to_string())?;
     let path = said.get("storePath").and_then(Value::as_str).and_then(|path| path.rsplit('/').next());

@@ -11,18 +11,17 @@ use crate::{
     trouble::{Silent, Trouble},
 };
 
-/// Longest wait for one answer of one cache.
+/// Timeout for one query to one cache.
 pub(crate) const QUESTION: Duration = Duration::from_secs(20);
 
-/// Where a path can be had.
+/// A cache that has the requested path.
 #[derive(Debug)]
 pub(crate) struct Found {
-    /// The cache's address.
     pub(crate) cache: String,
 }
 
 impl Inner {
-    /// What Nix is told to ask and to trust, here.
+    /// Nix's effective substituters and trusted keys, including the agent's overrides.
     pub(crate) async fn settings(&self) -> Result<Settings, Trouble> {
         let old = self.with_caches(Ask::nix(QUESTION).args(["show-config", "--json"]));
         let json = match self.nix.answer(old).await {
@@ -35,10 +34,10 @@ impl Inner {
         Settings::read(&json).map_err(|why| unreadable("read Nix's settings", why))
     }
 
-    /// The first cache that has the path, signed by somebody who is trusted.
+    /// Finds the first cache that has the path with a trusted signature.
     ///
     /// # Errors
-    /// Why there is none: the class that says most.
+    /// Returns the most specific cause: an untrusted signature, an unreachable cache, or a missing path.
     pub(crate) async fn find(&self, path: &StorePath, settings: &Settings) -> Result<Found, Trouble> {
         let path_text = path.as_str().to_owned();
         if settings.caches.is_empty() {
@@ -70,7 +69,7 @@ impl Inner {
         })
     }
 
-    /// What one cache says of the path, now: not what it said an hour ago.
+    /// Queries one cache, bypassing Nix's narinfo cache.
     async fn ask(&self, cache: &str, path: &StorePath) -> Result<Option<Info>, Trouble> {
         let answer = self.nix.path_info(QUESTION, |ask| {
             let ask = ask.args(["--store", cache, path.as_str()]);
@@ -80,7 +79,7 @@ impl Inner {
         });
         let answer = answer.await;
         let json = match answer {
-            // Newer ones that were asked about one path only end with an error where it is not there.
+            // Newer Nix versions exit with an error if the only requested path is missing.
             Err(Trouble::Nix { source, .. }) if is_not_there(&source, path) => return Ok(None),
             answered => answered?,
         };

@@ -1,4 +1,4 @@
-//! Runs Nix's programs, each in bounded time, with nothing to answer questions from.
+//! Runs Nix commands with a timeout and without stdin.
 
 use std::{
     ffi::OsString,
@@ -16,45 +16,39 @@ use tokio::{
 
 use crate::{Options, trouble::Trouble};
 
-/// The oldest Nix that can be used.
+/// The oldest supported Nix version.
 const OLDEST: (u32, u32) = (2, 8);
-/// Where Nix is, where the agent's own PATH does not have it.
+/// Directories searched for Nix after `PATH`.
 const USUAL_PLACES: [&str; 4] =
     ["/run/current-system/sw/bin", "/nix/var/nix/profiles/default/bin", "/usr/local/bin", "/usr/bin"];
-/// How many lines of what a program complained of are kept.
+/// The number of trailing stderr lines to keep.
 const LINES: usize = 40;
-/// How much of one line is kept, in bytes.
+/// Longer stderr lines are truncated.
 const LINE_BYTES: usize = 4096;
 
-/// A program of Nix that did not do what it was asked to.
+/// A failed Nix command.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failed {
-    /// It could not be run.
+    /// The process could not be started, or I/O with it failed.
     #[error("run {}", program.display())]
-    Run {
-        /// The program.
-        program: PathBuf,
-        /// Why.
-        source: std::io::Error,
-    },
-    /// It took too long and was killed.
+    Run { program: PathBuf, source: std::io::Error },
+    /// The process timed out and was killed.
     #[error("timed out after {} s", .0.as_secs())]
     TooLong(Duration),
-    /// It ended as it does when something went wrong.
+    /// The process exited unsuccessfully.
     #[error("{}", self.complaint())]
     Ended {
-        /// How, in words.
+        /// The formatted exit status.
         how: String,
-        /// What it said on its way, the last lines.
+        /// The last lines of stderr.
         said: Vec<String>,
     },
-    /// It said something that this build cannot read.
     #[error("its output cannot be parsed: {0}")]
     Unreadable(String),
 }
 
 impl Failed {
-    /// What it said on its way.
+    /// The captured stderr lines.
     pub(crate) fn said(&self) -> &[String] {
         match self {
             Self::Ended { said, .. } => said,
@@ -62,12 +56,11 @@ impl Failed {
         }
     }
 
-    /// Whether its error output contains these words.
     pub(crate) fn says(&self, words: &str) -> bool {
         self.said().iter().any(|line| line.contains(words))
     }
 
-    /// The line that tells most: the last error that is more than the name of what failed, or else the last line.
+    /// The most informative line: the last error, preferably not a generic "build of" one, or else the last line.
     fn complaint(&self) -> String {
         let Self::Ended { how, said } = self else { return String::new() };
         let mut errors = said.iter().rev().filter_map(|line| line.strip_prefix("error: "));
@@ -79,14 +72,14 @@ impl Failed {
     }
 }
 
-/// Nix, as this host has it.
+/// The host's Nix installation, located on first use.
 #[derive(Debug)]
 pub(crate) struct Nix {
     options: Options,
     known: OnceCell<PathBuf>,
 }
 
-/// What a program is asked.
+/// A Nix command line and its timeout.
 #[derive(Debug)]
 pub(crate) struct Ask {
     program: &'static str,
@@ -95,12 +88,12 @@ pub(crate) struct Ask {
 }
 
 impl Ask {
-    /// The old program, whose words have not changed for years.
+    /// A `nix-store` command. Its interface has been stable for years.
     pub(crate) fn store(limit: Duration) -> Self {
         Self { program: "nix-store", args: Vec::new(), limit }
     }
 
-    /// The new one, for what the old one cannot say.
+    /// A `nix` command, for operations that `nix-store` lacks.
     pub(crate) fn nix(limit: Duration) -> Self {
         Self { program: "nix", args: Vec::new(), limit }
             .args(["--extra-experimental-features", "nix-command"])
@@ -111,7 +104,6 @@ impl Ask {
         self
     }
 
-    /// With a setting of Nix.
     pub(crate) fn option(self, name: &str, value: impl AsRef<str>) -> Self {
         self.args(["--option", name, value.as_ref()])
     }
@@ -122,8 +114,8 @@ impl Nix {
         Self { options, known: OnceCell::new() }
     }
 
-    /// Runs it to its end and returns what it printed. `heard` gets each line that it complains with, and returns what of it is
-    /// to be kept.
+    /// Runs the command and returns its stdout. `on_stderr` receives each stderr line, and returns the text to keep for
+    /// error messages.
     pub(crate) async fn run(
         &self,
         ask: Ask,
@@ -134,7 +126,7 @@ impl Nix {
         self.run_in(dir, ask, &mut heard).await.map_err(Trouble::nix(doing))
     }
 
-    /// The same, where its complaints are of interest only when it fails.
+    /// Like [`Self::run`], keeping stderr unfiltered.
     pub(crate) async fn answer(&self, ask: Ask) -> Result<String, Trouble> {
         self.run(ask, |line| Some(line.to_owned())).await
     }
@@ -155,7 +147,7 @@ impl Nix {
         with: impl Fn(Ask) -> Ask,
     ) -> Result<String, Trouble> {
         let ask = || Ask::nix(limit).args(["path-info", "--json"]);
-        // Newer versions want to be told the format, and older ones know only this one.
+        // Newer versions require `--json-format`. Older ones reject it and always use format 1.
         match self.answer(with(ask().args(["--json-format", "1"]))).await {
             Err(Trouble::Nix { source, .. }) if source.says("unrecognised flag") => {
                 self.answer(with(ask())).await
@@ -198,7 +190,7 @@ impl Nix {
         let mut command = Command::new(program);
         command.args(&ask.args).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command.kill_on_drop(true).env("NO_COLOR", "1").env("XDG_CACHE_HOME", &self.options.cache_dir);
-        // It would go before the other one.
+        // This variable would take precedence over `XDG_CACHE_HOME`.
         command.env_remove("NIX_CACHE_HOME");
         if let Some(around) = around(&self.options.store_dir) {
             command.env("NIX_STORE_DIR", &self.options.store_dir);
@@ -208,7 +200,7 @@ impl Nix {
         command
     }
 
-    /// Where Nix is; it is new enough.
+    /// Locates Nix and checks its version.
     async fn find(&self) -> Result<PathBuf, Trouble> {
         let dir = place(self.options.nix_bin.as_deref())?;
         let ask = Ask::store(Duration::from_secs(20)).args(["--version"]);
@@ -218,7 +210,7 @@ impl Nix {
     }
 }
 
-/// The directory that Nix's programs are in.
+/// Finds the directory that contains `nix-store`.
 fn place(nix_bin: Option<&Path>) -> Result<PathBuf, Trouble> {
     let places: Vec<PathBuf> = match nix_bin {
         Some(dir) => vec![dir.to_owned()],
@@ -234,20 +226,20 @@ fn place(nix_bin: Option<&Path>) -> Result<PathBuf, Trouble> {
     })
 }
 
-/// Whether what calls itself this is new enough.
+/// Checks the output of `nix-store --version`.
 fn judge(dir: &Path, said: &str) -> Result<(), Trouble> {
     match version(said) {
         Some(found) if found < OLDEST => {
             let found = said.split_whitespace().last().unwrap_or_default().to_owned();
             Err(Trouble::NixTooOld { program: dir.join("nix-store"), found })
         }
-        // What cannot be read is newer than all that was known.
+        // Assume that an unrecognized format comes from a newer version.
         _ => Ok(()),
     }
 }
 
-/// Why no release can be staged or started with the Nix of this host, looked for as an agent would; nothing where it will do. Blocks until
-/// Nix has said its version.
+/// Returns an error message if Nix is missing, broken or too old. Uses the same search as the agent, and blocks on
+/// `nix-store --version`.
 #[must_use]
 pub fn obstacle(nix_bin: Option<&Path>) -> Option<String> {
     let checked = place(nix_bin).and_then(|dir| {
@@ -260,7 +252,7 @@ pub fn obstacle(nix_bin: Option<&Path>) -> Option<String> {
     checked.err().map(|trouble| ports::fault::Chain(&trouble).to_string())
 }
 
-/// The directory around that of a store that is not the usual one.
+/// The parent directory of a non-default store.
 fn around(store_dir: &Path) -> Option<&Path> {
     (store_dir != Path::new(crate::USUAL_STORE)).then(|| store_dir.parent()).flatten()
 }
@@ -275,14 +267,14 @@ fn describe(ask: &Ask) -> String {
     format!("{} {}", ask.program, verb.unwrap_or_default())
 }
 
-/// The first two numbers of `nix-store (Nix) 2.8.0`.
+/// Parses the major and minor version from output such as `nix-store (Nix) 2.8.0`.
 fn version(said: &str) -> Option<(u32, u32)> {
     let mut numbers = said.split_whitespace().last()?.split('.');
     let number = |text: &str| text.chars().take_while(char::is_ascii_digit).collect::<String>().parse().ok();
     Some((number(numbers.next()?)?, number(numbers.next()?)?))
 }
 
-/// Reads complaints to their end, and keeps the last of those that are to be kept.
+/// Reads stderr to EOF, and returns the last lines that `on_stderr` kept.
 async fn listen(
     mut err: impl AsyncBufRead + Unpin,
     heard: &mut (impl FnMut(&str) -> Option<String> + Send),

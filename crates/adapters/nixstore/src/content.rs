@@ -1,4 +1,4 @@
-//! What a release on this host's disk has to say of itself.
+//! Validates a release in the local store and reads its metadata.
 
 use std::{fs, io::ErrorKind, os::unix::fs::PermissionsExt as _, path::Path};
 
@@ -24,10 +24,10 @@ pub(crate) fn system(path: &StorePath) -> Release {
     Release { id: path.release(), source: path.to_string(), migrates: false, schema: None }
 }
 
-/// Whether it is a service's release with `bin/migrate`.
+/// Whether the path is a service release with `bin/migrate`.
 ///
 /// # Errors
-/// It is not a release for `target`, or cannot be read.
+/// The path is not a release for `target`, or cannot be read.
 pub(crate) fn migrates(path: &StorePath, target: Target) -> Result<bool, Trouble> {
     let has = |program: &str| can_start(&path.to_path().join("bin").join(program));
     let is_system = Index::read(path)?.is_some() || has(SWITCH)?;
@@ -36,7 +36,7 @@ pub(crate) fn migrates(path: &StorePath, target: Target) -> Result<bool, Trouble
     Ok(target == Target::Service && has("migrate")?)
 }
 
-/// Fails unless the release suits `target`. `problem` describes the lack of a program.
+/// Fails unless the release suits `target`. `problem` formats the message for a missing program.
 pub(crate) fn check_target(
     path: &StorePath,
     target: Target,

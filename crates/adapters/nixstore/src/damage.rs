@@ -1,4 +1,4 @@
-//! Finds store paths that were changed behind Nix's back, and has them fetched again.
+//! Detects and repairs store paths that were modified outside Nix.
 
 use std::{fs, io::ErrorKind};
 
@@ -10,12 +10,12 @@ use crate::{
 };
 
 impl Inner {
-    /// Which of these are not what they should be, read byte by byte.
+    /// Hashes `paths`, and returns those that are modified or missing.
     ///
     /// # Errors
-    /// Not all could be read, such as while Nix's daemon is away. That says nothing of what is staged.
+    /// Verification did not finish, for example because the Nix daemon is down. This does not imply damage.
     pub(crate) async fn damaged(&self, paths: &[String]) -> Result<Vec<String>, Trouble> {
-        // Nix names each path that was changed, and gives up at one that is gone.
+        // Nix reports every modified path, but aborts at the first missing one.
         let is_gone = |path: &&String| {
             fs::symlink_metadata(path).is_err_and(|error| error.kind() == ErrorKind::NotFound)
         };
@@ -37,7 +37,7 @@ impl Inner {
         Ok(damaged)
     }
 
-    /// Fetches again what is damaged, from `caches` if they are given.
+    /// Refetches the damaged paths, from `caches` if given.
     pub(crate) async fn mend(&self, paths: &[String], caches: Option<&[String]>) -> Result<(), Trouble> {
         let damaged = self.damaged(paths).await?;
         for path in &damaged {
@@ -67,7 +67,7 @@ fn changed_path(line: &str) -> Option<String> {
     before.split_once("path '").map(|(_, path)| path.to_owned())
 }
 
-/// Whether Nix came to the end of its list: it ends with 1 for a changed path as for everything else, but then says an error, too.
+/// Whether Nix verified all paths. It exits with 1 for modified paths too, but prints `error:` only if it aborted.
 fn has_read_all(failed: &Failed) -> bool {
     let Failed::Ended { how, said } = failed else { return false };
     how == "exit status: 1" && !said.iter().any(|line| line.starts_with("error:"))

@@ -1,4 +1,4 @@
-//! The content of a release: a store path only says what it was built from.
+//! Content hashes of a release. A store path alone identifies only the build inputs.
 
 use model::ReleaseId;
 use ports::Fault;
@@ -9,7 +9,7 @@ impl Store {
     /// One line `PATH HASH` for each path of the closure, sorted. These are the hashes that the files are verified against before each start.
     ///
     /// # Errors
-    /// The release is not on this host, or Nix cannot be asked.
+    /// The release is not on this host, or the Nix query failed.
     pub async fn hashes(&self, release: &ReleaseId) -> Result<String, Fault> {
         let attempted = format!("read the hashes of {release}");
         let fault = |trouble: Trouble| trouble.into_fault(&attempted);

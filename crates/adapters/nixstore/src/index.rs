@@ -25,7 +25,7 @@ pub struct Index {
 /// One system in an index.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Its store path.
+    /// The system's store path.
     pub path: String,
     /// The SHA-256 of [`Store::hashes`].
     pub digest: String,
@@ -85,7 +85,7 @@ impl Store {
     /// Adds an index to the local store, and returns its path.
     ///
     /// # Errors
-    /// Nix cannot add it.
+    /// The file cannot be written or added to the store.
     pub async fn add_index(&self, index: &Index) -> Result<String, Fault> {
         let fault = |trouble: Trouble| trouble.into_fault("add the index to the Nix store");
         let file = self.inner.options.cache_dir.join(NAME);

@@ -1,21 +1,21 @@
-//! What Nix answers in JSON and in lists, of all its versions.
+//! Parses the JSON and text output of all supported Nix versions.
 
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use serde_json::Value;
 
-/// What a cache says of one path.
+/// A path's signature information.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Info {
-    /// The names of the keys that signed it.
+    /// The names of the signing keys.
     pub(crate) signed_by: Vec<String>,
-    /// Its name is a hash of its content: nobody needs to sign it.
+    /// Content-addressed paths need no signature.
     pub(crate) content_addressed: bool,
 }
 
-/// What `nix path-info --json` says of each path that it was asked about, in its format 1: until 2.18 a list, then a map. A path that is not there
-/// is told as such.
+/// Parses format 1 of `nix path-info --json`: a list up to Nix 2.18, and a map in later versions. Missing paths map
+/// to `None`.
 pub(crate) fn path_infos(json: &str) -> Result<BTreeMap<String, Option<Info>>, String> {
     by_path(json, info)
 }
@@ -67,19 +67,19 @@ fn info(item: &Value) -> Result<Option<Info>, String> {
     }))
 }
 
-/// The settings of Nix that are of interest here.
+/// The Nix settings that affect substitution.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Settings {
-    /// The caches that it asks, as they are listed: it asks them by their own priority.
+    /// The `substituters`, in configuration order. Nix itself queries them by priority.
     pub(crate) caches: Vec<String>,
-    /// The public keys that it trusts.
+    /// The `trusted-public-keys`.
     pub(crate) keys: Vec<String>,
-    /// Whether it takes what nobody has signed.
+    /// Whether `require-sigs` is off.
     pub(crate) takes_unsigned: bool,
 }
 
 impl Settings {
-    /// Reads what `nix show-config --json` says.
+    /// Parses the output of `nix show-config --json`.
     pub(crate) fn read(json: &str) -> Result<Self, String> {
         let value: Value = serde_json::from_str(json).map_err(|error| error.to_string())?;
         let setting = |name: &str| value.get(name).and_then(|setting| setting.get("value"));
@@ -99,7 +99,7 @@ impl Settings {
         })
     }
 
-    /// Whether Nix will take this path from this cache, as far as names tell.
+    /// Predicts whether Nix will accept the path from `cache`. Compares only key names, without verifying signatures.
     pub(crate) fn trusts(&self, cache: &str, info: &Info) -> bool {
         let names: Vec<&str> = self.keys.iter().map(|key| name_of(key)).collect();
         self.takes_unsigned
@@ -110,38 +110,37 @@ impl Settings {
             || info.signed_by.iter().any(|signer| names.contains(&signer.as_str()))
     }
 
-    /// The names of the keys.
     pub(crate) fn key_names(&self) -> Vec<String> {
         self.keys.iter().map(|key| name_of(key).to_owned()).collect()
     }
 }
 
-/// The name in front of a key, or of a signature.
+/// The `NAME` part of a `NAME:DATA` key or signature.
 pub(crate) fn name_of(key: &str) -> &str {
     key.split_once(':').map_or(key, |(name, _)| name)
 }
 
-/// What is to be done for a path to be in the store, as `nix-store --realise --dry-run` says.
+/// The parsed output of `nix-store --realise --dry-run`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Plan {
-    /// What comes from caches.
+    /// Paths to fetch from caches.
     pub(crate) fetched: Vec<String>,
-    /// What no cache has.
+    /// Paths that no cache has.
     pub(crate) unknown: Vec<String>,
-    /// How much the former is when it is here, in bytes.
+    /// The unpacked size of `fetched`.
     pub(crate) unpacked_bytes: u64,
-    /// What could not be downloaded to find that out: addresses of caches that gave no answer, and more.
+    /// URLs that failed to download during the dry run.
     pub(crate) silent: Vec<String>,
 }
 
 impl Plan {
-    /// Those of the caches that gave an answer.
+    /// The subset of `caches` without failed downloads.
     pub(crate) fn answering(&self, caches: &[String]) -> Vec<String> {
         let answers = |cache: &&String| !self.silent.iter().any(|silent| is_of(cache, silent));
         caches.iter().filter(answers).cloned().collect()
     }
 
-    /// Reads what was said.
+    /// Parses the dry run's stderr.
     pub(crate) fn read(said: &[String]) -> Self {
         #[derive(Clone, Copy)]
         enum List {
@@ -173,12 +172,12 @@ impl Plan {
     }
 }
 
-/// Whether an address that could not be downloaded is one of this cache.
+/// Whether the URL `address` belongs to `cache`.
 fn is_of(cache: &str, address: &str) -> bool {
     let cache = cache.split_once('?').map_or(cache, |(cache, _)| cache).trim_end_matches('/');
     let (asked, address) = (without_login(cache), without_login(address));
     match cache.strip_prefix("s3://") {
-        // Nix may name the https:// address that it has asked, with the bucket in the host's name or before the file's.
+        // Nix may report the resolved https:// URL, with the bucket in the host name or the first path segment.
         Some(bucket) => {
             address.starts_with(&format!("{bucket}."))
                 || address.split('/').take(2).any(|part| part == bucket)
@@ -187,14 +186,14 @@ fn is_of(cache: &str, address: &str) -> bool {
     }
 }
 
-/// Host and path of an address: newer ones of Nix leave user and password out of what they say.
+/// The host and path of a URL. Newer Nix versions omit the user and password from their messages.
 fn without_login(address: &str) -> &str {
     let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
     let host = rest.find('/').unwrap_or(rest.len());
     rest[..host].rfind('@').map_or(rest, |at| &rest[at + 1..])
 }
 
-/// What a line says could not be downloaded, and is not tried again.
+/// Extracts the URL from a download error that Nix will not retry.
 fn not_downloaded(line: &str) -> Option<&str> {
     let (_, address) = line.split_once("unable to download '")?;
     let (address, rest) = address.split_once('\'')?;
@@ -212,7 +211,7 @@ fn unpacked(line: &str) -> Option<u64> {
         "TiB" => 1 << 40,
         _ => 1 << 20,
     };
-    // One digit behind the point, in newer ones: what is left out is less than a twentieth of the unit.
+    // Newer versions round to one decimal place, so add the maximum rounding error.
     Some(((number.parse::<f64>().ok()? + 0.05) * unit as f64) as u64)
 }
 

@@ -1,29 +1,28 @@
-//! Keeps releases that are Nix store paths.
+//! A release store for Nix store paths.
 //!
-//! A release is a store path with `bin/serve`. Its id is the path without the store's directory. Nix stages it: it
-//! fetches the closure from the caches of this host, checks signatures against the keys that this host trusts, and pins
-//! it with a root of the garbage collector. Before every use the whole closure is checked again, at some half a
-//! gigabyte a second.
+//! A release is a store path with `bin/serve`, and its id is the path's base name. To stage it, Nix fetches the closure
+//! from the host's caches, checks the signatures against the host's trusted keys, and adds a GC root. The whole closure
+//! is verified again before every use, at about 0.5 GB/s.
 //!
-//! Promise: what counts as staged was fetched or checked to the end, and is pinned. Each thing that can go wrong is a
-//! class of its own (`trouble`), which says what to do.
+//! Guarantees: a staged release has been completely fetched or verified, and has a GC root. Each failure mode has its own
+//! variant in `error`, with a suggested fix.
 //!
-//! Absent on purpose: building, evaluating, and every way around Nix's own checks.
+//! Out of scope: building, evaluating, and bypassing Nix's own checks.
 //!
-//! # What an id promises
+//! # Release ids
 //!
-//! We hash no content. A store path that is named by its inputs is what its signer has built; two builds of it may
-//! differ in their bytes. So people sign [`Store::hashes`], not the id alone.
+//! An id is not a content hash: two builds of an input-addressed path may differ. Users therefore sign
+//! [`Store::hashes`], not just the id.
 //!
 //! # Why it is built this way
 //!
-//! - **Nix's programs, not its libraries.** The libraries are bound to one version of Nix, and pass by the daemon's
-//!   checks. `nix-store` changes the store, `nix` answers in JSON, and both work from 2.8 on.
-//! - **Failures are found by asking the caches**, because Nix ends with 1 for each of them, and its words differ from
-//!   version to version.
-//! - **A push is judged before the release is fetched.** The agent asks the caches whether the path has a
-//!   `bin/migrate`. Every host checks that answer when it stages the release, so a cache that was wrong delays a
-//!   rollout, and gets no host past its migration.
+//! - **It runs Nix's commands instead of linking its libraries.** The libraries are tied to one Nix version and bypass
+//!   the daemon's checks. `nix-store` modifies the store, `nix` provides JSON output, and both work since 2.8.
+//! - **Failures are diagnosed by querying the caches**, because Nix always exits with 1 and its messages vary between
+//!   versions.
+//! - **A push is validated before the release is fetched.** The agent asks the caches whether the path has a
+//!   `bin/migrate`. Every host checks this again when staging, so a wrong cache can delay a rollout but cannot cause a
+//!   skipped migration.
 
 mod cached_content;
 mod caches;
@@ -71,41 +70,41 @@ use crate::{
     trouble::Trouble,
 };
 
-/// The directory of a store, unless somebody says otherwise.
+/// The default store directory.
 pub const USUAL_STORE: &str = "/nix/store";
-/// Longest time to find out what a push names: its caller waits meanwhile.
+/// Timeout for resolving a pushed path, while the client waits.
 const RESOLVE_LIMIT: Duration = Duration::from_secs(90);
-/// Longest time for a question to this host's own store.
+/// Timeout for a query to the local store.
 const LOCAL: Duration = Duration::from_secs(60);
-/// Longest time to read a whole closure.
+/// Timeout for commands that read a whole closure.
 const READ_ALL: Duration = Duration::from_secs(1200);
 
-/// How a host's Nix is used.
+/// Configuration of a [`Store`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Options {
-    /// The store's directory. Another than [`USUAL_STORE`] is a store of its own, with its state in `var/nix` beside it: for tests, and for
-    /// whoever has built Nix for another place.
+    /// The store directory. A non-default store keeps its state in the sibling `var/nix`. This is for tests, and for Nix
+    /// builds with a custom prefix.
     pub store_dir: PathBuf,
-    /// Where the roots of staged releases are kept.
+    /// The directory for the GC roots of staged releases.
     pub roots_dir: PathBuf,
-    /// Where Nix remembers what caches said, when this agent asks: other users of this host's Nix have another place.
+    /// Nix's cache directory for this agent, separate from that of other Nix users.
     pub cache_dir: PathBuf,
-    /// How many staged releases are kept.
+    /// The number of staged releases to keep.
     pub keep_releases: usize,
-    /// The caches that are asked; none: Nix's own setting.
+    /// Overrides Nix's `substituters`.
     pub substituters: Option<Vec<String>>,
-    /// The keys that are trusted; none: Nix's own setting.
+    /// Overrides Nix's `trusted-public-keys`.
     pub trusted_public_keys: Option<Vec<String>>,
-    /// Where Nix's programs are; none: they are looked for.
+    /// The directory with Nix's executables. `None` searches `PATH` and the standard locations.
     pub nix_bin: Option<PathBuf>,
     /// Bytes that must stay free in the store once a release is staged.
     pub reserve_bytes: u64,
-    /// What the releases are for. A system release is a NixOS system, or an [`Index`].
+    /// Whether the store holds service or system releases. A system release is a NixOS system or an [`Index`].
     pub target: Target,
 }
 
 impl Options {
-    /// The usual ones, with everything that is kept below `folder`.
+    /// Default options, with all state below `folder`.
     #[must_use]
     pub fn of(folder: &std::path::Path) -> Self {
         Self {
@@ -122,7 +121,7 @@ impl Options {
     }
 }
 
-/// The releases of one host. One store at a time may have its folders.
+/// A host's staged releases. Only one store may use its directories at a time.
 #[derive(Debug, Clone)]
 pub struct Store {
     inner: Arc<Inner>,
@@ -133,20 +132,20 @@ struct Inner {
     options: Options,
     nix: Nix,
     roots: Roots,
-    /// Held by whoever changes what is staged. One at a time: two first uses of a new cache of answers trip over each other in Nix.
+    /// Serializes staging, collection and cache queries. Concurrent Nix processes race to create a new narinfo cache.
     turn: Mutex<()>,
-    /// How many listings were fetched: each into a folder of its own.
+    /// Counts fetched listings, to give each a unique directory.
     listings: AtomicU64,
-    /// Separate from `turn`, so that a trial does not wait for the download of a later release.
+    /// Separate from `nix_lock`, so that a trial does not wait for the download of a later release.
     pinning: Mutex<()>,
     imports: system::Imports,
 }
 
 impl Store {
-    /// Opens the store. Nix itself is looked for when it is needed.
+    /// Opens the store. Nix is located on first use.
     ///
     /// # Errors
-    /// When the folders cannot be made.
+    /// The directories cannot be created.
     pub fn open(options: Options) -> Result<Self, Fault> {
         let attempted = format!("open the roots in {}", options.roots_dir.display());
         let open = || -> Result<Roots, Trouble> {
@@ -185,7 +184,7 @@ impl Inner {
         }
     }
 
-    /// The settings that decide what is asked and trusted, where this agent has its own.
+    /// Adds the agent's overrides for substituters and trusted keys.
     fn with_caches(&self, ask: Ask) -> Ask {
         let ask = match &self.options.substituters {
             Some(caches) => ask.option("substituters", caches.join(" ")),

@@ -1,4 +1,4 @@
-//! What is in a release that is not here, as caches list it: where its programs are, or where to look instead.
+//! Finds a release's executables in a cache's NAR listing.
 
 use std::{
     fmt,
@@ -16,22 +16,18 @@ use crate::path::StorePath;
 /// One entry of a listing, usually `bin`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Programs {
-    /// They are there.
+    /// A directory. Each flag is set if the program of that name is an executable file or a symlink.
     Here {
-        /// Something that can be started, or a link to something.
         serve: bool,
-        /// The same of `bin/migrate`.
         migrate: bool,
-        /// The same of `bin/contract`.
         contract: bool,
-        /// The same of `bin/switch-to-configuration`.
+        /// `switch-to-configuration`.
         switch: bool,
     },
-    /// `bin` is a link.
+    /// A symlink and its target.
     Elsewhere(String),
-    /// `bin` is no directory.
+    /// Neither a directory nor a symlink.
     Nowhere,
-    /// There is no `bin`.
     Missing,
 }
 
@@ -61,7 +57,7 @@ fn programs(bin: &Value) -> Result<Programs, String> {
     }
 }
 
-/// Reads the listing of a whole store path, as `write-nar-listing` has it written, for what it says of one place inside.
+/// Looks up one entry in a store path's listing, in the `write-nar-listing` format.
 pub(crate) fn programs_at(place: &Place, listing: &str) -> Result<Programs, String> {
     let mut keys = vec!["root"];
     keys.extend(place.inside.iter().flat_map(|name| ["entries", name.as_str()]));
@@ -70,7 +66,7 @@ pub(crate) fn programs_at(place: &Place, listing: &str) -> Result<Programs, Stri
     found.map_or(Ok(Programs::Missing), |bin| programs(&bin))
 }
 
-/// The value at the end of these keys. All else is skipped and not kept, as a release may have a hundred thousand files.
+/// Deserializes only the value at this key path, because a listing may have 100,000 files.
 struct Inside<'k>(&'k [&'k str]);
 
 impl<'de> DeserializeSeed<'de> for Inside<'_> {
@@ -99,18 +95,18 @@ impl<'de> Visitor<'de> for Inside<'_> {
             }
         }
         match found {
-            // Other JSON, such as a server's way to say that there is no such file.
+            // The JSON is not a listing. It may be a server's error response.
             None if *wanted == "root" => Err(A::Error::missing_field("root")),
             found => Ok(found.flatten()),
         }
     }
 }
 
-/// A place inside a store path.
+/// A location inside a store path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Place {
     path: StorePath,
-    /// The way from there, name by name.
+    /// The path components below `path`.
     inside: Vec<String>,
 }
 
@@ -124,7 +120,7 @@ impl Place {
         &self.path
     }
 
-    /// Where a link at this place leads; nothing where that is outside the store.
+    /// Resolves a symlink at this location. `None` if it points outside the store.
     pub(crate) fn follow(&self, store_dir: &Path, target: &str) -> Option<Self> {
         let mut there = PathBuf::from(self.to_string());
         there.pop();
@@ -140,7 +136,7 @@ impl Place {
         Some(Self { path, inside: names.map(|name| name.map(str::to_owned)).collect::<Option<_>>()? })
     }
 
-    /// Where a cache keeps the listing of the store path; nothing for kinds of cache that keep none.
+    /// The URL of the store path's listing in `cache`. `None` for cache types without listings.
     pub(crate) fn listing(&self, cache: &str) -> Option<String> {
         let (address, query) = cache.split_once('?').unwrap_or((cache, ""));
         let file = format!("{}/{}.ls", address.trim_end_matches('/'), self.path.hash());

@@ -1,4 +1,4 @@
-//! Store paths: `/nix/store/HASH-NAME`, and nothing behind it.
+//! Parses top-level store paths: `/nix/store/HASH-NAME`.
 
 use std::{
     fmt,
@@ -7,12 +7,12 @@ use std::{
 
 use model::ReleaseId;
 
-/// The letters of a hash: digits and small letters without e, o, t and u.
+/// Nix's base-32 alphabet, which omits e, o, t and u.
 const ALPHABET: &[u8] = b"0123456789abcdfghijklmnpqrsvwxyz";
 const HASH_LETTERS: usize = 32;
 const NAME_LETTERS: usize = 211;
 
-/// One path of a store: what stands directly in its directory.
+/// A validated path directly below the store directory.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct StorePath {
     path: String,
@@ -20,10 +20,10 @@ pub(crate) struct StorePath {
 }
 
 impl StorePath {
-    /// Reads what somebody wrote.
+    /// Parses user input.
     ///
     /// # Errors
-    /// What is wrong with it, and what would be right.
+    /// Returns a message that explains the expected format.
     pub(crate) fn parse(store_dir: &Path, text: &str) -> Result<Self, String> {
         let dir = store_dir.to_str().unwrap_or_default().trim_end_matches('/');
         let Some(base) = text.strip_prefix(dir).and_then(|rest| rest.strip_prefix('/')) else {
@@ -39,27 +39,25 @@ impl StorePath {
         Ok(Self { path: text.to_owned(), base: dir.len() + 1 })
     }
 
-    /// The path of a release of this store.
+    /// The store path of a release id.
     pub(crate) fn of(store_dir: &Path, release: &ReleaseId) -> Result<Self, String> {
         Self::parse(store_dir, &format!("{}/{release}", store_dir.display()))
     }
 
-    /// The path as text.
     pub(crate) fn as_str(&self) -> &str {
         &self.path
     }
 
-    /// The path as a path.
     pub(crate) fn to_path(&self) -> PathBuf {
         PathBuf::from(&self.path)
     }
 
-    /// The hash that it begins with, by which caches name their files.
+    /// The hash part, which caches use in their file names.
     pub(crate) fn hash(&self) -> &str {
         &self.path[self.base..self.base + HASH_LETTERS]
     }
 
-    /// The release that this path is: the path without the store's directory.
+    /// The release id, which is the path's base name.
     pub(crate) fn release(&self) -> ReleaseId {
         self.path[self.base..].parse().expect("a release's id may be all that a store path may be")
     }

@@ -1,50 +1,47 @@
-//! How far Nix is, as it says with `--log-format internal-json`, one object a line.
+//! Parses download progress from Nix's `--log-format internal-json`, which prints one object per line.
 
 use std::collections::BTreeMap;
 
 use model::StageProgress;
 use serde_json::Value;
 
-/// Kinds of what Nix is about, by its own numbers.
+/// Nix's activity types.
 const COPY_PATH: u64 = 100;
 const COPY_PATHS: u64 = 103;
-/// Kinds of news about it.
+/// Nix's result types.
 const PROGRESS: u64 = 105;
 const EXPECTED: u64 = 106;
 
-/// What a line is.
+/// A parsed log line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Heard {
-    /// Something for people, as plain text.
+    /// A plain-text message.
     Text(String),
-    /// It is further than before.
     Further(StageProgress),
-    /// Neither.
     Nothing,
 }
 
-/// Puts together what Nix says of its parts.
+/// Aggregates the progress of Nix's activities.
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
     now: StageProgress,
-    /// Bytes of each path that is or was copied.
+    /// Bytes copied so far, by activity id.
     copied: BTreeMap<u64, u64>,
-    /// What counts paths.
+    /// Ids of the activities that count paths.
     counters: Vec<u64>,
 }
 
 impl Meter {
-    /// Begins with what a plan says.
+    /// Starts with the totals from the dry run.
     pub(crate) fn new(paths: u64, bytes: u64) -> Self {
         Self { now: StageProgress { paths, bytes, ..StageProgress::default() }, ..Self::default() }
     }
 
-    /// How far it is.
     pub(crate) fn now(&self) -> StageProgress {
         self.now
     }
 
-    /// Takes a line.
+    /// Parses one stderr line and updates the progress.
     pub(crate) fn hear(&mut self, line: &str) -> Heard {
         let Some(json) = line.strip_prefix("@nix ") else { return Heard::Text(line.to_owned()) };
         let Ok(value) = serde_json::from_str::<Value>(json) else { return Heard::Text(line.to_owned()) };
@@ -64,7 +61,7 @@ impl Meter {
     fn result(&mut self, id: u64, kind: u64, fields: &[Value]) {
         let field = |at: usize| fields.get(at).and_then(Value::as_u64).unwrap_or(0);
         if kind == EXPECTED && field(0) == COPY_PATH {
-            // Nix learns of paths one after the other; the plan knew of all.
+            // Nix discovers paths incrementally, so its total may be below the dry run's.
             self.now.bytes = self.now.bytes.max(field(1));
         } else if kind == PROGRESS && self.counters.contains(&id) {
             self.now.paths = self.now.paths.max(field(1));
@@ -78,7 +75,7 @@ impl Meter {
     }
 }
 
-/// A message without its colours, with its rank before it as Nix writes it elsewhere.
+/// Formats a message as Nix's plain log does: without colours, and with the level prefix.
 fn text(value: &Value) -> Option<String> {
     let plain = |name: &str| value.get(name).and_then(Value::as_str).map(without_colours);
     match (plain("raw_msg"), value.get("level").and_then(Value::as_u64)) {

@@ -1,5 +1,5 @@
-//! The folder of a host's staged releases: `ID` for each, a link to its store path that Nix knows as a root of its garbage collector, and
-//! `.order` with the ids of those that are whole, the least recently staged first.
+//! The GC roots of staged releases. The directory has one symlink `ID` per release, and a `.order` file that lists the
+//! completely staged releases, least recent first.
 
 use std::{
     collections::BTreeSet,
@@ -16,7 +16,7 @@ use crate::trouble::Trouble;
 #[derive(Debug)]
 pub(crate) struct Roots {
     folder: PathBuf,
-    /// What was found to be changed: it counts as not staged, until it is staged again.
+    /// Releases that failed verification. They count as missing until they are staged again.
     changed: Mutex<BTreeSet<ReleaseId>>,
 }
 
@@ -26,26 +26,26 @@ impl Roots {
         Ok(Self { folder, changed: Mutex::default() })
     }
 
-    /// The link of a release.
+    /// The path of a release's GC root.
     pub(crate) fn link(&self, id: &ReleaseId) -> PathBuf {
         self.folder.join(id.as_str())
     }
 
-    /// Whether this release was staged to the end.
+    /// Whether staging of this release completed.
     pub(crate) fn has(&self, id: &ReleaseId) -> Result<bool, Trouble> {
         Ok(self.order()?.contains(id) && fs::symlink_metadata(self.link(id)).is_ok())
     }
 
-    /// What is staged, as far as anybody knows, the least recently staged first.
+    /// Staged releases that are not known to be damaged, least recent first.
     pub(crate) fn staged(&self) -> Result<Vec<ReleaseId>, Trouble> {
         let mut staged = self.order()?;
         let changed = self.changed();
-        // The link leads to what is there: whoever took it away did not ask.
+        // `exists` follows the link, so it also detects a force-deleted store path.
         staged.retain(|id| !changed.contains(id) && self.link(id).exists());
         Ok(staged)
     }
 
-    /// Notes that a release is whole, and the one staged last.
+    /// Marks a release as intact and most recently staged.
     pub(crate) fn note_staged(&self, id: &ReleaseId) -> Result<(), Trouble> {
         let mut order = self.order()?;
         if order.last() != Some(id) {
@@ -65,7 +65,7 @@ impl Roots {
         self.changed().remove(id);
     }
 
-    /// Forgets a release and gives up its root.
+    /// Removes a release's record and GC root.
     pub(crate) fn remove(&self, id: &ReleaseId) -> Result<(), Trouble> {
         let mut order = self.order()?;
         if order.contains(id) {
@@ -81,7 +81,7 @@ impl Roots {
         }
     }
 
-    /// The ids of all that were staged to the end, the least recently first.
+    /// All completely staged releases, least recent first.
     pub(crate) fn order(&self) -> Result<Vec<ReleaseId>, Trouble> {
         let path = self.folder.join(".order");
         match fs::read(&path) {
@@ -99,7 +99,7 @@ impl Roots {
         atomicfile::replace(&path, text.as_bytes(), atomicfile::PUBLIC).map_err(Trouble::io("write", &path))
     }
 
-    /// Whoever panicked with it held a whole set.
+    /// Ignores poisoning, because a panic cannot leave the set inconsistent.
     fn changed(&self) -> MutexGuard<'_, BTreeSet<ReleaseId>> {
         self.changed.lock().unwrap_or_else(PoisonError::into_inner)
     }

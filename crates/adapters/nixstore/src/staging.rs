@@ -1,4 +1,4 @@
-//! Stages, verifies and collects.
+//! Staging, verification and garbage collection.
 
 use std::{
     collections::BTreeSet,
@@ -20,17 +20,17 @@ use crate::{
     words,
 };
 
-/// Longest time to fetch a closure: the caller has a limit of its own, and a cache that stalls is given up long before.
+/// A backstop for fetching a closure. The caller's timeout and Nix's stall detection normally apply first.
 pub(crate) const FETCH: Duration = Duration::from_secs(6 * 3600);
-/// Longest time to ask all caches what they have of a closure.
+/// Timeout for querying all caches about a closure.
 const SURVEY: Duration = Duration::from_secs(300);
-/// Longest time to find what nothing needs any more.
+/// Timeout for finding or deleting dead paths.
 const SWEEP: Duration = Duration::from_secs(900);
 
 impl Inner {
     pub(crate) async fn stage(&self, release: &Release, progress: &Progress) -> Result<(), Trouble> {
         let path = StorePath::of(&self.options.store_dir, &release.id).map_err(Trouble::NotAPath)?;
-        // The source is what the pusher has signed; the id is only an agent's word.
+        // The user signed the source, but an agent supplied the id, so check that they match.
         if release.source.rsplit('/').next() != Some(release.id.as_str()) {
             return Err(Trouble::NotAPath(format!("is not the path of {}", release.id)));
         }
@@ -42,7 +42,7 @@ impl Inner {
         if let Err(trouble) = self.fetch(&release.id, &path, &plan, progress).await {
             return Err(self.explain(&path, &plan, trouble).await);
         }
-        // Nix has checked what it has just fetched; what was here already may have been damaged since.
+        // Nix verified the paths that it just fetched. Paths that were already present may have been damaged.
         let fetched: BTreeSet<&str> = plan.fetched.iter().map(String::as_str).collect();
         let closure = self.closure(std::slice::from_ref(&path)).await?;
         let old: Vec<String> = closure.into_iter().filter(|path| !fetched.contains(path.as_str())).collect();
@@ -74,7 +74,7 @@ impl Inner {
                 let missing = StorePath::parse(&self.options.store_dir, missing).unwrap_or(path.clone());
                 let settings = self.settings().await?;
                 match self.find(&missing, &settings).await {
-                    // It has come since, or the cache that has it cannot be trusted with the rest: Nix will say.
+                    // The path may have been published since the dry run. The fetch will report any remaining problem.
                     Ok(_) => Ok(plan),
                     Err(trouble) => Err(trouble),
                 }
@@ -97,8 +97,8 @@ impl Inner {
         Err(Trouble::no_space(dir, format!("needs {needed} of free space, {free} is left")))
     }
 
-    /// Fetches what is missing and pins the path, in one step of Nix: no garbage collector comes between. Where Nix tripped over itself,
-    /// once more.
+    /// Fetches the closure and adds its GC root in one command, so that no garbage collection can run in between. Retries
+    /// once after a Nix crash or database error.
     async fn fetch(
         &self,
         id: &ReleaseId,
@@ -127,7 +127,7 @@ impl Inner {
                 }
                 Err(trouble) => return Err(trouble),
                 Ok(_) => {
-                    // It may be less than Nix thought, as others on this host fetch too.
+                    // Report completion explicitly, because another process may have fetched some of the paths.
                     let StageProgress { paths, bytes, .. } = meter.now();
                     progress.report(StageProgress { paths_done: paths, paths, bytes_done: bytes, bytes });
                     return Ok(());
@@ -137,7 +137,7 @@ impl Inner {
         unreachable!("the last try returns")
     }
 
-    /// Which caches are worth asking, where some gave no answer a moment ago: each would be waited for once more. Nothing where all are.
+    /// The caches that responded in the dry run, so that the fetch does not wait for the others again. `None` means all.
     async fn answering(&self, plan: &Plan) -> Result<Option<Vec<String>>, Trouble> {
         if plan.silent.is_empty() || plan.fetched.is_empty() {
             return Ok(None);
@@ -146,13 +146,13 @@ impl Inner {
         Ok(Some(caches).filter(|caches| !caches.is_empty()))
     }
 
-    /// With what every call has that may ask a cache.
+    /// Adds the options for commands that may contact a cache.
     pub(crate) fn fetching(&self, ask: Ask) -> Ask {
-        // A cache that had nothing a minute ago may have it now: a push comes right after the publishing.
+        // Do not cache misses, because a push often follows right after publishing.
         let ask = self.with_caches(ask).option("narinfo-cache-negative-ttl", "0");
         let ask = ask.option("connect-timeout", "5").option("stalled-download-timeout", "20");
-        // Without `fallback` one cache that is down ends the search, though the next one has all. It means building, and nothing is ever
-        // built here.
+        // Without `fallback`, one unreachable cache aborts the search. It also allows local builds, which `max-jobs = 0`
+        // prevents.
         ask.option("download-attempts", "2").option("fallback", "true").option("max-jobs", "0")
     }
 
@@ -164,7 +164,7 @@ impl Inner {
         }
     }
 
-    /// Finds the class of a failed attempt by asking the caches; what nobody can explain is told as Nix told it.
+    /// Diagnoses a failed fetch by querying the caches. Falls back to Nix's own error.
     async fn explain(&self, path: &StorePath, plan: &Plan, trouble: Trouble) -> Trouble {
         let Trouble::Nix { source, .. } = &trouble else { return trouble };
         if source.said().iter().any(|line| line.contains("No space left on device")) {
@@ -174,20 +174,20 @@ impl Inner {
             return Trouble::NotATrustedUser { said: said.clone() };
         }
         let Ok(settings) = self.settings().await else { return trouble };
-        // Nix names what it could not take; without that, the path itself is asked about.
+        // Query the path that Nix complained about, or else the release's own path.
         let said = source.said();
         let named =
             plan.fetched.iter().find(|fetched| said.iter().any(|line| line.contains(fetched.as_str())));
         let suspect = plan.unknown.first().or(named);
         let suspect = suspect.and_then(|text| StorePath::parse(&self.options.store_dir, text).ok());
         match self.find(suspect.as_ref().unwrap_or(path), &settings).await {
-            // A signature by the right name, and not by the right key.
+            // The key's name is trusted, but the signature was made with a different key.
             Ok(_) if said.iter().any(|line| line.contains("not signed by any of the keys")) => {
                 let path = suspect.as_ref().unwrap_or(path).as_str().to_owned();
                 let signatures = vec!["a different key with the same name as a trusted key".to_owned()];
                 Trouble::NotSigned { path, signatures, keys: settings.key_names() }
             }
-            // Newer ones end with an error that says less.
+            // Prefer the download error, because newer Nix versions finish with a less specific one.
             Ok(_) if let Some(why) = said.iter().rev().find_map(|line| not_fetched(line)) => {
                 Trouble::CutShort { path: path.as_str().to_owned(), why: why.to_owned() }
             }
@@ -199,8 +199,8 @@ impl Inner {
         }
     }
 
-    /// Whether the daemon says that it does not take the caches or keys of this agent's configuration. It says the same of other settings,
-    /// which do no harm when they are left out.
+    /// Whether `line` says that the daemon ignored the agent's caches or keys. The same warning for other settings is
+    /// harmless.
     fn is_refused(&self, line: &str) -> bool {
         let restricted = |setting: &str| line.contains("not a trusted user") && line.contains(setting);
         let Options { substituters, trusted_public_keys, .. } = &self.options;
@@ -209,7 +209,7 @@ impl Inner {
             || (trusted_public_keys.is_some() && restricted("'trusted-public-keys'"))
     }
 
-    /// All that these paths need, themselves included.
+    /// The given paths and their transitive dependencies.
     pub(crate) async fn closure(&self, paths: &[StorePath]) -> Result<Vec<String>, Trouble> {
         if paths.is_empty() {
             return Ok(Vec::new());
@@ -260,7 +260,7 @@ impl Inner {
         for id in &removed {
             self.roots.remove(id)?;
         }
-        // The roots are gone, and that is what was promised; what takes up room still, the next garbage collection finds.
+        // Deletion is best-effort. The roots are gone, so Nix's next garbage collection frees any leftovers.
         match freed {
             Ok(paths) => {
                 if let Err(trouble) = self.delete(&paths).await {
@@ -276,7 +276,7 @@ impl Inner {
         Ok(removed)
     }
 
-    /// The releases to remove. The members of an index do not count towards the limit: they stay and go with it.
+    /// The releases to remove. Members of an index do not count towards the limit, and are removed with their index.
     fn surplus(&self, order: &[ReleaseId], keep: &BTreeSet<ReleaseId>) -> Vec<ReleaseId> {
         let members_without = |removed: &[ReleaseId]| -> BTreeSet<ReleaseId> {
             let left = order.iter().chain(keep).filter(|id| !removed.contains(id));
@@ -294,7 +294,7 @@ impl Inner {
         removed
     }
 
-    /// What the former need and none of the latter.
+    /// The paths in the closure of `removed` but not in that of `left`.
     async fn only_of(&self, removed: &[ReleaseId], left: &[ReleaseId]) -> Result<BTreeSet<String>, Trouble> {
         let mut only = self.closure_of(removed).await?;
         for needed in self.closure_of(left).await? {
@@ -310,7 +310,7 @@ impl Inner {
         Ok(self.closure(&paths).await?.into_iter().collect())
     }
 
-    /// Deletes those of the paths that nothing on this host needs: a profile, another service or a running process may.
+    /// Deletes only the dead `paths`. A profile, another service or a running process may still use the others.
     async fn delete(&self, paths: &BTreeSet<String>) -> Result<(), Trouble> {
         let dead = self.nix.answer(Ask::store(SWEEP).args(["--gc", "--print-dead"])).await?;
         let dead: Vec<&str> = dead.lines().filter(|path| paths.contains(*path)).collect();
@@ -322,14 +322,14 @@ impl Inner {
     }
 }
 
-/// Whether Nix's own books were in the way: two first uses of them at once, for one.
+/// Whether Nix aborted or hit a database error, as happens when two processes initialize the database at once.
 fn tripped(failed: &Failed) -> bool {
     let Failed::Ended { how, said } = failed else { return false };
     how.contains("signal: 6")
         || said.iter().any(|line| line.contains("SQLite") || line.contains("database is busy"))
 }
 
-/// What a line says of an address that could not be fetched.
+/// Extracts the download error from a line of stderr.
 fn not_fetched(line: &str) -> Option<&str> {
     line.find("unable to download").map(|at| &line[at..])
 }

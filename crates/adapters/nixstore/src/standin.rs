@@ -1,14 +1,14 @@
-//! A stand-in for Nix, which notes what it is asked and says what it is told to.
+//! A fake Nix that logs its arguments and prints scripted output.
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
 use crate::{Options, Store};
 
-/// A release of the stand-in's store.
+/// A release id for tests.
 pub(crate) const NAME: &str = "00000000000000000000000000000000-web-1";
 
-/// Options of a store that runs these programs instead of Nix's: `nix-store` and `nix` with such arms of a `case` over all that they are asked.
-/// Each question is a line of `asked`.
+/// Installs fake `nix-store` and `nix` scripts, and returns options that use them. `nix_store` and `nix` are shell `case`
+/// arms that match on the command line.
 pub(crate) fn options(folder: &Path, nix_store: &str, nix: &str) -> Options {
     let bin = folder.join("bin");
     fs::create_dir_all(&bin).expect("the test's own directory");
@@ -28,7 +28,7 @@ pub(crate) fn options(folder: &Path, nix_store: &str, nix: &str) -> Options {
     }
 }
 
-/// What was asked, one question a line.
+/// The logged invocations, one per line.
 pub(crate) fn asked(folder: &Path) -> String {
     fs::read_to_string(folder.join("asked")).expect("it was asked")
 }
@@ -37,7 +37,6 @@ pub(crate) fn make_executable(program: &Path) {
     fs::set_permissions(program, fs::Permissions::from_mode(0o755)).expect("the test's own file");
 }
 
-/// Opens a store that the test made up.
 pub(crate) fn open(options: Options) -> Store {
     Store::open(options).expect("the test's own directories")
 }

@@ -1,4 +1,4 @@
-//! Keeps NixOS systems that are not releases of their own: the members of indexes, and the systems that a host may go back to.
+//! GC roots for NixOS systems that are not releases themselves: index members and rollback targets.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,7 +36,7 @@ impl Imports {
     }
 }
 
-/// The system release at a store path, judged by its name alone. Staging checks its content.
+/// Builds a system release from a store path without reading it. Staging checks its content.
 #[must_use]
 pub fn system_release(path: &str) -> Option<Release> {
     let store_dir = Path::new(path).parent().filter(|dir| dir.is_absolute())?;
@@ -120,7 +120,7 @@ impl Store {
     /// Keeps durable GC roots for exactly these store paths, apart from those of staged releases. Skips paths that are already gone.
     ///
     /// # Errors
-    /// One is not a store path, or a root cannot be written.
+    /// An entry is not a store path, or a root cannot be written.
     pub async fn pin(&self, systems: &BTreeSet<String>) -> Result<(), Fault> {
         self.inner.pin(systems).await.map_err(|trouble| trouble.into_fault("pin the host's systems"))
     }

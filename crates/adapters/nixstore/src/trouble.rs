@@ -1,4 +1,4 @@
-//! What can go wrong with a store path, one class each, and how it is classified. Each says what to do about it.
+//! Store errors, their fault kinds, and suggested fixes.
 
 use std::{
     io,
@@ -9,113 +9,105 @@ use ports::{Fault, FaultKind, store::Target};
 
 use crate::{command::Failed, words};
 
-/// A cache that was asked and gave no answer that is worth anything.
+/// A cache whose query failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Silent {
-    /// Its address.
     pub(crate) cache: String,
-    /// What Nix said.
+    /// Nix's error message.
     pub(crate) why: String,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Trouble {
-    /// It is no store path.
+    /// The source is not a store path.
     #[error("{0}")]
     NotAPath(String),
-    /// It is a store path, but no release.
+    /// The store path is not a valid release.
     #[error("{path} is not a release: {problem}")]
     Unfit { path: String, problem: String },
-    /// It was pushed to `@system`, but is neither a NixOS system nor an index.
+    /// A path pushed to `@system` is neither a NixOS system nor an index.
     #[error("{path} is not a system release: {problem}")]
     NotASystem { path: String, problem: String },
-    /// It is for a service and was pushed to the system, or the reverse.
+    /// A service release was pushed as a system, or the reverse.
     #[error("{path} is {}", match .actual {
         Target::Service => "a service's release, not a system: it has bin/serve, and no bin/switch-to-configuration",
         Target::System => "a system release, not a service's: it has no bin/serve",
     })]
     OtherTarget { path: String, actual: Target },
-    /// Its `deployinator.toml` is unusable.
+    /// The release's `deployinator.toml` is invalid.
     #[error("{}: {}", manifest::FILE, .0.problem)]
     Manifest(manifest::Error),
-    /// It was pushed as something that it is not.
+    /// The presence of `bin/migrate` differs from what the push recorded.
     #[error(
         "{path} {}, but was pushed as a release {}: the cache reported different contents at the time of the push; push it again",
         if *.migrates { "has a bin/migrate" } else { "has no bin/migrate" },
         if *.migrates { "without one" } else { "with one" }
     )]
     OtherStory { path: String, migrates: bool },
-    /// Every cache that was asked answered, and none has it.
+    /// All caches responded, and none has the path.
     #[error(
         "{path} is not in any cache that this host uses ({}): publish it there with its closure; if it is already there, check that this host has access to the cache",
         words::list(asked)
     )]
     NotInCache { path: String, asked: Vec<String> },
-    /// There is nobody to ask.
     #[error(
         "{path} is not in this host's store, and no cache is configured: set store.substituters, or Nix's own substituters"
     )]
     NoCaches { path: String },
-    /// Those that answered do not have it, and not all answered.
+    /// Some caches are unreachable, and the others lack the path.
     #[error("{path} is not in any reachable cache, and {}", silences(silent))]
     Unreachable { path: String, silent: Vec<Silent> },
-    /// A cache has it, and stopped in the middle of it.
     #[error("the download of {path} was interrupted: {why}")]
     CutShort { path: String, why: String },
-    /// Nobody who is trusted has signed it.
+    /// The path has no signature from a trusted key.
     #[error(
         "{path} is not signed by a key that this host trusts: {}; this host trusts {}: sign it with one of those, or add the key to store.trusted_public_keys",
         signed_by(signatures),
         trusted(keys)
     )]
     NotSigned { path: String, signatures: Vec<String>, keys: Vec<String> },
-    /// A cache sent neither the listing nor all of the path.
+    /// The cache has no listing, and downloading the whole path failed.
     #[error(
         "inspect {place} in {cache}, which has no listing for it: publish with `write-nar-listing=true` to avoid downloading the whole release"
     )]
     NotListed { place: String, cache: String, source: Failed },
-    /// The daemon goes by what a cache said a while ago.
+    /// The daemon has cached an earlier miss.
     #[error(
         "{path} is in a cache now, but the Nix daemon remembers a failed lookup for up to an hour: add the agent's user to trusted-users in the daemon's nix.conf, or set narinfo-cache-negative-ttl = 0 there"
     )]
     Remembered { path: String },
-    /// The daemon asks and trusts only whom it is configured for.
+    /// The daemon ignores cache and key overrides from untrusted users.
     #[error(
         "the Nix daemon ignores store.substituters and store.trusted_public_keys from the agent's user: add that user to trusted-users in the daemon's nix.conf, or configure caches and keys there ({said})"
     )]
     NotATrustedUser { said: String },
-    /// The daemon does not read the folder with the received store paths.
+    /// The daemon rejects the temporary cache that holds the received paths.
     #[error(
         "the Nix daemon does not accept store paths from the agent's user: in the daemon's nix.conf, add that user to trusted-users, or {cache} to trusted-substituters"
     )]
     MayNotImport { cache: String },
-    /// The daemon repairs only for whom it is configured for.
+    /// The daemon repairs paths only for trusted users.
     #[error(
         "{path} is damaged, and the Nix daemon does not allow the agent's user to repair it: add that user to trusted-users in the daemon's nix.conf, or run `nix-store --repair-path {path}` as root"
     )]
     MayNotRepair { path: String },
-    /// The disk is too full.
     #[error("{} {problem}: free up space, for example with nix-collect-garbage", path.display())]
     NoSpace { path: PathBuf, problem: String },
-    /// What is staged is not what was staged.
+    /// A store path was modified or deleted.
     #[error("{path} is damaged: {why}")]
     Damaged { path: String, why: String },
-    /// There is no such staged release.
     #[error("{0} is not staged on this host")]
     NotStaged(String),
-    /// There is no Nix here.
     #[error(
         "there is no nix-store in {}: install Nix 2.8 or later, or set store.nix_bin to the directory it is in",
         words::list(looked)
     )]
     NixMissing { looked: Vec<String> },
-    /// It cannot do what is needed.
     #[error("{} is Nix {found}; 2.8 or later is required", program.display())]
     NixTooOld { program: PathBuf, found: String },
-    /// Nix said no, and nobody knows better why.
+    /// A Nix command failed, and no more specific cause was found.
     #[error("{doing}")]
     Nix { doing: String, source: Failed },
-    /// The system said no.
     #[error("{doing} {}", path.display())]
     Io { doing: &'static str, path: PathBuf, source: io::Error },
 }
@@ -137,13 +129,13 @@ fn trusted(keys: &[String]) -> String {
 }
 
 impl Trouble {
-    /// For `map_err`: what was done with which path.
+    /// Returns a `map_err` closure that adds the operation and the path.
     pub(crate) fn io(doing: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| Self::Io { doing, path, source }
     }
 
-    /// For `map_err`: what Nix was asked to do.
+    /// Returns a `map_err` closure that adds the operation.
     pub(crate) fn nix(doing: impl Into<String>) -> impl FnOnce(Failed) -> Self {
         let doing = doing.into();
         move |source| Self::Nix { doing, source }
@@ -155,7 +147,7 @@ impl Trouble {
 
     pub(crate) fn kind(&self) -> FaultKind {
         match self {
-            // Caches get what they lack, disks get room, and machines that do not answer come back.
+            // A retry can succeed once the path is published, space is freed, or the cache recovers.
             Self::NotInCache { .. }
             | Self::Unreachable { .. }
             | Self::CutShort { .. }
@@ -185,7 +177,7 @@ impl Trouble {
         }
     }
 
-    /// What is to be done, where it is the push that was wrong and not this host or its surroundings.
+    /// Advice for the user if the push itself is invalid. `None` for host and infrastructure failures.
     pub(crate) fn next_of_push(&self) -> Option<&'static str> {
         match self {
             Self::NotAPath(_) => Some("push a store path, or a link to one such as ./result"),

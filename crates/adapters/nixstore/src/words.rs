@@ -1,11 +1,10 @@
-//! Lists and bytes as people read them.
+//! Formats lists and sizes for messages.
 
-/// The items one after the other.
 pub(crate) fn list(items: &[String]) -> String {
     items.join(", ")
 }
 
-/// Bytes as people read them.
+/// Formats a size with binary units.
 pub(crate) fn bytes(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
     let mut value = bytes as f64;

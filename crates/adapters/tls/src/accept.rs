@@ -1,4 +1,4 @@
-//! How an agent takes a connection: one port for TLS and for plaintext, told apart by the first byte.
+//! Accepts TLS and plaintext connections on one port, distinguished by their first byte.
 
 use std::{
     io,
@@ -26,26 +26,27 @@ use crate::{
     wire::Wire,
 };
 
-/// What begins a handshake of TLS. Nothing of HTTP begins like this.
+/// The first byte of a TLS handshake record. No HTTP request starts with it.
 const HANDSHAKE: u8 = 0x16;
 
-/// Longest wait for the first byte, and then for the handshake.
+/// Applies separately to the first byte and to the handshake.
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(5);
 
-/// How long a certificate that was looked at is taken to do: one may end, or its CA be taken back, while a connection lasts for weeks.
+/// How long a certificate check is cached. A connection can last weeks, during which the certificate may expire or its CA
+/// may be removed.
 const LOOKED_AT: Duration = Duration::from_secs(60);
 
-/// Who a caller is.
+/// An authenticated caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Identity {
-    /// As a CA says.
+    /// Authenticated by a CA-signed certificate.
     Certified(Name),
-    /// As it has proven.
+    /// Authenticated by a key whose owner a notary has verified.
     Proven(Verified),
 }
 
 impl Identity {
-    /// The host, if it is one.
+    /// The host id, if the caller is a host.
     #[must_use]
     pub fn host(&self) -> Option<HostId> {
         match self {
@@ -55,7 +56,7 @@ impl Identity {
     }
 }
 
-/// What a caller showed.
+/// The certificate chain that a TLS client presented.
 pub struct Shown {
     chain: Vec<CertificateDer<'static>>,
     key: Option<KeyId>,
@@ -71,22 +72,22 @@ struct Verdict {
 }
 
 impl Shown {
-    /// Its certificates, its own first.
+    /// The DER certificates, leaf first.
     #[must_use]
     pub fn chain(&self) -> Vec<Vec<u8>> {
         self.chain.iter().map(|certificate| certificate.to_vec()).collect()
     }
 
-    /// Its public key.
+    /// The id of the leaf certificate's public key.
     #[must_use]
     pub fn key(&self) -> Option<KeyId> {
         self.key
     }
 
-    /// Who it is, as of now.
+    /// Authenticates the caller against the current CAs, known keys and bans.
     ///
     /// # Errors
-    /// Its certificate is invalid and its key unknown, or the key or host is banned.
+    /// The certificate is invalid and the key is unknown, or the key or host is banned.
     pub fn identity(&self) -> Result<Identity, Distrust> {
         let identity = self.certified().map(Identity::Certified).or_else(|distrust| {
             let notary = self.credentials.sources.notary.as_ref();
@@ -96,13 +97,13 @@ impl Shown {
         self.credentials.check_bans(self.key, identity.host()).map(|()| identity)
     }
 
-    /// Whether the fleet has this ban. [`Self::identity`] checks keys and hosts; the name of a person is the agent's to find.
+    /// Whether the fleet has this ban. [`Self::identity`] checks only key and host bans; the agent checks those of people.
     #[must_use]
     pub fn has_ban(&self, ban: &Ban) -> bool {
         self.credentials.sources.notary.as_ref().is_some_and(|notary| notary.book().has_ban(ban))
     }
 
-    /// The host that it names, if the certificate has expired and is otherwise valid.
+    /// The certificate's host and expiry, if it has expired but is otherwise valid.
     #[must_use]
     pub fn expired_host(&self) -> Option<(HostId, Expiry)> {
         let Err(Distrust::Ended(last_valid)) = self.certified() else { return None };
@@ -125,10 +126,10 @@ impl Shown {
     }
 }
 
-/// Takes a connection: nothing is shown in plaintext.
+/// Accepts a connection. The client's certificates are `None` for plaintext.
 ///
 /// # Errors
-/// It broke, or the handshake failed.
+/// The connection failed or timed out, or the handshake or introduction failed.
 pub async fn accept(stream: TcpStream, credentials: &Credentials) -> io::Result<(Wire, Option<Shown>)> {
     let mut first = [0];
     let looked = timeout(HANDSHAKE_LIMIT, stream.peek(&mut first)).await;
@@ -147,7 +148,7 @@ pub async fn accept(stream: TcpStream, credentials: &Credentials) -> io::Result<
     if let Some(notary) = credentials.sources.notary.as_deref()
         && let Some(protocol @ (BY_KEY | BY_CA)) = stream.get_ref().1.alpn_protocol()
     {
-        // Without a key it is an agent that only wanted to see this one's.
+        // A client without a key only wanted to read this agent's key (see `key_at`).
         key.ok_or(io::ErrorKind::ConnectionAborted)?;
         let own = now.own.as_ref().map(|own| own.id).filter(|_| protocol == BY_KEY);
         let meeting =

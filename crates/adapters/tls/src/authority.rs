@@ -1,4 +1,4 @@
-//! A CA of one's own, for those who have none.
+//! A built-in CA for fleets without an existing PKI.
 
 use std::{
     fs::{self, OpenOptions},
@@ -22,41 +22,30 @@ use crate::{
 };
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-/// How long a CA is good for.
 const CA_DAYS: u32 = 3650;
-/// Certificates begin this long before they are made: the clocks of hosts differ.
+/// Certificates are backdated by this much to tolerate clock skew.
 const EARLIER: Duration = DAY;
 
-/// Why there is no CA, or no certificate of it.
+/// A failure to create or load a CA, or to issue a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
-    /// A file.
     #[error("{did} {}", path.display())]
     File {
-        /// What was done to it.
+        /// The operation that failed.
         did: &'static str,
-        /// The file.
         path: PathBuf,
-        /// Why not.
         source: io::Error,
     },
-    /// There is one already.
     #[error("{} already exists", .0.display())]
     Exists(PathBuf),
-    /// What is there is no CA that was made here.
+    /// The directory does not hold a CA created by [`Authority::new`].
     #[error("{} is not a CA created by `deployinator ca new`: {problem}", folder.display())]
-    Malformed {
-        /// Where it is.
-        folder: PathBuf,
-        /// What is wrong with it.
-        problem: String,
-    },
-    /// No certificate can be made of this.
+    Malformed { folder: PathBuf, problem: String },
     #[error("create a certificate")]
     Make(#[from] rcgen::Error),
 }
 
-/// A CA of one's own: `ca.crt` and `ca.key` in one folder. Who has the key can be any host and any person of the fleet.
+/// A CA, stored as `ca.crt` and `ca.key` in one directory. The key's holder can impersonate any host or person in the fleet.
 pub struct Authority {
     fleet: String,
     certificate: String,
@@ -84,19 +73,18 @@ impl std::str::FromStr for Address {
     }
 }
 
-/// What was made.
+/// The result of [`Authority::issue`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Issued {
-    /// Whom it names.
     pub name: Name,
-    /// The folder that is to be copied.
+    /// The directory to copy to the certificate's owner.
     pub folder: PathBuf,
-    /// The key was there already, and has a newer certificate now.
+    /// Whether an existing key was reused.
     pub renewed: bool,
 }
 
 impl Authority {
-    /// Makes one for this fleet. Nothing is written yet.
+    /// Generates a CA for `fleet` in memory.
     ///
     /// # Errors
     /// See [`AuthorityError`].
@@ -110,7 +98,7 @@ impl Authority {
         Ok(Self { fleet, certificate, key, addresses: Vec::new() })
     }
 
-    /// Writes it into a folder that has none.
+    /// Saves the CA to `folder`. Never overwrites an existing one.
     ///
     /// # Errors
     /// See [`AuthorityError`].
@@ -120,7 +108,7 @@ impl Authority {
         write_new(&folder.join("ca.crt"), &self.certificate, 0o644)
     }
 
-    /// Reads the one in this folder.
+    /// Loads the CA from `folder`.
     ///
     /// # Errors
     /// See [`AuthorityError`].
@@ -137,19 +125,19 @@ impl Authority {
         Ok(Self { fleet, certificate, key, addresses: Vec::new() })
     }
 
-    /// The same CA, which adds these addresses to the certificates of hosts.
+    /// Adds these addresses to the host certificates that the CA issues.
     #[must_use]
     pub fn with_addresses(self, addresses: Vec<Address>) -> Self {
         Self { addresses, ..self }
     }
 
-    /// When it expires. Its certificates are useless from then on.
+    /// The CA's expiry, which also invalidates all its certificates.
     #[must_use]
     pub fn expiry(&self) -> Option<Expiry> {
         Expiry::of(&CertificateDer::from_pem_slice(self.certificate.as_bytes()).ok()?)
     }
 
-    /// Makes a certificate, and puts it with its key and the CA into a folder: all that its owner needs. A key that is there stays.
+    /// Issues a certificate, and writes `tls.crt`, `tls.key` and `ca.crt` to `folder`. Reuses an existing key.
     ///
     /// # Errors
     /// See [`AuthorityError`].
@@ -215,7 +203,7 @@ fn make(folder: &Path) -> Result<(), AuthorityError> {
     fs::create_dir_all(folder).map_err(failed)
 }
 
-/// Written where nothing is: a key that is lost cannot be had back.
+/// Fails if the file exists, because an overwritten key cannot be recovered.
 pub(crate) fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), AuthorityError> {
     let opened = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
     match opened.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all())) {
@@ -228,7 +216,7 @@ pub(crate) fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), Author
     }
 }
 
-/// Written whole or not at all: an agent may read it just now.
+/// Replaces the file atomically, because an agent may be reading it.
 fn replace(path: &Path, text: &str) -> Result<(), AuthorityError> {
     let written = atomicfile::replace(path, text.as_bytes(), atomicfile::PUBLIC);
     written.map_err(|source| AuthorityError::File { did: "write", path: path.to_owned(), source })

@@ -1,6 +1,6 @@
-//! Whose key is whose, as far as this end knows. Kept on disk, so that a restart needs neither STS nor a leader.
+//! The local record of key owners. It is persisted, so that a restart needs neither STS nor a leader.
 //!
-//! A key is here because the fleet's keyring has it, or because this end verified it itself when no leader could.
+//! Entries come from the fleet's keyring, or from local verification when no leader was available.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,39 +19,37 @@ use model::{
 };
 use serde::{Deserialize, Serialize};
 
-/// How long a fleet that has a keyring may take to enter a host's key that this end has verified.
+/// How long a locally verified host key is kept while it is missing from a non-empty keyring.
 const GRACE_MS: u64 = 60_000;
-/// Most keys of one role, user or issuer that the fleet has not entered.
+/// Maximum number of unconfirmed keys per role, user or issuer.
 const UNCONFIRMED: usize = 128;
 
 /// A part of the fleet's keyring.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Excerpt {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// The revision at which the keyring was so.
+    /// The revision at which the excerpt was taken.
     pub revision: Revision,
-    /// The keys.
     pub keys: BTreeMap<KeyId, Verified>,
-    /// Whether plaintext was ended.
+    /// Whether plaintext is disabled.
     pub tls_only: bool,
     /// All bans.
     #[serde(default)]
     pub bans: BTreeSet<Ban>,
 }
 
-/// What this end knows of a key.
+/// The local record of one key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Whose it is.
+    /// The owner and the time of verification.
     pub verified: Verified,
-    /// The token that proved it to this end.
+    /// The token with which the key was verified locally.
     pub token: Option<Ticket>,
-    /// A revision at which the fleet's keyring had it.
+    /// A revision at which the fleet's keyring contained the key.
     pub confirmed: Option<Revision>,
 }
 
-/// Whose key is whose.
+/// A persistent map from keys to their owners, along with the fleet's bans.
 #[derive(Debug)]
 pub struct Book {
     file: PathBuf,
@@ -70,13 +68,13 @@ struct Pages {
     tls_only: bool,
     #[serde(default)]
     bans: BTreeSet<Ban>,
-    /// Bans of the cluster before this one, which this one has not taken over. It may be an empty one that a recovery will replace.
+    /// Bans of the previous cluster that the current one lacks. The current one may be an empty cluster awaiting recovery.
     #[serde(default)]
     former_bans: BTreeSet<Ban>,
 }
 
 impl Book {
-    /// With what an earlier run wrote down of this fleet. A file that cannot be read only means that no key is known yet.
+    /// Loads the book. Starts empty if the file is unreadable or belongs to another fleet.
     #[must_use]
     pub fn open(file: &Path, fleet: &str) -> Self {
         let written = fs::read(file).ok().and_then(|text| serde_json::from_slice::<Pages>(&text).ok());
@@ -85,7 +83,7 @@ impl Book {
         Self { file: file.to_owned(), pages: Mutex::new(pages), writing: Mutex::default() }
     }
 
-    /// What is known of a key that comes from this address.
+    /// Looks up an unexpired key. A host's key is valid only from its recorded address.
     #[must_use]
     pub fn get(&self, key: KeyId, at: IpAddr) -> Option<Entry> {
         let entry = self.lock().entries.get(&key).cloned()?;
@@ -93,7 +91,7 @@ impl Book {
         (entry.verified.counts(now()) && !is_elsewhere).then_some(entry)
     }
 
-    /// The keys that `wanted` picks.
+    /// The entries that match `wanted`.
     #[must_use]
     pub fn find(&self, wanted: impl Fn(&Entry) -> bool) -> BTreeMap<KeyId, Entry> {
         let pages = self.lock();
@@ -101,7 +99,7 @@ impl Book {
         found.map(|(key, entry)| (*key, entry.clone())).collect()
     }
 
-    /// Whether the fleet has ended plaintext.
+    /// Whether the fleet has disabled plaintext.
     #[must_use]
     pub fn is_tls_only(&self) -> bool {
         self.lock().tls_only
@@ -126,10 +124,10 @@ impl Book {
         self.lock().bans.contains(ban)
     }
 
-    /// This end has verified a key itself. That takes nothing away that the fleet has confirmed.
+    /// Records a locally verified key. Only expired or unconfirmed entries are evicted.
     ///
     /// # Errors
-    /// The token was used here before.
+    /// The token has already been used here.
     pub fn note(&self, key: KeyId, owner: Owner, token: Option<Ticket>) -> Result<(), Refusal> {
         let (mut pages, at) = (self.lock(), now());
         if let Some(token) = &token {
@@ -152,7 +150,7 @@ impl Book {
         Ok(())
     }
 
-    /// The fleet has refused a key.
+    /// Removes a key that the fleet rejected.
     pub fn forget(&self, key: KeyId) {
         let was_known = self.lock().entries.remove(&key).is_some();
         if was_known {
@@ -160,7 +158,7 @@ impl Book {
         }
     }
 
-    /// Takes over what the fleet says. Keys that were `asked` about and are missing have ended.
+    /// Applies an excerpt of the keyring. Keys that match `asked` but are missing from the excerpt count as revoked.
     pub fn merge(&self, excerpt: &Excerpt, asked: impl Fn(&KeyId) -> bool) {
         let has_changed = self.lock().merge(excerpt, asked, now());
         if has_changed {
@@ -171,7 +169,7 @@ impl Book {
     fn save(&self) {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         let text = serde_json::to_vec(&*self.lock()).map_err(io::Error::from);
-        // After a restart the fleet is asked again, so a failure is no reason to refuse a caller.
+        // The keyring is fetched again after a restart, so a failed write need not reject the caller.
         if let Err(error) = text.and_then(|text| atomicfile::replace(&self.file, &text, atomicfile::PUBLIC)) {
             tracing::warn!(%error, file = %self.file.display(), "failed to save known keys and bans");
         }
@@ -183,10 +181,10 @@ impl Book {
 }
 
 impl Pages {
-    /// Returns whether anything is worth writing down.
+    /// Returns whether the book needs saving.
     fn merge(&mut self, excerpt: &Excerpt, asked: impl Fn(&KeyId) -> bool, now: WallTime) -> bool {
         if self.cluster.as_ref() != Some(&excerpt.cluster) {
-            // Revisions of two clusters do not compare.
+            // Revisions from different clusters are not comparable.
             (self.cluster, self.revision) = (Some(excerpt.cluster.clone()), Revision(0));
             self.former_bans = self.bans.clone();
             self.entries
@@ -195,7 +193,7 @@ impl Pages {
                 .for_each(|at| *at = Revision(0));
         }
         let before = (self.entries.len(), self.tls_only);
-        // Members are not all equally far: an older word ends nothing that a newer one has confirmed.
+        // An excerpt from a lagging member must not revoke a key that a later revision confirmed.
         let has_ended = |entry: &Entry| match entry.confirmed {
             Some(at) => at <= excerpt.revision,
             None if entry.verified.owner.host().is_none() => !entry.verified.counts(now),
@@ -223,7 +221,7 @@ impl Pages {
     }
 }
 
-/// A time of day as keys and signed calls have it.
+/// Converts to the Unix milliseconds used by keys and signed calls.
 #[must_use]
 pub fn wall_time(time: SystemTime) -> WallTime {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! How agents are reached.
+//! Outgoing connections to agents.
 
 use std::{
     io,
@@ -34,19 +34,18 @@ use crate::{
     wire::{Peer, Wire},
 };
 
-/// Why an agent was not reached.
+/// A failure to connect to an agent.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// The network.
     #[error(transparent)]
     Network(#[from] io::Error),
-    /// It has no TLS, or no longer answers.
+    /// The peer does not speak TLS, or closed the connection during the handshake.
     #[error("it does not answer in TLS: it is not an agent, or its transport.tls is not set")]
     Plaintext,
-    /// Its key, or that of this end, is known to nobody.
+    /// One side could not prove who owns its key.
     #[error("{0}")]
     Unproven(String),
-    /// It is not who it should be.
+    /// The peer's identity was rejected.
     #[error("{0}")]
     Distrust(Distrust),
 }
@@ -62,31 +61,31 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// With these credentials, to any host of their fleet.
+    /// Creates a connector that accepts any host in the credentials' fleet.
     #[must_use]
     pub fn new(credentials: Credentials) -> Self {
         Self { credentials, from: None, wanted: None, or_plaintext: false, within: Duration::MAX }
     }
 
-    /// From this address of one's own.
+    /// Binds to this local address.
     #[must_use]
     pub fn from(self, from: Option<IpAddr>) -> Self {
         Self { from, ..self }
     }
 
-    /// To this host, and to no other one at its address.
+    /// Requires the peer to be this host.
     #[must_use]
     pub fn to_host(self, host: Option<HostId>) -> Self {
         Self { wanted: host, ..self }
     }
 
-    /// In plaintext to those that do not answer in TLS, while a fleet goes over to it.
+    /// Allows a fallback to plaintext while the fleet migrates to TLS.
     #[must_use]
     pub fn or_plaintext(self, or_plaintext: bool) -> Self {
         Self { or_plaintext, ..self }
     }
 
-    /// Gives up on an agent that takes this long to accept, or then to shake hands. It may take longer to have a proof verified.
+    /// Sets the timeout for the TCP connect and, separately, for the handshake. It does not cover proof verification.
     #[must_use]
     pub fn within(self, within: Duration) -> Self {
         Self { within, ..self }
@@ -114,7 +113,7 @@ impl Connector {
         Ok(Wire::Dialed(Box::new(stream), Box::new(peer)))
     }
 
-    /// By certificates where both ends have one, else by keys.
+    /// Authenticates with CA certificates if both sides have one, and with proven keys otherwise.
     async fn meet(&self, uri: &Uri) -> Result<Stream, ConnectError> {
         let now = self.credentials.now();
         if let Some((key, signed)) = &now.certified {
@@ -144,7 +143,7 @@ impl Connector {
         let (at, own, asked) =
             (stream.get_ref().0.peer_addr()?.ip().to_canonical(), Some(own.id), notary.clone());
         let renewal = now.renewal.clone();
-        // The caller may give up before a notary has answered: the next connection is the better for it.
+        // Spawn the introduction so that it finishes even if the caller times out. The next connection reuses its result.
         let introduced = tokio::spawn(async move {
             Meeting { notary: &*asked, side, own, renewal, theirs, at }
                 .introduce(&mut stream)
@@ -166,7 +165,7 @@ impl Connector {
         Ok(stream)
     }
 
-    /// The address does not matter: it is not known when a certificate is made, and a host's name is worth more.
+    /// Checks the host name rather than the address, which is unknown when a certificate is issued.
     fn check_certificate(&self, signed: &Signed, chain: &[CertificateDer<'_>]) -> Result<(), Distrust> {
         let (key, now) = (chain.first().and_then(key_of).ok_or(Distrust::Missing)?, UnixTime::now());
         match trust::name(&[], chain, None, "", now) {
@@ -232,20 +231,20 @@ fn chain(stream: &Stream) -> &[CertificateDer<'static>] {
     stream.get_ref().1.peer_certificates().unwrap_or_default()
 }
 
-/// The own key of the agent that listens there.
+/// Reads the key that the agent at `address` presents for introductions, without verifying its owner.
 ///
 /// # Errors
-/// None does.
+/// The connection or the handshake failed.
 pub async fn key_at(address: SocketAddr) -> io::Result<Option<KeyId>> {
     let stream = shake(TcpStream::connect(address).await?, None, BY_KEY).await?;
     Ok(chain(&stream).first().and_then(key_of))
 }
 
-/// What a handshake that failed says of the other end.
+/// Detects whether a handshake failed because the peer speaks plaintext.
 fn told(error: io::Error) -> ConnectError {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
         Some(Error::InvalidMessage(_)) => ConnectError::Plaintext,
-        // HTTP/2 takes the beginning of TLS for garbage, and ends the connection.
+        // A plaintext HTTP/2 server closes the connection when it receives a ClientHello.
         None if matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset) => {
             ConnectError::Plaintext
         }

@@ -1,4 +1,4 @@
-//! Who this end is, and whom it trusts. Its files are read again when they change.
+//! The local identity and trust anchors, which are reloaded when their files change.
 
 use std::{
     fmt, fs,
@@ -24,36 +24,38 @@ use crate::{
     trust::{Distrust, Signed},
 };
 
-/// The last renewal is kept beside the key, in a file with this ending.
+/// The extension of the file, next to the key, that holds the last renewal.
 const RENEWAL: &str = "renewal";
 
-/// What credentials are made of. At least one of `folder` and `own` is needed; a host has both while its fleet goes from one to the other.
+/// The inputs for [`Credentials`]. At least one of `folder` and `own` is required. A host has both while its fleet migrates
+/// between them.
 #[derive(Clone, Default)]
 pub struct Sources {
     /// A folder with `ca.crt`, `tls.crt` and `tls.key`.
     pub folder: Option<PathBuf>,
-    /// A key that no CA has signed.
+    /// A self-signed key.
     pub own: Option<OwnKey>,
-    /// Proves whose that key is, and knows such keys of others.
+    /// Proves the ownership of `own`, and verifies the self-signed keys of peers.
     pub notary: Option<Arc<dyn Notary>>,
 }
 
-/// A key that no CA has signed.
+/// Settings for a self-signed key.
 #[derive(Debug, Clone)]
 pub struct OwnKey {
-    /// Its file, which is made if there is none.
+    /// The key file. Created if missing.
     pub file: PathBuf,
-    /// Whose it is.
+    /// The key's owner.
     pub name: Name,
-    /// A CA for those of the other kind: a host takes people's certificates from it, a person those of hosts.
+    /// A CA for peers of the other kind: hosts use it to verify people, and people to verify hosts.
     pub ca: Option<PathBuf>,
 }
 
-/// A host's present key and its next one, each signed by the other: a host can hand over only its own name, and only to a key that it has.
+/// A key rotation, signed by both the old and the new key. A host can therefore transfer only its own identity, and only
+/// to a key that it holds.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Renewal {
     pub(crate) keys: [KeyId; 2],
-    /// The certificate and the signature of each.
+    /// The certificate and signature for each key.
     signed: [(Vec<u8>, Vec<u8>); 2],
 }
 
@@ -77,23 +79,23 @@ impl Renewal {
     }
 }
 
-/// Who this end is, and whom it trusts. Clones share it, and what is read again.
+/// The local identity and trust anchors. Clones share them, including reloads.
 #[derive(Clone)]
 pub struct Credentials {
     pub(crate) sources: Arc<Sources>,
-    /// Keys of agents that the user has named.
+    /// Agent keys that the user has pinned.
     pub(crate) pinned: Arc<[KeyId]>,
     loaded: Arc<RwLock<Arc<Loaded>>>,
 }
 
-/// What the files said when they were read last.
+/// A snapshot of the credential files.
 pub(crate) struct Loaded {
     pub(crate) name: Name,
     pub(crate) certified: Option<(Key, Signed)>,
     pub(crate) own: Option<Key>,
-    /// How that key came from the one before.
+    /// The rotation that produced `own`.
     pub(crate) renewal: Option<Renewal>,
-    /// Of [`OwnKey::ca`].
+    /// Loaded from [`OwnKey::ca`].
     pub(crate) others: Option<Signed>,
     pub(crate) server: Arc<ServerConfig>,
     expiries: Expiries,
@@ -101,7 +103,7 @@ pub(crate) struct Loaded {
 }
 
 impl Credentials {
-    /// With the certificate in this folder.
+    /// Loads the certificate, key and CA from `folder`.
     ///
     /// # Errors
     /// See [`FilesError`].
@@ -109,7 +111,7 @@ impl Credentials {
         Self::new(Sources { folder: Some(folder.to_owned()), ..Sources::default() })
     }
 
-    /// Reads all that `sources` name.
+    /// Loads the credentials from `sources`.
     ///
     /// # Errors
     /// See [`FilesError`].
@@ -119,13 +121,13 @@ impl Credentials {
         Ok(Self { sources: Arc::new(sources), pinned: Arc::default(), loaded })
     }
 
-    /// The same, which takes agents with these keys for hosts of its fleet without a check.
+    /// Pins these agent keys, which are then trusted as hosts of the fleet without verification.
     #[must_use]
     pub fn trusting(self, agents: Vec<KeyId>) -> Self {
         Self { pinned: agents.into(), ..self }
     }
 
-    /// Reads the files again. Says whether they had changed; where they cannot be used, what was read before stays.
+    /// Reloads the files and returns whether they changed. On error, the previous credentials stay in use.
     ///
     /// # Errors
     /// See [`FilesError`].
@@ -138,13 +140,13 @@ impl Credentials {
         Ok(true)
     }
 
-    /// This end's own name.
+    /// The local identity's name.
     #[must_use]
     pub fn name(&self) -> Name {
         self.now().name.clone()
     }
 
-    /// What signed calls and tokens call this end's fleet: as its certificate does, and as its own key does.
+    /// The fleet names for signed calls and tokens, from the certificate and from the self-signed key.
     #[must_use]
     pub fn fleets(&self) -> Vec<String> {
         let mut fleets = vec![bare(&self.now().name.fleet).to_owned()];
@@ -166,7 +168,7 @@ impl Credentials {
         self.now().expiries
     }
 
-    /// The keys that this end may show.
+    /// The keys that may be presented in a handshake.
     #[must_use]
     pub fn keys(&self) -> Vec<KeyId> {
         let now = self.now();
@@ -180,45 +182,45 @@ impl Credentials {
         subjects.find(|ban| notary.book().has_ban(ban)).map_or(Ok(()), |ban| Err(Distrust::Banned(ban)))
     }
 
-    /// Signs a call with the key that agents are shown.
+    /// Signs a call with the CA-signed key, or else with the self-signed key.
     #[must_use]
     pub fn sign(&self, call: &[u8]) -> Option<Vec<u8>> {
         self.now().first_key()?.sign(Purpose::Call, call)
     }
 
-    /// The certificates of that key.
+    /// The certificate chain of the key that [`Self::sign`] uses.
     #[must_use]
     pub fn chain(&self) -> Vec<Vec<u8>> {
         self.now().first_key().iter().flat_map(|key| &key.certified.cert).map(|der| der.to_vec()).collect()
     }
 
-    /// The name that a trusted CA gives a caller with these certificates.
+    /// Verifies a client's chain against the trusted CAs, and returns its name.
     ///
     /// # Errors
-    /// None does.
+    /// See [`Distrust`].
     pub fn certified(&self, chain: &[Vec<u8>]) -> Result<Name, Distrust> {
         self.now().caller(&chain.iter().map(|der| CertificateDer::from(&der[..])).collect::<Vec<_>>())
     }
 
-    /// The key that no CA has signed.
+    /// The id of the self-signed key.
     #[must_use]
     pub fn own_key(&self) -> Option<KeyId> {
         self.now().own.as_ref().map(|own| own.id)
     }
 
-    /// How long ago that key was made.
+    /// The age of the self-signed key.
     #[must_use]
     pub fn age(&self) -> Option<Duration> {
         fs::metadata(&self.sources.own.as_ref()?.file).ok()?.modified().ok()?.elapsed().ok()
     }
 
-    /// That key as its own successor, which ends the one before it.
+    /// A renewal from the current key to itself, which retires the previous key.
     #[must_use]
     pub fn confirmation(&self) -> Option<Renewal> {
         self.now().own.as_ref().and_then(|own| Renewal::new(own, own))
     }
 
-    /// Makes the next key, and uses it from when `announce` says that others know it. Until then it waits on disk.
+    /// Generates the next key, and switches to it if `announce` returns true. Otherwise the key stays on disk for a retry.
     ///
     /// # Errors
     /// See [`FilesError`].
@@ -247,7 +249,7 @@ impl Credentials {
         atomicfile::sync_parent(file).map_err(failed).map(|()| true)
     }
 
-    /// Whether the fleet has ended plaintext.
+    /// Whether the fleet has disabled plaintext.
     #[must_use]
     pub fn is_tls_only(&self) -> bool {
         self.sources.notary.as_ref().is_some_and(|notary| notary.book().is_tls_only())
@@ -265,14 +267,14 @@ impl fmt::Debug for Credentials {
 }
 
 impl Sources {
-    /// What others may change.
+    /// The contents of the externally managed files, for change detection.
     fn texts(&self) -> Result<Vec<Vec<u8>>, FilesError> {
         let paths = self.folder.iter().flat_map(|folder| files::in_folder(folder));
         paths.chain(self.own.iter().filter_map(|own| own.ca.clone())).map(|path| files::read(&path)).collect()
     }
 
     fn load(&self, own: Option<Key>) -> Result<Loaded, FilesError> {
-        // First: a file that changes from here on is read once more.
+        // Read these first, so that a change during loading triggers another reload.
         let texts = self.texts()?;
         let found = self.folder.as_deref().map(files::folder).transpose()?;
         let (name, certified) = found.map(|(name, key, signed)| (name, (key, signed))).unzip();
@@ -311,7 +313,7 @@ impl Loaded {
         self.certified.as_ref().map(|(key, _)| key).or(self.own.as_ref())
     }
 
-    /// The name that a trusted CA gives a caller.
+    /// Verifies a client's chain against the trusted CAs, and returns its name.
     pub(crate) fn caller(&self, chain: &[CertificateDer<'_>]) -> Result<Name, Distrust> {
         let now = UnixTime::now();
         let found = self.certified.as_ref().map(|(_, signed)| signed.caller(chain, now));

@@ -1,4 +1,4 @@
-//! When certificates expire.
+//! Certificate expiry dates.
 
 use std::{
     fmt,
@@ -15,18 +15,18 @@ pub const WARNING_PERIOD: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Expiry(pub SystemTime);
 
-/// The expiries of one end's files.
+/// The expiry dates of a set of credentials.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Expiries {
-    /// Of its certificate, or of an intermediate one.
+    /// The earliest expiry of the leaf and intermediate certificates.
     pub certificate: Option<Expiry>,
-    /// Of the first CA to expire.
+    /// The earliest expiry of a trusted CA.
     pub ca: Option<Expiry>,
 }
 
 impl Expiry {
     pub(crate) fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
-        // webpki has no accessor for the date, but its error for a time after it has one.
+        // webpki exposes `notAfter` only through the `CertExpired` error.
         let never = UnixTime::since_unix_epoch(Duration::MAX);
         let parsed = EndEntityCert::try_from(certificate).ok()?;
         match parsed.verify_for_usage(
@@ -63,14 +63,14 @@ impl Expiry {
         humantime::format_rfc3339_seconds(self.0).to_string().chars().take_while(|c| *c != 'T').collect()
     }
 
-    /// Whether it is within the warning period, or past.
+    /// Whether the expiry has passed or is within the warning period.
     #[must_use]
     pub fn is_near(self) -> bool {
         self.0 < SystemTime::now() + WARNING_PERIOD
     }
 }
 
-/// The predicate of a sentence about the certificate.
+/// Formats as "expires at TIME" or "expired at TIME".
 impl fmt::Display for Expiry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let at = humantime::format_rfc3339_seconds(self.0);

@@ -14,33 +14,16 @@ use crate::{
     trust::{self, Distrust, Signed},
 };
 
-/// Why the files cannot be used.
+/// A failure to load or save credential files.
 #[derive(Debug, thiserror::Error)]
 pub enum FilesError {
-    /// One cannot be read.
     #[error("read {}", path.display())]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// A key of one's own cannot be kept.
+    Read { path: PathBuf, source: io::Error },
+    /// A self-signed key or its renewal cannot be saved.
     #[error("write {}", path.display())]
-    Write {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// One is not what it should be.
+    Write { path: PathBuf, source: io::Error },
     #[error("{} {problem}", path.display())]
-    Malformed {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong with it.
-        problem: String,
-    },
+    Malformed { path: PathBuf, problem: String },
 }
 
 impl FilesError {
@@ -55,7 +38,7 @@ impl FilesError {
     }
 }
 
-/// The CAs that are trusted; one's own certificate, with those between it and the CA; and its key.
+/// The paths of the trusted CAs, the certificate chain and the private key.
 pub(crate) fn in_folder(folder: &Path) -> [PathBuf; 3] {
     ["ca.crt", "tls.crt", "tls.key"].map(|file| folder.join(file))
 }
@@ -72,7 +55,7 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     }
 }
 
-/// What the CAs in this file have signed for this fleet.
+/// Loads the CAs in `path` as trust anchors for `fleet`.
 pub(crate) fn ca(path: &Path, fleet: &str) -> Result<Signed, FilesError> {
     let anchors = trust::anchors(&certificates(path)?, UnixTime::now());
     Ok(Signed {
@@ -81,7 +64,7 @@ pub(crate) fn ca(path: &Path, fleet: &str) -> Result<Signed, FilesError> {
     })
 }
 
-/// The same for a CA that a host can do without: once that has ended, nothing is signed.
+/// Like [`ca`], but expired CAs give an empty trust store instead of an error.
 pub(crate) fn spare_ca(path: &Path, fleet: &str) -> Result<Signed, FilesError> {
     match ca(path, fleet) {
         Err(error) if error.is_expired_ca() => Ok(Signed { anchors: Vec::new(), fleet: fleet.into() }),
@@ -89,10 +72,10 @@ pub(crate) fn spare_ca(path: &Path, fleet: &str) -> Result<Signed, FilesError> {
     }
 }
 
-/// Why the CAs in this file will be of no use to this fleet after so long; nothing if they will.
+/// Returns a warning if all CAs in the file have expired, will expire within `after`, or belong to another fleet.
 ///
 /// # Errors
-/// It holds no CA.
+/// The file is unreadable or contains no CA.
 pub fn ca_warning(path: &Path, fleet: &str, after: Duration) -> Result<Option<String>, FilesError> {
     if spare_ca(path, fleet)?.anchors.is_empty() {
         return Ok(Some("has expired".into()));
@@ -102,7 +85,7 @@ pub fn ca_warning(path: &Path, fleet: &str, after: Duration) -> Result<Option<St
     if trust::anchors(&all, then).is_err() {
         return Ok(Some(format!("expires within {} days", after.as_secs() / (24 * 60 * 60))));
     }
-    // CAs of others need not name a fleet.
+    // An external CA may not name any fleet.
     let another = |der| {
         let ca = webpki::EndEntityCert::try_from(der).ok()?;
         let named = ca.valid_uri_names().find_map(|name| name.strip_prefix("spiffe://"))?;
@@ -112,15 +95,16 @@ pub fn ca_warning(path: &Path, fleet: &str, after: Duration) -> Result<Option<St
     Ok(others.map(|others| format!("belongs to the fleet {}, not to {fleet}", others.join(" and "))))
 }
 
-/// Looks whether a file holds a CA.
+/// Checks that the file contains a usable CA.
 ///
 /// # Errors
-/// It does not.
+/// See [`FilesError`].
 pub fn check_ca(path: &Path) -> Result<(), FilesError> {
     ca(path, "").map(drop)
 }
 
-/// A certificate that has ended, or that a wrong clock takes for one, does not fail: others refuse it, and a newer one is read when it comes.
+/// Loads a credentials directory. A certificate outside its validity period is not an error here: the clock may be wrong,
+/// peers check it anyway, and a renewed one is picked up on reload.
 pub(crate) fn folder(folder: &Path) -> Result<(Name, Key, Signed), FilesError> {
     let [cas, certificate, key] = in_folder(folder);
     let (anchors, chain, now) = (ca(&cas, "")?.anchors, certificates(&certificate)?, UnixTime::now());

@@ -1,6 +1,7 @@
-//! The handshake. All that it establishes is that each end has the key of the certificate it shows.
+//! The TLS handshake, which only proves that each side holds the key of its certificate.
 //!
-//! What that key is worth is looked at afterwards, before anything is asked or answered: an alert of TLS has no words, and a key may have to be proven first.
+//! Trust is checked afterwards, before any request is sent or served. A TLS alert cannot carry an explanation, and a key's
+//! owner may have to be proven first.
 
 use std::sync::Arc;
 
@@ -23,11 +24,11 @@ use tokio_rustls::rustls::{
 
 use crate::key::Key;
 
-/// HTTP/2 at once. The agent shows its certificate, if it has one.
+/// ALPN id for plain HTTP/2. The agent presents its CA-signed certificate, if it has one.
 pub(crate) const HTTP2: &[u8] = b"h2";
-/// An introduction, then HTTP/2. The agent shows its own key, if it has one.
+/// ALPN id for an introduction followed by HTTP/2. The agent presents its self-signed key, if it has one.
 pub(crate) const BY_KEY: &[u8] = b"deployinator/1";
-/// The same for a caller who knows agents by a CA.
+/// Like [`BY_KEY`], for a client that verifies agents with a CA.
 pub(crate) const BY_CA: &[u8] = b"deployinator/1+ca";
 
 pub(crate) fn server(certified: Option<&Key>, own: Option<&Key>, introduces: bool) -> Arc<ServerConfig> {
@@ -41,7 +42,7 @@ pub(crate) fn server(certified: Option<&Key>, own: Option<&Key>, introduces: boo
         .with_cert_resolver(Arc::new(Shows { certified, own }));
     let protocols = if introduces { &[BY_KEY, BY_CA, HTTP2][..] } else { &[HTTP2] };
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
-    // A caller who comes back shows its certificate again.
+    // Disable session resumption, so that every connection presents its certificate.
     config.send_tls13_tickets = 0;
     Arc::new(config)
 }
@@ -65,7 +66,7 @@ pub(crate) fn client(key: Option<&Key>, protocol: &[u8]) -> Arc<ClientConfig> {
     Arc::new(config)
 }
 
-/// What an agent shows to whom.
+/// Selects the server certificate by ALPN.
 #[derive(Debug)]
 struct Shows {
     certified: Option<Arc<CertifiedKey>>,
@@ -79,7 +80,7 @@ impl ResolvesServerCert for Shows {
     }
 }
 
-/// Checks the signature of the handshake, and nothing else.
+/// Verifies only the handshake signature.
 #[derive(Debug)]
 struct HasKey {
     algorithms: WebPkiSupportedAlgorithms,

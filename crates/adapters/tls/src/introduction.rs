@@ -1,9 +1,10 @@
-//! How two ends whose keys nobody has signed get to know each other, before anything else is said on their connection.
+//! Mutual authentication of self-signed keys, between the TLS handshake and the first request.
 //!
-//! Each says whether it knows the other one's key. Who is not known proves who it is, to a [`Notary`] that the other one has. The proof is bound to the
-//! key of this very connection and to a number that the other one has drawn for it. Who calls proves first: strangers learn nothing.
+//! Each side states whether it knows the peer's key. An unknown side sends a proof of identity, which the peer's
+//! [`Notary`] verifies. The proof is bound to the connection's key and to the peer's nonce. The client proves first, so
+//! that unauthenticated clients learn nothing.
 //!
-//! A token is bound to nothing, or not to a nonce, and could be used by anyone who is shown it. So its holder has the agent prove first.
+//! A token is not bound to a nonce, so its recipient could replay it. With tokens, the agent therefore proves first.
 
 use std::{future::Future, io, net::IpAddr, pin::Pin, time::Duration};
 
@@ -16,56 +17,54 @@ use tokio::{
 
 use crate::{book::Book, credentials::Renewal};
 
-/// Longest word.
 const LIMIT_BYTES: usize = 64 << 10;
-/// Longest introduction: the notaries ask somebody else.
+/// Timeout for the whole introduction, including the notaries' calls to external services.
 const LIMIT: Duration = Duration::from_secs(20);
 
-/// What a proof is good for.
+/// The context to which a proof is bound.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Binding {
-    /// What the end that asks for it has drawn.
+    /// The verifier's random challenge.
     pub nonce: [u8; 32],
-    /// The key of the end that proves who it is.
+    /// The prover's key.
     pub key: KeyId,
 }
 
-/// How the owner of a key shows who it is.
+/// Evidence of a key owner's identity.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Proof {
-    /// A signed question to STS, as JSON.
+    /// A signed STS request, as JSON.
     Aws(String),
     /// An OIDC token.
     Token(String),
 }
 
-/// The audience of tokens for a fleet. With a key, the token is good for that key only.
+/// The token audience for a fleet. With `key`, the token is valid only for that key.
 #[must_use]
 pub fn audience(fleet: &str, key: Option<KeyId>) -> String {
     format!("deployinator:{fleet}{}", key.map(|key| format!(":{key}")).unwrap_or_default())
 }
 
-/// What comes of asking a notary.
+/// The future returned by [`Notary`] methods.
 pub type Answer<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Knows how somebody proves who it is without a secret that anybody handed out.
+/// Creates and verifies proofs of identity that need no shared secret.
 pub trait Notary: Send + Sync {
-    /// The keys that are known.
+    /// The known keys.
     fn book(&self) -> &Book;
-    /// Whether this end shows a token when it calls, or takes tokens when it is called.
+    /// Whether this side presents a token as a client, or accepts tokens as a server.
     fn has_tokens(&self) -> bool;
-    /// Proves who this end is.
+    /// Creates a proof of the local identity.
     fn prove(&self, binding: Binding) -> Answer<'_, Result<Proof, String>>;
-    /// Whether a key from this address needs no proof. It is in the book then.
+    /// Whether `key` needs no proof from address `at`. If true, the key is in the book.
     fn knows(&self, key: KeyId, at: IpAddr) -> Answer<'_, bool> {
         Box::pin(async move { self.book().get(key, at).is_some() })
     }
-    /// Checks a proof that came from this address, and enters its key into the book.
+    /// Verifies a proof received from `at`, and adds its key to the book.
     fn verify(&self, proof: Proof, binding: Binding, at: IpAddr) -> Answer<'_, Result<(), String>>;
 }
 
-/// Why two ends do not get to know each other.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unintroduced {
     #[error(transparent)]
@@ -83,7 +82,7 @@ struct Hello {
     tokens: bool,
 }
 
-/// Which end of a meeting this is.
+/// The local role in an introduction.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Side {
     Called,
@@ -91,22 +90,22 @@ pub(crate) enum Side {
     CallingPerson,
 }
 
-/// Two ends that meet, as one of them sees it.
+/// One side's state for an introduction.
 pub(crate) struct Meeting<'a> {
     pub(crate) notary: &'a dyn Notary,
     pub(crate) side: Side,
-    /// This end's key, unless it has shown a certificate.
+    /// The local self-signed key. `None` if a CA-signed certificate was presented.
     pub(crate) own: Option<KeyId>,
-    /// How that key came from the one before.
+    /// The rotation that produced `own`.
     pub(crate) renewal: Option<Renewal>,
-    /// The other one's key, unless a trusted CA has signed it or the user has named it.
+    /// The peer's key. `None` if it is CA-signed or pinned.
     pub(crate) theirs: Option<KeyId>,
-    /// Where it is.
+    /// The peer's address.
     pub(crate) at: IpAddr,
 }
 
 impl Meeting<'_> {
-    /// Introduces both ends to each other.
+    /// Runs the exchange with a timeout.
     pub(crate) async fn introduce<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         stream: &mut S,
@@ -157,7 +156,8 @@ impl Meeting<'_> {
         verdict.map_err(Unintroduced::Unknown)
     }
 
-    /// An end that has missed a host's renewal needs no STS for it. An agent takes that only from a key that the fleet has confirmed.
+    /// Accepts a host's new key based on its renewal, without calling STS. An agent requires that the fleet has confirmed
+    /// the old key.
     fn take_over(&self, renewal: &Renewal, key: KeyId) -> Option<()> {
         let [old, _] = renewal
             .keys()
@@ -183,7 +183,7 @@ impl Meeting<'_> {
             Ok(proof) => self.notary.verify(proof, binding, self.at).await,
             Err(why) => Err(format!("it cannot prove who it is: {why}")),
         };
-        // A key that was proven to this end before is asked about again for the fleet's sake, and loses nothing by that.
+        // A locally known key may be verified again so that the fleet can confirm it. It stays valid if that fails.
         let verdict =
             verdict.or_else(|why| self.notary.book().get(binding.key, self.at).map(drop).ok_or(why));
         write(stream, &verdict).await?;

@@ -1,4 +1,4 @@
-//! This end's key: how it is made and renewed, and what it signs beside handshakes.
+//! Generates and loads private keys, and signs calls and renewals.
 
 use std::{fmt, fs, path::Path, sync::Arc};
 
@@ -15,19 +15,19 @@ use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert};
 
 use crate::{authority, files::FilesError};
 
-/// A private key, with the certificates that are shown for it.
+/// A private key and its certificate chain.
 #[derive(Debug, Clone)]
 pub(crate) struct Key {
     pub(crate) id: KeyId,
     pub(crate) certified: Arc<CertifiedKey>,
 }
 
-/// What a signature is for. One for one purpose is none for another, nor for a handshake.
+/// Separates signature domains: a signature is not valid for another purpose or for a handshake.
 #[derive(Debug, Clone, Copy)]
 pub enum Purpose {
-    /// A call that an agent may pass on.
+    /// A call that an agent may forward.
     Call,
-    /// A host's next key.
+    /// A host's key rotation.
     Renewal,
 }
 
@@ -40,7 +40,7 @@ impl Purpose {
         [purpose.as_bytes(), text].concat()
     }
 
-    /// The key of this certificate, if it has signed the text.
+    /// Verifies a signature over `text`, and returns the id of the certificate's key.
     #[must_use]
     pub fn signer(self, certificate: &[u8], text: &[u8], signature: &[u8]) -> Option<KeyId> {
         let (certificate, text) = (CertificateDer::from(certificate), self.before(text));
@@ -52,7 +52,7 @@ impl Purpose {
     }
 }
 
-/// The public key of a certificate.
+/// The SHA-256 of a certificate's public key.
 pub(crate) fn key_of(certificate: &CertificateDer<'_>) -> Option<KeyId> {
     let own = EndEntityCert::try_from(certificate).ok()?;
     Some(KeyId(Sha256::digest(own.subject_public_key_info().as_ref()).into()))
@@ -70,18 +70,18 @@ impl Key {
         })
     }
 
-    /// The key in this file, which is made if there is none. It signs its own certificate, because TLS wants one.
+    /// Loads the key from `path`, generating it if missing. Adds a self-signed certificate, because TLS requires one.
     pub(crate) fn own(path: &Path) -> Result<Self, FilesError> {
         let unfit = |error: &dyn fmt::Display| {
             FilesError::malformed(path, format!("contains no usable key: {error}"))
         };
         if !path.exists() {
-            // Whole or not at all, and one for two commands that start together.
+            // A hard link publishes the key atomically, and concurrent commands end up with the same key.
             let draft = path.with_extension(format!("{:x}.new", rand::random::<u64>()));
             let key = KeyPair::generate().map_err(|error| unfit(&error))?;
             let written =
                 authority::write_new(&draft, &key.serialize_pem(), 0o600).map_err(std::io::Error::other);
-            // A host that came back from a power failure with another key would be refused.
+            // Sync the directory, because a host that lost its key in a power failure would be rejected.
             let linked = written
                 .and_then(|()| fs::hard_link(&draft, path))
                 .and_then(|()| atomicfile::sync_parent(path));

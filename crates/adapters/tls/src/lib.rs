@@ -1,13 +1,16 @@
-//! Connections whose ends know each other: TLS 1.3, a certificate at both.
+//! Mutually authenticated TLS 1.3 connections.
 //!
-//! What a key is trusted for is found out in one of two ways. Either a CA has signed a certificate that names its owner: see [`Name`], and
-//! [`Authority`] for those who have no CA. Or its owner proves who it is to a [`Notary`], once, and the key is remembered.
-//! Agents take connections with [`accept`], and everybody makes them with a [`Connector`].
+//! A key's owner is established in one of two ways:
 //!
-//! Promise: a server whose certificate does not do is never spoken to. A caller whose certificate does not do can still be answered, with the
-//! reason that [`Shown::identity`] gives.
+//! - A CA-signed certificate names the owner (see [`Name`]). [`Authority`] provides a built-in CA.
+//! - The owner proves its identity to a [`Notary`] once, and the key is recorded.
 //!
-//! Absent on purpose: what each may do. That is the agent's to say.
+//! Servers use [`accept`], and clients use a [`Connector`].
+//!
+//! Guarantees: no request is sent to a server with an untrusted certificate. A client with an untrusted certificate can
+//! still receive an error response, with the reason from [`Shown::identity`].
+//!
+//! Out of scope: authorization, which the agent handles.
 
 mod accept;
 mod authority;

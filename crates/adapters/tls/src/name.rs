@@ -1,15 +1,15 @@
-//! What a certificate says of whoever has it.
+//! The names of hosts and people in certificates.
 
 use std::{fmt, str::FromStr};
 
 use model::HostId;
 
-/// Host or person. A CI job is a person.
+/// The type of an identity. CI jobs count as people.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Kind {
     /// The agent of a host.
     Host,
-    /// Somebody who asks agents.
+    /// A client of the agents.
     Person,
 }
 
@@ -24,27 +24,27 @@ impl Kind {
     }
 }
 
-/// A name in a certificate: `spiffe://FLEET/host/h1` or `spiffe://FLEET/person/ann`, or as a name of DNS `h1.host.FLEET` or `ann.person.FLEET`.
+/// A name in a certificate: `spiffe://FLEET/host/h1` or `spiffe://FLEET/person/ann`, or the DNS form `h1.host.FLEET` or
+/// `ann.person.FLEET`.
 ///
-/// Those whose `FLEET` is the same belong together, so nobody has to write down which certificates are the fleet's: each has one to compare with.
+/// Each side compares the peer's `FLEET` with its own, so no list of the fleet's certificates is needed.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Name {
-    /// The fleet, as this name has it.
+    /// The `FLEET` part. Includes `spiffe://` in the URI form.
     pub fleet: String,
-    /// Host or person.
     pub kind: Kind,
     /// The host's or the person's own name.
     pub own: String,
 }
 
 impl Name {
-    /// The host, if it is one.
+    /// The host id, if this names a host.
     #[must_use]
     pub fn host(&self) -> Option<HostId> {
         if self.kind == Kind::Host { self.own.parse().ok() } else { None }
     }
 
-    /// A URI of SPIFFE. The fleet is all that stands before the kind, so that it may have a path below a trust domain that others use as well.
+    /// Parses a SPIFFE URI. The fleet is everything before the kind, so it may be a path in a shared trust domain.
     pub(crate) fn of_uri(text: &str) -> Option<Self> {
         let (before, own) = text.strip_prefix("spiffe://")?.rsplit_once('/')?;
         Kind::ALL.into_iter().find_map(|kind| {
@@ -53,7 +53,7 @@ impl Name {
         })
     }
 
-    /// A name of DNS.
+    /// Parses the DNS form.
     pub(crate) fn of_dns(text: &str) -> Option<Self> {
         Kind::ALL.into_iter().find_map(|kind| {
             let (own, fleet) = text.split_once(&format!(".{}.", kind.as_str()))?;
@@ -61,14 +61,14 @@ impl Name {
         })
     }
 
-    /// People's names follow the rules of hosts' names.
+    /// Validates the parts. People's names follow the same rules as host ids.
     fn whole(fleet: &str, kind: Kind, own: &str) -> Option<Self> {
         let is_fit = !fleet.ends_with('/') && !fleet.is_empty() && own.parse::<HostId>().is_ok();
         is_fit.then(|| Self { fleet: fleet.to_owned(), kind, own: own.to_owned() })
     }
 }
 
-/// A fleet's name as people type it.
+/// Strips the `spiffe://` prefix from a fleet name.
 pub(crate) fn bare(fleet: &str) -> &str {
     fleet.strip_prefix("spiffe://").unwrap_or(fleet)
 }
@@ -85,7 +85,7 @@ impl fmt::Display for Name {
     }
 }
 
-/// Text that is no name of a host or a person.
+/// A failure to parse a [`Name`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not of the form spiffe://FLEET/host/NAME or spiffe://FLEET/person/NAME")]
 pub struct InvalidName(String);

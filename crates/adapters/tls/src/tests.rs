@@ -29,7 +29,7 @@ fn issue(ca: &Authority, kind: Kind, name: &str, dir: &Path) -> Credentials {
     Credentials::open(&folder).unwrap()
 }
 
-/// Takes one connection, says who called, and answers a word.
+/// Accepts one connection and writes "hello". The task returns the caller's identity.
 async fn serve(credentials: Credentials) -> (SocketAddr, JoinHandle<Option<Result<Identity, Distrust>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -37,7 +37,7 @@ async fn serve(credentials: Credentials) -> (SocketAddr, JoinHandle<Option<Resul
         loop {
             let (stream, _) = listener.accept().await.unwrap();
             let Ok((mut wire, shown)) = accept(stream, &credentials).await else { continue };
-            // A caller that does not trust this end has hung up.
+            // The write fails if the client has rejected this server.
             let _ = wire.write_all(b"hello").await.and(wire.shutdown().await);
             return shown.map(|shown| shown.identity());
         }
@@ -95,7 +95,7 @@ async fn plaintext_is_spoken_only_where_that_is_allowed() {
     let ca = Authority::new(&host("prod")).unwrap();
     let h1 = issue(&ca, Kind::Host, "h1", dir.path());
 
-    // Whoever has no TLS hangs up on its first bytes, as HTTP/2 does.
+    // This plaintext server closes the connection on a ClientHello, as an HTTP/2 server does.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let older = tokio::spawn(async move {

@@ -1,4 +1,4 @@
-//! Whether a certificate does, and what name it gives.
+//! Verifies certificates and extracts their names.
 
 use std::{
     fmt,
@@ -14,66 +14,56 @@ use webpki::{
 
 use crate::name::{Kind, Name, bare};
 
-/// What is wrong with a file whose CAs are all over.
+/// The error message for a file in which all CAs have expired.
 pub(crate) const CA_ENDED: &str = "contains a CA that has expired";
 
-/// Why a certificate does not do.
+/// The reason why a peer is not trusted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Distrust {
-    /// There is none.
     #[error("it shows no certificate")]
     Missing,
-    /// It is over.
     #[error("its certificate expired at {0}")]
     Ended(Moment),
-    /// It begins later: more often a wrong clock than a wrong certificate.
+    /// The certificate is not yet valid, usually because a clock is wrong.
     #[error("its certificate is not valid before {begins}, and it is {now} here")]
     NotYet {
-        /// Its beginning.
         begins: Moment,
-        /// The clock of whoever looked.
+        /// The verifier's time.
         now: Moment,
     },
-    /// Nobody trusted has signed it.
+    /// The issuer is not trusted.
     #[error("its certificate is not signed by the CA that is trusted here")]
     AnotherCa,
-    /// It was made for other purposes.
+    /// The certificate lacks the required extended key usage.
     #[error("its certificate is not for {0}")]
     Purpose(&'static str),
-    /// It names nobody, or more than one.
+    /// The certificate does not have exactly one host or person name.
     #[error(
         "its certificate must have one name, spiffe://FLEET/host/NAME or spiffe://FLEET/person/NAME, and has {}",
         listed(.0)
     )]
     Nameless(Vec<String>),
-    /// It is for another fleet.
     #[error("its certificate is for {theirs}, not for the fleet {ours}")]
     AnotherFleet {
-        /// Its name.
         theirs: Name,
-        /// The fleet of whoever looked.
+        /// The verifier's fleet.
         ours: String,
     },
-    /// A person is not an agent, and one host is not another.
+    /// The certificate names the wrong host, or the wrong kind of identity.
     #[error("its certificate is that of {theirs}, not of {wanted}")]
-    SomebodyElse {
-        /// Its name.
-        theirs: Name,
-        /// Who was looked for.
-        wanted: String,
-    },
-    /// Its key is not known, and it has not proven whose it is.
+    SomebodyElse { theirs: Name, wanted: String },
+    /// The key is unknown, and its owner has not been proven.
     #[error("its key is not known here, and no CA that is trusted here has signed it")]
     Unproven,
-    /// An agent that is known by AWS, to a caller who cannot ask AWS.
+    /// The agent authenticates through AWS, which this client cannot verify.
     #[error(
         "it has no certificate of a CA, only its key: if `deployinator whoami` on that host or its log shows the same, add `--agent-key {0}`"
     )]
     OnlyKey(KeyId),
-    /// An admin has banned it.
+    /// An admin has banned the peer.
     #[error("{0} is banned")]
     Banned(Ban),
-    /// It cannot be read, or is wrong in some other way.
+    /// The certificate cannot be parsed, or is otherwise invalid.
     #[error("its certificate is of no use: {0}")]
     Malformed(String),
 }
@@ -82,7 +72,7 @@ fn listed(names: &[String]) -> String {
     if names.is_empty() { "none".into() } else { names.join(", ") }
 }
 
-/// A moment, as people read it.
+/// A timestamp that displays as RFC 3339.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Moment(pub(crate) UnixTime);
 
@@ -108,7 +98,7 @@ impl Name {
     }
 }
 
-/// Whose signature counts, and for which fleet.
+/// The trust anchors for a fleet.
 #[derive(Clone)]
 pub(crate) struct Signed {
     pub(crate) anchors: Vec<TrustAnchor<'static>>,
@@ -116,18 +106,18 @@ pub(crate) struct Signed {
 }
 
 impl Signed {
-    /// The name of whoever called and showed this.
+    /// Verifies a client's chain and returns its name.
     pub(crate) fn caller(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<Name, Distrust> {
         let name = name(&self.anchors, chain, Some(KeyUsage::client_auth()), "clients", now)?;
         self.check_fleet(&name)?;
-        // Whoever may only call is no host, whatever it is called.
+        // A client-only certificate cannot identify a host, regardless of its name.
         if name.kind == Kind::Host {
             verify(&self.anchors, chain, KeyUsage::server_auth(), "hosts, which are servers too", now)?;
         }
         Ok(name)
     }
 
-    /// The name of the agent that was called and showed this.
+    /// Verifies an agent's server chain and returns its name.
     pub(crate) fn agent(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<Name, Distrust> {
         let name = name(&self.anchors, chain, Some(KeyUsage::server_auth()), "servers", now)?;
         self.check_fleet(&name)?;
@@ -135,7 +125,7 @@ impl Signed {
     }
 
     fn check_fleet(&self, name: &Name) -> Result<(), Distrust> {
-        // DNS knows no case.
+        // DNS names are case-insensitive.
         if bare(&name.fleet).eq_ignore_ascii_case(bare(&self.fleet)) {
             return Ok(());
         }
@@ -143,7 +133,7 @@ impl Signed {
     }
 }
 
-/// The one name in a certificate that these have signed, for this purpose.
+/// Extracts the leaf certificate's single name. The chain is verified only if `usage` is given.
 pub(crate) fn name(
     anchors: &[TrustAnchor<'_>],
     chain: &[CertificateDer<'_>],
@@ -200,8 +190,8 @@ fn malformed(error: &Error) -> Distrust {
     })
 }
 
-/// What these are to be trusted by. The key of a certificate that is no CA's could then sign names of its own choice, so such a one is refused. A
-/// CA that is over is left out, as long as another one is there: that is how one takes the place of another.
+/// Converts CA certificates to trust anchors. Rejects non-CA certificates, whose keys could otherwise sign any name.
+/// Skips expired CAs as long as a valid one remains, which allows CA rotation.
 pub(crate) fn anchors(
     certificates: &[CertificateDer<'static>],
     now: UnixTime,
@@ -216,7 +206,7 @@ pub(crate) fn anchors(
                 anchors.push(anchor_from_trusted_cert(certificate).map_err(|_| UNREADABLE)?.to_owned());
             }
             Err(Error::CertExpired { .. }) => why = CA_ENDED,
-            // A host may boot before its clock is set. What the CA has signed has dates of its own.
+            // A host may boot before its clock is set. The leaf certificates' own dates are still checked.
             Err(Error::CertNotValidYet { not_before, .. }) => {
                 anchors.extend(self::anchors(std::slice::from_ref(certificate), not_before)?);
             }

@@ -18,15 +18,14 @@ use crate::{Credentials, Distrust};
 /// A connection, with or without TLS.
 #[derive(Debug)]
 pub enum Wire {
-    /// As it is.
     Plain(TcpStream),
-    /// With TLS.
+    /// An accepted TLS connection.
     Tls(Box<TlsStream<TcpStream>>),
-    /// TLS to an agent that this end has called. It breaks when that agent is banned.
+    /// An outgoing TLS connection. I/O fails once the peer is banned.
     Dialed(Box<TlsStream<TcpStream>>, Box<Peer>),
 }
 
-/// An agent that this end has called.
+/// The agent at the other end of an outgoing connection.
 #[derive(Debug)]
 pub struct Peer {
     pub(crate) credentials: Credentials,
@@ -40,7 +39,7 @@ impl Peer {
     }
 }
 
-/// Hands a call on to whichever stream it is.
+/// Delegates to the underlying stream, after checking bans on outgoing connections.
 macro_rules! each {
     ($wire:expr, $stream:ident => $call:expr) => {
         match $wire.get_mut() {

@@ -1,4 +1,4 @@
-//! The bytes of an archive in S3.
+//! Streams the body of an S3 archive.
 
 use httpclient::Response;
 use ports::{

@@ -19,7 +19,7 @@ const BACKOFF: Backoff = Backoff { first: Duration::from_millis(500), max: Durat
 /// Enough to reach the longest pause. More would slow the recovery after a success.
 const MAX_DOUBLINGS: u32 = 4;
 
-/// Decides when the next read may begin. The caller supplies the time, which never goes back.
+/// Decides when the next read may begin. The caller supplies a monotonic time.
 #[derive(Debug)]
 pub struct Limiter {
     bucket: Bucket,
@@ -34,7 +34,7 @@ impl Limiter {
         Self { bucket: Bucket::new(reads_per_second, BURST), paused_until: Duration::ZERO, doublings: 0 }
     }
 
-    /// Takes a turn, or returns how long to wait before asking again. Nothing is reserved, so a cancelled wait costs no turn.
+    /// Takes a token, or returns how long to wait before retrying. Nothing is reserved, so a cancelled wait costs no token.
     pub fn wait(&mut self, now: Duration) -> Option<Duration> {
         let wait = self.paused_until.saturating_sub(now).max(self.bucket.wait(now));
         if wait.is_zero() {
@@ -44,7 +44,7 @@ impl Limiter {
         Some(wait)
     }
 
-    /// Pauses all reads. `chance` is from 0 to 1, and spreads hosts that were throttled together.
+    /// Pauses all reads. `jitter`, from 0 to 1, spreads out hosts that were throttled together.
     pub fn throttled(&mut self, now: Duration, chance: f64) {
         // Reads that were in flight together count once.
         if now < self.paused_until {
@@ -67,7 +67,7 @@ impl Limiter {
 mod tests {
     use super::*;
 
-    /// Advances `now` to the next turn, and takes it.
+    /// Advances `now` until a token is available, and takes it.
     fn read(limiter: &mut Limiter, now: &mut Duration) -> Duration {
         while let Some(wait) = limiter.wait(*now) {
             *now += wait;

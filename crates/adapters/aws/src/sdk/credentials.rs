@@ -1,7 +1,7 @@
-//! Replaces credentials that AWS calls expired or invalid.
+//! Invalidates cached credentials that AWS rejects as expired or invalid.
 //!
-//! The clients keep credentials until the expiry that these name. When AWS refuses them earlier (the role was given
-//! anew, or a clock is wrong), the clients would go on with them for hours.
+//! The SDK caches credentials until their stated expiry. If AWS rejects them earlier (the role was replaced, or a clock
+//! is wrong), the SDK would keep using them for hours.
 
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -12,17 +12,16 @@ use aws_smithy_runtime_api::client::{
 };
 use aws_smithy_types::config_bag::ConfigBag;
 
-/// What is kept of credentials, until it is forgotten. Clones share it.
+/// An SDK identity cache that can be cleared. Clones share it.
 #[derive(Debug, Clone)]
 pub(super) struct Kept(Arc<RwLock<SharedIdentityCache>>);
 
 impl Kept {
-    /// Nothing yet.
     pub(super) fn new() -> Self {
         Self(Arc::new(RwLock::new(fresh())))
     }
 
-    /// The next call asks for credentials again.
+    /// Makes the next call reload the credentials.
     pub(super) fn forget(&self) {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = fresh();
     }

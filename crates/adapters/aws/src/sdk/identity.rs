@@ -1,4 +1,4 @@
-//! Who the instance is that this host runs on, from its metadata service (IMDSv2).
+//! Reads the local instance's identity and state from the metadata service (IMDSv2).
 
 use std::{collections::BTreeMap, error::Error, net::IpAddr};
 
@@ -25,32 +25,28 @@ const TAGS: &str = "/latest/meta-data/tags/instance";
 const LIFECYCLE: &str = "/latest/meta-data/autoscaling/target-lifecycle-state";
 const SPOT: &str = "/latest/meta-data/spot/instance-action";
 
-/// What an instance says of itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// Its id, which is the host's.
+    /// The instance id.
     pub host: HostId,
-    /// Its region.
     pub region: Option<String>,
-    /// The availability zone that it is in.
     pub zone: Option<String>,
-    /// Its addresses.
     pub addresses: Addresses,
-    /// Its tags; none where the instance does not say them.
+    /// `None` if tags are not enabled in the instance metadata.
     pub tags: Option<BTreeMap<String, String>>,
 }
 
-/// Why an instance's identity is not known, and what to do.
+/// A failed request to the metadata service.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// Nobody answers.
+    /// The service did not respond.
     #[error(
         "ask the instance metadata service who this host is: no response. Either this host is not an EC2 instance; or \
          the service is disabled for it; or the agent is in a container, one hop too far away (set the instance's \
          http-put-response-hop-limit to 2)"
     )]
     Silent(#[source] Box<dyn Error + Send + Sync>),
-    /// It answers, and refuses.
+    /// The service returned an error status.
     #[error(
         "ask the instance metadata service who this host is: it refuses with {status}. If it is disabled for this \
          instance, enable it: aws ec2 modify-instance-metadata-options --http-endpoint enabled"
@@ -59,20 +55,15 @@ pub enum IdentityError {
         /// The HTTP status.
         status: u16,
     },
-    /// It answers something else.
+    /// The response is invalid.
     #[error("ask the instance metadata service for {path}: invalid response: {problem}")]
-    Odd {
-        /// What it was asked for.
-        path: &'static str,
-        /// What is wrong with the answer.
-        problem: String,
-    },
+    Odd { path: &'static str, problem: String },
 }
 
-/// Asks the instance metadata service, at the standard address or where `AWS_EC2_METADATA_SERVICE_ENDPOINT` says. `endpoint` is for tests.
+/// Queries the metadata service at its standard address, or at `AWS_EC2_METADATA_SERVICE_ENDPOINT`. `endpoint` is for tests.
 ///
 /// # Errors
-/// See [`IdentityError`]. It may be different a little later, as an instance starts.
+/// See [`IdentityError`]. Errors may be temporary while the instance is starting.
 pub async fn identity(endpoint: Option<&str>) -> Result<Identity, IdentityError> {
     let service = endpoint.map_or_else(|| Ok(Service::usual()), Service::at)?;
     let id = service.id().await?;
@@ -101,78 +92,76 @@ fn builder() -> Builder {
         .max_attempts(2)
 }
 
-/// The metadata service of the instance that this is.
+/// A client for the local instance's metadata service.
 #[derive(Debug, Clone)]
 pub(super) struct Service {
     client: Client,
 }
 
 impl Service {
-    /// At the standard address, or where the environment says.
+    /// Uses the standard endpoint, unless the environment overrides it.
     pub(super) fn usual() -> Self {
         Self { client: builder().build() }
     }
 
-    /// Elsewhere.
     pub(super) fn at(endpoint: &str) -> Result<Self, IdentityError> {
         Ok(Self { client: builder().endpoint(endpoint).map_err(IdentityError::Silent)?.build() })
     }
 
-    /// What the instance's Auto Scaling group wants of it; nothing where it has no group, or the service does not say so soon.
+    /// `None` if the instance is not in an Auto Scaling group, or if the request fails.
     pub(super) async fn target_lifecycle_state(&self) -> Option<String> {
         self.soon(LIFECYCLE, "the target lifecycle state").await
     }
 
-    /// The same for whoever wants to know when that is not known.
+    /// Like [`Self::target_lifecycle_state`], but returns errors.
     pub(super) async fn lifecycle(&self) -> Result<Option<String>, IdentityError> {
         self.optional(LIFECYCLE).await
     }
 
-    /// Whether it is about to be taken away.
+    /// The termination notice, if any.
     pub(super) async fn notice(&self) -> Result<Option<Notice>, IdentityError> {
         let (state, spot) = tokio::try_join!(self.lifecycle(), self.optional(SPOT))?;
         Ok(lifecycle::notice(state.as_deref(), spot.as_deref()))
     }
 
-    /// What EC2 is about to do with a spot instance; nothing where it does nothing, or the service does not say so soon.
+    /// Describes a pending spot interruption. `None` if there is none, or if the request fails.
     pub(super) async fn interruption(&self) -> Option<String> {
         let said = self.soon(SPOT, "the Spot interruption notice").await?;
         lifecycle::notice(None, Some(&said)).map(|notice| notice.reason)
     }
 
-    /// Its id.
     pub(super) async fn id(&self) -> Result<String, IdentityError> {
         self.required(ID).await
     }
 
-    /// The credentials of its role, whatever the environment and profiles have.
+    /// The instance role's credentials. Ignores the environment and profiles.
     pub(super) async fn credentials(&self) -> Result<Credentials, CredentialsError> {
         let provider = ImdsCredentialsProvider::builder().imds_client(self.client.clone()).build();
         provider.provide_credentials().await
     }
 
-    /// One of its tags; nothing where it has no such tag, or does not say its tags.
+    /// `None` if the tag is not set, or if tags are not enabled in the metadata.
     pub(super) async fn tag(&self, name: &str) -> Result<Option<String>, IdentityError> {
         self.optional(&format!("{TAGS}/{name}")).await
     }
 
-    /// The availability zone that it is in; nothing where the service does not say so soon.
+    /// The availability zone. `None` if the request fails.
     pub(super) async fn zone(&self) -> Option<String> {
         self.soon(ZONE, "its availability zone").await
     }
 
-    /// Its address that the world sees; nothing where it has none, or the service does not say so soon.
+    /// `None` if the instance has no public address, or if the request fails.
     pub(super) async fn public_ipv4(&self) -> Option<IpAddr> {
         self.soon("/latest/meta-data/public-ipv4", "its public address").await?.parse().ok()
     }
 
-    /// The id of its network; nothing where the service does not say so soon.
+    /// The VPC id. `None` if a request fails.
     pub(super) async fn vpc(&self) -> Option<String> {
         let mac = self.soon("/latest/meta-data/mac", "its interface").await?;
         self.soon(&format!("/latest/meta-data/network/interfaces/macs/{mac}/vpc-id"), "its VPC").await
     }
 
-    /// What is at the path; nothing where there is nothing, or no answer soon.
+    /// Reads `path` with a short timeout. Logs failures and returns `None` for them.
     async fn soon(&self, path: &str, what: &str) -> Option<String> {
         match timeout(CONNECT_LIMIT, self.optional(path)).await {
             Ok(Ok(answer)) => answer,
@@ -193,7 +182,7 @@ impl Service {
         answer.ok_or(IdentityError::Odd { path, problem: "there is none".to_owned() })
     }
 
-    /// What is at the path; nothing where there is nothing.
+    /// Reads `path`. Returns `None` for a 404 or an empty value.
     async fn optional(&self, path: &str) -> Result<Option<String>, IdentityError> {
         match self.client.get(path).await {
             Ok(answer) => {
@@ -224,10 +213,10 @@ impl Service {
     }
 }
 
-/// No token was to be had, or no answer. A service that is switched off refuses the token.
+/// Converts a token or transport error. A disabled metadata service rejects the token request.
 fn silent(error: &ImdsError) -> IdentityError {
     let words = root(error).to_string();
-    // The client says no more than this of a token that was refused.
+    // The SDK exposes a rejected token request only through its message.
     if words.contains("forbidden") {
         return IdentityError::Refused { status: 403 };
     }

@@ -1,11 +1,11 @@
-//! The fleet's instances, by their tags.
+//! Discovers the fleet's instances by their tags.
 //!
-//! A question is answered from the last listing, and EC2 is asked in the background, in a [`Rhythm`]. Only the first
-//! question, and one after a long pause, waits for EC2. So frequent questions cost nothing, and a slow EC2 delays no
-//! caller.
+//! Requests are served from a cached listing, which is refreshed in the background on a [`PollSchedule`]. Only the first
+//! request, or one after a long idle period, waits for EC2. Frequent requests therefore cause no extra calls, and a
+//! slow EC2 does not delay callers.
 //!
-//! While one of its zones is out of order, EC2 refuses the question. Then the leader asks for the instances that it
-//! knows, zone by zone: who was terminated elsewhere is found out all the same.
+//! During a zone outage, EC2 rejects the tag query. The leader then queries the known instances zone by zone, so that it
+//! still detects terminations in other zones.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,17 +32,16 @@ use crate::{
     trouble::Trouble,
 };
 
-/// States that are asked for: the others neither answer nor are evidence.
+/// The states to query. An instance in any other state is neither reachable nor known to be terminated.
 const STATES: [&str; 3] = ["pending", "running", "terminated"];
-/// Instances in one answer, and most answers to one question.
 const PAGE: i32 = 1000;
 const PAGES_LIMIT: usize = 50;
-/// Most hosts that one question names: so many values a filter takes.
+/// EC2's limit on the number of values in a filter.
 const NAMED_LIMIT: usize = 200;
-/// EC2 fails for so many times the usual pause before a zone is taken to be out of order.
+/// A zone outage is assumed after EC2 has failed for this many poll intervals.
 const OUTAGE_POLLS: u32 = 4;
 
-/// The hosts of the fleet, as EC2 knows them. Clones share what was learned.
+/// The EC2 inventory. Clones share the cache.
 #[derive(Debug, Clone)]
 pub struct Ec2Inventory {
     inner: Arc<Inner>,
@@ -54,7 +53,7 @@ struct Inner {
     api: Arc<Api>,
     fleet: Fleet,
     state: Mutex<State>,
-    /// Counts the answers, and failures to get one.
+    /// Counts finished polls, including failed ones.
     rounds: watch::Sender<u64>,
 }
 
@@ -62,18 +61,17 @@ struct Inner {
 struct State {
     listing: Listing,
     rhythm: Rhythm,
-    /// When to ask again.
+    /// The time of the next poll.
     due: Instant,
     asking: bool,
-    /// When EC2 answered last.
     answered: Option<Instant>,
-    /// The last failure, if it was not answered since.
+    /// The last error. Cleared on success.
     failed: Option<(FaultKind, String)>,
-    /// Since when EC2 itself fails, if it has not answered since.
+    /// The time of the first server error since the last success.
     out_of_order: Option<Instant>,
-    /// This agent asks for all hosts.
+    /// Whether this agent polls on behalf of all hosts.
     for_all: bool,
-    /// When to ask again what became of those that are not listed.
+    /// The earliest time of the next termination check for unlisted hosts.
     fates_due: Instant,
 }
 
@@ -116,7 +114,7 @@ impl Inventory for Ec2Inventory {
                 return inner.known(&state);
             }
         }
-        // The sender lives as long as this does.
+        // Cannot fail, because `inner` owns the sender.
         let _ = rounds.changed().await;
         inner.known(&inner.lock())
     }
@@ -125,7 +123,7 @@ impl Inventory for Ec2Inventory {
         let mut state = self.inner.lock();
         state.for_all = all;
         if all {
-            // So far it went by what another one found out.
+            // Poll now: as a follower, this agent relied on the previous leader's listing.
             state.due = Instant::now();
         }
     }
@@ -153,7 +151,7 @@ impl Inner {
         format!("list the instances with tag {}", tags.join(" and "))
     }
 
-    /// What was learned; why nothing was, where EC2 has never answered.
+    /// The cached listing, or the last error if no poll has succeeded yet.
     fn known(&self, state: &State) -> Result<Vec<Listed>, Fault> {
         if state.answered.is_some() {
             return Ok(state.listing.all());
@@ -185,7 +183,6 @@ impl Inner {
         });
     }
 
-    /// Lets some time pass until the next question.
     fn rest(&self, went: Went) {
         let mut state = self.lock();
         let alike = if state.for_all { 0 } else { state.listing.present() };
@@ -215,7 +212,7 @@ impl Inner {
             }
             Err(trouble) => {
                 let words = trouble.words(Action::DescribeInstances);
-                // What was known stands: an error removes nobody.
+                // Keep the cached listing: an error must not remove hosts.
                 warn!(error = words, "{}", self.attempted());
                 if trouble.is_outage() {
                     state.out_of_order.get_or_insert_with(Instant::now);
@@ -226,15 +223,15 @@ impl Inner {
         }
     }
 
-    /// The instances that are known, by zone, if EC2 has failed for so long that one of them is likely to be out of order.
+    /// The known instances by zone, if this is the leader and EC2 has failed long enough to suggest a zone outage.
     fn zones_to_ask(&self) -> Option<BTreeMap<String, Vec<String>>> {
         let state = self.lock();
         let since = state.out_of_order.filter(|_| state.for_all)?;
         (self.fleet.poll * OUTAGE_POLLS <= since.elapsed()).then(|| state.listing.by_zone())
     }
 
-    /// Asks what became of these instances. By EC2's reference it answers if all that are named are in zones that are in order. Returns whether it did for
-    /// any zone.
+    /// Checks the instances for terminations, one zone at a time. According to the EC2 API reference, a request succeeds if
+    /// it names only instances in unaffected zones. Returns whether any request succeeded.
     async fn ask_by_zone(&self, zones: &BTreeMap<String, Vec<String>>) -> bool {
         let mut answered = false;
         for (zone, ids) in zones {
@@ -255,7 +252,7 @@ impl Inner {
         answered
     }
 
-    /// All who have the fleet's tags: every page, or nothing.
+    /// Lists all instances with the fleet's tags. Fails if any page fails.
     async fn ask(&self) -> Result<Vec<Described>, Trouble> {
         let literal =
             |values: &[String]| values.iter().map(|value| listing::literal(value)).collect::<Vec<_>>();
@@ -280,7 +277,7 @@ impl Inner {
         open.truncate(NAMED_LIMIT);
         let inner = self.clone();
         tokio::spawn(async move {
-            // By a filter: a list of ids with one that EC2 has forgotten is refused as a whole.
+            // Use a filter, because EC2 rejects an `InstanceIds` list that contains an unknown id.
             let of =
                 [filter("instance-id", &open), filter("instance-state-name", &["terminated".to_owned()])];
             match inner.describe(of.into()).await {
@@ -329,7 +326,7 @@ fn described(instance: &Instance) -> Option<Described> {
         (index, ip(first.and_then(|address| address.ipv6_address())))
     });
     let ipv6 = ip(instance.ipv6_address()).or_else(|| listing::of_first_interface(interfaces));
-    // The launch time changes whenever an instance is stopped and started; its first interface stays.
+    // A stop and start resets the launch time, but not the first interface's attach time.
     let attached = instance.network_interfaces().iter().filter_map(|interface| interface.attachment());
     let attached = attached.map(|attachment| (attachment.device_index(), attachment.attach_time()));
     let launched = listing::of_first_interface(attached).or(instance.launch_time());

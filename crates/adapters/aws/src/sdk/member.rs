@@ -1,4 +1,4 @@
-//! One target group of a service, and what this agent has learned of it.
+//! Cached state for one of a service's target groups.
 
 use std::{
     collections::BTreeMap,
@@ -22,37 +22,33 @@ const OF_NETWORK: [&str; 6] = ["TCP", "TLS", "UDP", "TCP_UDP", "QUIC", "TCP_QUIC
 #[derive(Debug)]
 pub(super) struct Member {
     pub(super) group: Group,
-    /// What the group is.
     pub(super) kind: OnceCell<Kind>,
-    /// How long its targets drain, and when that was asked. One asks at a time.
+    /// The cached drain time and when it was fetched. The lock prevents concurrent fetches.
     pub(super) drain: tokio::sync::Mutex<Option<(Instant, Duration)>>,
-    /// How far it was looked at before a change.
     pub(super) look: tokio::sync::Mutex<Look>,
-    /// By id and port.
+    /// Keyed by target id and port.
     places: Mutex<BTreeMap<(String, i32), Place>>,
 }
 
-/// What a target group is. It never changes.
+/// The immutable properties of a target group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Kind {
     pub(super) names: Names,
-    /// Its load balancer is an NLB.
+    /// The load balancer is an NLB.
     pub(super) is_network: bool,
 }
 
-/// How targets are named in a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Names {
     Instance,
     Ip,
 }
 
-/// What is remembered of a target.
 #[derive(Debug, Default)]
 struct Place {
-    /// As it was registered when it was seen last.
+    /// The last observed registration parameters.
     registered: Option<TargetDescription>,
-    /// When it was deregistered here, if it was not registered here since.
+    /// When this agent deregistered the target. Cleared on registration.
     left: Option<Instant>,
 }
 
@@ -71,10 +67,11 @@ impl Member {
         self.places.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Remembers how a target is registered. The group forgets it with the target, and some groups take none without a zone or a QUIC id.
+    /// Records a target's zone and QUIC server id. The group discards them on deregistration, but may require them to
+    /// register the target again.
     pub(super) fn learn(&self, found: &TargetHealthDescription) {
         let Some(target) = found.target() else { return };
-        // Only addresses take a zone.
+        // Only IP targets accept a zone.
         let is_address = target.id().is_some_and(|id| id.parse::<IpAddr>().is_ok());
         let zone = target.availability_zone().filter(|_| is_address);
         if zone.is_some() || target.quic_server_id().is_some() {
@@ -88,7 +85,7 @@ impl Member {
         }
     }
 
-    /// The target as it was registered before, where more than its name was said.
+    /// Adds the recorded zone and QUIC server id to the target, if there are any.
     pub(super) fn as_before(&self, named: TargetDescription) -> TargetDescription {
         let known = self.places().get(&key(&named)).and_then(|place| place.registered.clone());
         known.unwrap_or(named)
@@ -104,7 +101,7 @@ impl Member {
         self.places().entry(key(named)).or_default().left = Some(Instant::now());
     }
 
-    /// Whether it was deregistered here no longer ago than this.
+    /// Whether this agent deregistered the target within the last `time`.
     pub(super) fn left_within(&self, named: &TargetDescription, time: Duration) -> bool {
         let left = self.places().get(&key(named)).and_then(|place| place.left);
         left.is_some_and(|left| left.elapsed() < time)
@@ -115,7 +112,7 @@ fn key(target: &TargetDescription) -> (String, i32) {
     (target.id().unwrap_or_default().to_owned(), target.port().unwrap_or_default())
 }
 
-/// What the group is, as it describes itself.
+/// Fails if the group's target type is unsupported.
 pub(super) fn kind_of(group: &Group, found: &TargetGroup) -> Result<Kind, Fault> {
     let names = match found.target_type() {
         Some(TargetTypeEnum::Instance) => Names::Instance,

@@ -1,7 +1,7 @@
 //! Reads a channel or a release archive from S3.
 //!
-//! It does not use `aws-sdk-s3`. One call is needed, and that client would bring checksums, which change features of
-//! crates that all clients share: `aws-sdk-ec2` would be compiled again, with its minutes and gigabytes.
+//! Only `GetObject` is needed, so this avoids `aws-sdk-s3`. Its checksum support changes the features of shared crates,
+//! which would force another slow, memory-hungry build of `aws-sdk-ec2`.
 
 mod archive;
 

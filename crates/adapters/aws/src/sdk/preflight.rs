@@ -1,4 +1,4 @@
-//! What is looked at before a host is touched: whether its target groups can be used.
+//! Checks that a host's target groups are usable before the host is taken out of service.
 
 use std::time::{Duration, Instant};
 
@@ -11,11 +11,11 @@ use super::{
 };
 use crate::{Group, permissions::Action};
 
-/// What an unfinished look has found is of use for so long.
+/// How long the results of an unfinished preflight stay valid.
 const LOOK_FRESH: Duration = Duration::from_secs(120);
 
-/// What a look at a target group has found until a call was put off. The next try goes on from there: where others use up the account's calls, four in
-/// a row hardly ever get through.
+/// The partial results of a preflight, from which a retry resumes. When the account is throttled, all four calls rarely
+/// succeed in one attempt.
 #[derive(Debug, Default)]
 pub(super) struct Look {
     began: Option<Instant>,
@@ -26,7 +26,7 @@ pub(super) struct Look {
 }
 
 impl TargetGroups {
-    /// Whether one of these load balancers sends requests into the zone: targets in another one stay unused.
+    /// Checks that at least one of the load balancers is enabled in `zone`. Otherwise the target would get no requests.
     async fn reaches(&self, group: &Group, balancers: &[String], zone: &str) -> Result<(), Fault> {
         let attempted = || format!("describe the load balancers of target group {}", group.name);
         let question = self.client.describe_load_balancers().set_load_balancer_arns(Some(balancers.to_vec()));
@@ -55,10 +55,10 @@ impl TargetGroups {
         Err(Fault::new(FaultKind::Permanent, attempted(), words))
     }
 
-    /// Why the group would refuse the target, which nobody is told before its host is out: nothing where it is likely to take it.
+    /// Predicts why the group would reject the target. AWS only reports this at registration, when the host is already
+    /// out of service.
     async fn objection(&self, member: &Member, found: &TargetGroup, target: &Target) -> Option<String> {
         const BY_HAND: &str = "register it once by hand (aws elbv2 register-targets)";
-        // As it was registered before, if it was.
         let named = member.as_before(self.named(member, target).await.ok()?);
         let speaks = found.protocol().map_or("", |protocol| protocol.as_str());
         if matches!(speaks, "QUIC" | "TCP_QUIC") && named.quic_server_id().is_none() {
@@ -103,12 +103,12 @@ impl TargetGroups {
         let is_new = look.group.is_none();
         let mut checked = self.go_on(member, target, zone, &mut look).await;
         if !is_new && checked.as_ref().is_err_and(|fault| fault.kind == FaultKind::Permanent) {
-            // It may have been put right since the first answers.
+            // The cached results may predate a fix, so check again from the start.
             *look = Look { began: Some(Instant::now()), ..Look::default() };
             checked = self.go_on(member, target, zone, &mut look).await;
         }
         if checked.as_ref().err().is_none_or(|fault| fault.kind == FaultKind::Permanent) {
-            // It has come to its end. What was wrong may be right at the next one.
+            // The preflight has finished. The next one must not reuse its results.
             *look = Look::default();
         }
         checked
@@ -128,7 +128,7 @@ impl TargetGroups {
             unknown => &*unknown.insert(self.describe(group).await?),
         };
         let kind = kind_of(group, found)?;
-        // It is not asked for again.
+        // Cache the kind to save a later request.
         let _ = member.kind.set(kind);
         let wrong = |words: &str| {
             Err(Fault::new(FaultKind::Permanent, format!("describe target group {}", group.name), words))
@@ -145,7 +145,7 @@ impl TargetGroups {
             }
             Ok(())
         };
-        // The length of a drain is of use when one begins; whether it may be asked for is known now.
+        // The drain time is only needed later. Reading it now verifies the permission.
         let drain = async {
             if !*may_ask_for_drain {
                 self.drain(member).await?;
@@ -159,14 +159,14 @@ impl TargetGroups {
             }
             Ok(())
         };
-        // At the same time, as they may be slow.
+        // Run the calls concurrently, because each may be slow.
         let (reaches, drain, health) = tokio::join!(reaches, drain, health);
         reaches.and(drain).and(health)?;
         if let Some(why) = self.objection(member, found, target).await {
             return wrong(&why);
         }
-        // Whether the target may be registered is known when it is: that call knows no rehearsal.
-        // One that an NLB still takes up is on its way: as with an ALB.
+        // `RegisterTargets` has no dry run, so its permission cannot be checked here.
+        // Pass `false` so that a target that an NLB is still registering counts as initial, not unused.
         match seen.as_ref().map(|(_, health)| health_of(health, false).standing()) {
             Some(Ok(TargetHealth::Unused { reason })) => {
                 wrong(&format!("{} gets no requests: {reason}", target.host))

@@ -1,13 +1,13 @@
-//! Who has which role of AWS, proven without a secret that anybody has to hand out.
+//! Proves an AWS identity without a shared secret.
 //!
-//! Whoever proves it signs a question to STS, `GetCallerIdentity`, and gives a [`Proof`] to the verifier, who sends the question. STS
-//! answers who signed it. See [`Sts::prove`] and [`Sts::verify`].
+//! The prover signs an STS `GetCallerIdentity` request and gives the [`Proof`] to the verifier. The verifier sends the
+//! request, and STS returns the signer's identity. See [`Sts::prove`] and [`Sts::verify`].
 //!
-//! Promise: the verifier takes no request from anybody. It writes its own, to a host out of its own table, and fills in what both ends know
-//! ([`Binding`]). So a proof is good for one question, of one cluster, by whoever has one TLS key, within five minutes. A
-//! signature over anything else is refused by STS.
+//! Guarantees: the verifier never forwards a request supplied by the prover. It builds the request from its own
+//! endpoint table and the [`Binding`]. A proof is therefore valid for one challenge, one cluster and one TLS key, within
+//! five minutes. STS rejects a signature over anything else.
 //!
-//! Absent on purpose: who may do what; a limit to how often a caller has STS asked; and a memory of verdicts. Those are up to whoever asks.
+//! Out of scope: authorization, rate limiting of STS requests, and caching of results. The caller handles these.
 
 mod caller;
 mod claim;
@@ -33,25 +33,25 @@ use super::{
 };
 use crate::trouble::Trouble;
 
-/// Longest answer that is read.
+/// Maximum response size.
 const LIMIT_BYTES: usize = 64 * 1024;
 
-/// What somebody says to prove who he is. All else that was signed, the verifier knows.
+/// The parts of the signed request that the verifier cannot reconstruct.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Proof {
-    /// The region whose STS is to be asked.
+    /// The region of the STS endpoint.
     pub region: String,
-    /// When it was signed: `x-amz-date`.
+    /// The `x-amz-date` header.
     pub date: String,
-    /// What goes with the credentials of a session: `x-amz-security-token`. Those of users have none.
+    /// The `x-amz-security-token` header. Absent for long-term user credentials.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
-    /// The signature, and what it says of itself: `authorization`.
+    /// The `authorization` header, which contains the signature.
     pub authorization: String,
 }
 
-/// Without what is worth stealing.
+/// Omits the token and the signature.
 impl fmt::Debug for Proof {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { region, date, .. } = self;
@@ -59,38 +59,37 @@ impl fmt::Debug for Proof {
     }
 }
 
-/// What a proof is good for. Both ends know it, so it does not travel.
+/// The context to which a proof is bound. Both sides know it, so it is not sent with the proof.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Binding {
-    /// The cluster that is asked for something.
     pub cluster: ClusterId,
-    /// What the verifier has drawn for this one proof, so that none can be made in advance.
+    /// A random challenge from the verifier, which prevents precomputed proofs.
     pub nonce: [u8; 32],
-    /// The SHA-256 of the prover's public key. The verifier takes that of the very connection that the proof comes by.
+    /// The SHA-256 of the prover's public key. The verifier takes it from the connection that carries the proof.
     pub key: [u8; 32],
 }
 
-/// Why it is not known who somebody is.
+/// A failure to verify a proof.
 #[derive(Debug, thiserror::Error)]
 pub enum Unproven {
-    /// The proof does not do.
+    /// The proof is invalid.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// STS did not say. The proof may be good.
+    /// The STS request failed. The proof may be valid.
     #[error(transparent)]
     Unanswered(#[from] Fault),
 }
 
-/// Makes proofs, and has STS verify them. Needs no credentials of its own.
+/// Creates proofs and verifies them with STS. Needs no credentials of its own.
 #[derive(Debug)]
 pub struct Sts {
-    /// What stands in for all of STS.
+    /// Overrides the regional endpoints.
     own: Option<String>,
     client: Client,
 }
 
 impl Session {
-    /// What makes and verifies proofs. A signature is for one host, so where an endpoint of STS is set at one end, it has to be set at the other.
+    /// The signature covers the host name, so the prover and the verifier must use the same STS endpoint override.
     #[must_use]
     pub fn sts(&self) -> Sts {
         let own = own_endpoint(&self.config, Service::Sts);
@@ -98,11 +97,11 @@ impl Session {
         Sts { own, client }
     }
 
-    /// The credentials of the instance that this is, for a proof that it makes. They come from its metadata service alone: with what an
-    /// environment or a profile has, it would prove to be somebody else.
+    /// The instance role's credentials, for signing a proof. They come only from the metadata service, because
+    /// credentials from the environment or a profile would prove a different identity.
     ///
     /// # Errors
-    /// This is not known to be an instance, it has no role, or its metadata service does not answer.
+    /// The session is not on an instance, the instance has no role, or the metadata request failed.
     pub async fn instance_credentials(&self) -> Result<Credentials, Fault> {
         let attempted = "get the credentials of this instance's role";
         let Some(instance) = &self.instance else {
@@ -121,10 +120,10 @@ impl Session {
 }
 
 impl Sts {
-    /// Proves who has these credentials, at this time. A host has them from [`Session::instance_credentials`].
+    /// Signs a proof dated `time`. A host gets its credentials from [`Session::instance_credentials`].
     ///
     /// # Errors
-    /// The region is not known, or the credentials cannot be used.
+    /// The region is unknown, or the credentials are unusable.
     pub fn prove(
         &self,
         credentials: Credentials,
@@ -142,14 +141,14 @@ impl Sts {
             token: said("x-amz-security-token"),
             authorization: said("authorization").unwrap_or_default(),
         };
-        // Better told here than by whoever refuses it.
+        // Report a malformed proof locally, before the verifier rejects it.
         proof.check(time).map_err(|refusal| failed(refusal.to_string()))?;
         Ok(proof)
     }
 
-    /// Asks STS who made a proof for this binding. What makes no sense is refused before that.
+    /// Validates the proof locally, then asks STS for the signer's identity.
     ///
-    /// An agent knows itself in the same way: by a proof of its own.
+    /// An agent learns its own identity by verifying its own proof.
     ///
     /// # Errors
     /// See [`Unproven`].
@@ -169,14 +168,14 @@ impl Sts {
         }
     }
 
-    /// What is signed, and sent: the same at both ends.
+    /// Builds the unsigned request, which must be identical for the prover and the verifier.
     fn question(&self, region: &str, binding: &Binding) -> Result<HttpRequest, String> {
         let regional = regions::find(region).map_err(|refusal| refusal.to_string())?.url(region);
         let form = "Action=GetCallerIdentity&Version=2011-06-15".to_owned();
         let content_type = "application/x-www-form-urlencoded; charset=utf-8";
         let mut request = post(self.own.as_deref().unwrap_or(&regional), content_type, form)?;
         let headers = request.headers_mut();
-        // JSON has one meaning, and its parser takes nothing else. That of AWS's clients for XML mends what it gets.
+        // Request JSON because its parser is strict. The SDK's XML parser accepts malformed input.
         headers.insert("accept", "application/json");
         headers.insert("x-deployinator-cluster", binding.cluster.to_string());
         headers.insert("x-deployinator-key", hex(&binding.key));
@@ -184,7 +183,7 @@ impl Sts {
         Ok(request)
     }
 
-    /// STS's response. The client follows no redirect, and trusts the CAs that this host trusts.
+    /// Sends the request to STS. The client follows no redirects, and uses the host's trusted CAs.
     async fn answer(&self, proof: &Proof, binding: &Binding) -> Result<Vec<u8>, Trouble> {
         let question = self.question(&proof.region, binding).and_then(|question| filled(question, proof));
         let question = question.map_err(|words| Trouble::Cut { words })?;
@@ -198,12 +197,12 @@ impl Sts {
     }
 }
 
-/// A proxy only tunnels https, which all regional endpoints use. It could forge an answer over plain http.
+/// A proxy only tunnels https, which all regional endpoints use. It could forge a response over plain http.
 fn may_use_proxy(own_endpoint: Option<&str>) -> bool {
     own_endpoint.is_none_or(|url| Url::parse(url).is_ok_and(|url| url.is_https()))
 }
 
-/// A question with the signature that somebody made for it.
+/// Adds the proof's signature headers to the request.
 fn filled(mut question: HttpRequest, proof: &Proof) -> Result<HttpRequest, String> {
     let Proof { date, token, authorization, .. } = proof;
     let said = [

@@ -1,6 +1,6 @@
 //! The HTTP client of the SDK. It uses the environment's proxy, except for the metadata service and other local addresses.
 //!
-//! The SDK's default client sends those to the proxy too. The proxy would then see the role's credentials, or answer with its own instance's.
+//! The SDK's default client proxies those too. The proxy could then see the role's credentials, or return its own.
 
 use std::{
     collections::HashMap,
@@ -78,7 +78,7 @@ fn is_local(request: &HttpRequest) -> bool {
 mod tests {
     use super::*;
 
-    /// Nothing is sent.
+    /// This test sends no requests.
     #[test]
     fn only_metadata_and_local_addresses_bypass_the_proxy() {
         for (url, header, expected) in [

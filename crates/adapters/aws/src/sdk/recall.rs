@@ -1,4 +1,4 @@
-//! What a target group forgets of a target that leaves it, and an agent that is restarted meanwhile has to know.
+//! Saves and restores the state of deregistered targets across agent restarts.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{Before, Registered};
 
-/// When the targets left, if an earlier run of the agent had them leave and this one has not registered them since.
+/// When a previous agent process deregistered the targets. Cleared on registration.
 #[derive(Debug, Default)]
 pub(super) struct LeftBefore(Mutex<Option<Instant>>);
 
@@ -24,7 +24,7 @@ impl LeftBefore {
         self.get().is_some()
     }
 
-    /// Whether it was no longer ago than this.
+    /// Whether the targets were deregistered within the last `time`.
     pub(super) fn is_within(&self, time: Duration) -> bool {
         self.get().is_some_and(|left| left.elapsed() < time)
     }
@@ -39,18 +39,19 @@ impl LeftBefore {
 }
 
 impl TargetGroups {
-    /// How the target is registered with each group that may need more than its name to take it again, or that goes on sending requests for a while.
+    /// The registrations to persist: those with a zone, and those behind an NLB, which may need a QUIC server id and keeps
+    /// sending traffic after deregistration.
     pub async fn registered(&self, target: &Target) -> Vec<Registered> {
         let mut registered = Vec::new();
         for member in &*self.groups {
-            // One that cannot be named cannot be deregistered either, and that is said then.
+            // Deregistration needs the same lookups, and will report the error.
             let (Ok(kind), Ok(named)) = (self.kind(member).await, self.named(member, target).await) else {
                 continue;
             };
             if !kind.is_network && kind.names == Names::Instance {
                 continue;
             }
-            // An operator may have registered it anew since it was looked at last. Without an answer what is known has to do.
+            // Refresh, because an operator may have re-registered the target. On failure, use the cached parameters.
             let _ = timeout(DELAY_WAIT, self.health(member, target)).await;
             let TargetDescription { id, port, availability_zone: zone, quic_server_id, .. } =
                 member.as_before(named);
@@ -63,7 +64,7 @@ impl TargetGroups {
         registered
     }
 
-    /// With what an earlier run of the agent knew.
+    /// Restores the state saved by a previous agent process.
     #[must_use]
     pub fn recalling(self, before: &Before) -> Self {
         self.left_before.set(before.left.and_then(|ago| Instant::now().checked_sub(ago)));

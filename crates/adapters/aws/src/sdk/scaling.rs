@@ -1,6 +1,6 @@
-//! The Auto Scaling group of the instance that this is.
+//! A client for the local instance's Auto Scaling group.
 //!
-//! It does not use `aws-sdk-autoscaling`: four small calls are not worth a third client.
+//! Four small calls do not justify the build time of `aws-sdk-autoscaling`.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -19,9 +19,9 @@ use crate::{
     trouble::Trouble,
 };
 
-/// The version of the API that is spoken.
+/// The Auto Scaling API version.
 const VERSION: &str = "2011-01-01";
-/// Longest answer that is read. A group is described without its instances.
+/// Maximum response size. Group descriptions are requested without their instances.
 const LIMIT_BYTES: usize = 1024 * 1024;
 
 /// The Auto Scaling group that this host's instance belongs to.
@@ -37,10 +37,10 @@ pub struct ScalingGroup {
 }
 
 impl Session {
-    /// The Auto Scaling group of the instance that this is; none where it belongs to none.
+    /// The local instance's Auto Scaling group, if it has one.
     ///
     /// # Errors
-    /// Neither its metadata nor its tags say so, or there is no way to ask the group.
+    /// The instance's id or tags cannot be read, or the API endpoint cannot be resolved.
     pub async fn scaling_group(&self) -> Result<Option<ScalingGroup>, Fault> {
         let attempted = "find the Auto Scaling group of this instance";
         let Some(metadata) = &self.instance else { return Ok(None) };
@@ -48,7 +48,7 @@ impl Session {
         let instance = metadata.id().await.map_err(unsaid)?;
         let name = match metadata.tag(TAG).await.map_err(unsaid)? {
             Some(name) => Some(name),
-            // An instance says its tags only where its metadata are set up for that.
+            // Tags in instance metadata are opt-in, so fall back to the EC2 API.
             None => self.group_of(&instance).await?,
         };
         let Some(name) = name else { return Ok(None) };
@@ -76,11 +76,11 @@ impl Session {
         Ok(tag.and_then(|tag| tag.value()).map(str::to_owned))
     }
 
-    /// What of this instance's Auto Scaling group works against a fleet whose cluster forms from `expected` hosts, for people. Nothing where this is no
-    /// instance of one, or that cannot be seen.
+    /// Configuration warnings for the local instance's Auto Scaling group. `expected` is `cluster.bootstrap_expect`.
+    /// Empty if the host is not in a group, or if the metadata service is unavailable.
     pub async fn scaling_warnings(&self, expected: usize) -> Vec<String> {
         let Some(metadata) = &self.instance else { return Vec::new() };
-        // Elsewhere nobody answers, and an instance without a group has no such state.
+        // The request fails outside EC2, and an instance without a group has no lifecycle state.
         let Ok(Some(_)) = metadata.lifecycle().await else { return Vec::new() };
         match self.scaling_group().await {
             Ok(Some(group)) => group.warnings(expected).await,
@@ -91,10 +91,10 @@ impl Session {
 }
 
 impl ScalingGroup {
-    /// The hook that keeps this host's instance until the agent completes it, if there is one.
+    /// The agent's termination hook, if the group has one.
     ///
     /// # Errors
-    /// The group was not asked, or does not say.
+    /// The request failed.
     pub async fn hook(&self) -> Result<Option<Hook>, Fault> {
         Ok(ours(&self.hooks().await?).cloned())
     }
@@ -113,18 +113,18 @@ impl ScalingGroup {
         Ok(found.await?.into_iter().map(hook).collect())
     }
 
-    /// Has the instance wait for as long as the hook says, from now. Returns whether it waits.
+    /// Restarts the hook's timeout. Returns whether a lifecycle action is active.
     ///
     /// # Errors
-    /// It was not told.
+    /// The request failed.
     pub async fn heartbeat(&self, hook: &Hook) -> Result<bool, Fault> {
         self.tell(Action::RecordLifecycleActionHeartbeat, hook, &[]).await
     }
 
-    /// Has the instance wait for this hook no more. Returns whether it has waited.
+    /// Completes the lifecycle action. Returns whether one was active.
     ///
     /// # Errors
-    /// It was not told.
+    /// The request failed.
     pub async fn complete(&self, hook: &Hook) -> Result<bool, Fault> {
         self.tell(Action::CompleteLifecycleAction, hook, &[("LifecycleActionResult", "CONTINUE")]).await
     }
@@ -159,7 +159,7 @@ impl ScalingGroup {
         let named = [("AutoScalingGroupNames.member.1", self.name.as_str()), ("IncludeInstances", "false")];
         let groups = self.describe(Action::DescribeAutoScalingGroups, "AutoScalingGroups", &named);
         let groups = groups.await.map_err(&mut failed).unwrap_or_default();
-        // Nothing waits for it now, so that it only shows whether it is allowed.
+        // No lifecycle action is active now, so this heartbeat only tests the permission.
         if let Some(hook) = hooks.as_deref().ok().and_then(ours)
             && let Err(fault) = self.heartbeat(hook).await
         {
@@ -173,7 +173,7 @@ impl ScalingGroup {
         warnings
     }
 
-    /// The members of a list that a call returns, each with its texts by their names.
+    /// Calls `action` and returns the text fields of each member of `list`.
     async fn describe(
         &self,
         action: Action,
@@ -211,7 +211,7 @@ impl ScalingGroup {
     }
 }
 
-/// The members of the list of this name in an answer: `Response/Result/LIST/member`. What is no text in them is left out.
+/// Parses the `Response/Result/LIST/member` elements. Fields that are not plain text are skipped.
 fn members(answer: &str, list: &str) -> Result<Vec<BTreeMap<String, String>>, XmlDecodeError> {
     let mut document = Document::new(answer);
     let mut response = document.root_element()?;

@@ -1,4 +1,4 @@
-//! Secrets of services, in Parameter Store or in Secrets Manager. As with Auto Scaling, a call of each is not worth two more clients.
+//! Reads secrets from Parameter Store and Secrets Manager. One call to each does not justify two more SDK clients.
 
 use std::{
     collections::BTreeSet,
@@ -24,7 +24,7 @@ use crate::{
     trouble::Trouble,
 };
 
-/// Longest answer that is read. A parameter has 8 KB at most, and a secret 64 KB.
+/// Maximum response size. Parameters are limited to 8 KB, and secrets to 64 KB.
 const LIMIT_BYTES: usize = 512 * 1024;
 /// Concurrent reads of a configuration check.
 const CHECK_CONCURRENCY: usize = 16;
@@ -131,10 +131,10 @@ impl Session {
 }
 
 impl Secrets {
-    /// The whole current value. Waits for its turn, which includes the backoff after a throttled read.
+    /// Reads the secret's current value, after waiting for the rate limiter and any throttling backoff.
     ///
     /// # Errors
-    /// It could not be read, or is not text. The fault never says what the secret is.
+    /// The request failed, or the value is not text. The fault never contains the value.
     pub async fn read(&self, secret: &Secret) -> Result<String, Fault> {
         let attempted = || format!("read {secret}");
         let wrong = |words: &str| Fault::new(FaultKind::Permanent, attempted(), words);

@@ -1,4 +1,4 @@
-//! Signed requests to the AWS services whose SDK client is not built in. They are sent with the `web` client.
+//! Signed requests to the AWS services whose SDK client is not built in. They are sent with `httpclient`.
 //!
 //! An SDK client is worth its build time only for a service that gets many kinds of call.
 
@@ -27,10 +27,10 @@ use httpclient::{Client, Limits, Method, Request, Response};
 use super::{Api, root};
 use crate::trouble::{Renewal, Trouble};
 
-/// Credentials are asked for again so long before they expire.
+/// Credentials are refreshed this long before they expire.
 const BEFORE_EXPIRY: Duration = Duration::from_secs(120);
 
-/// Which service a request is signed for.
+/// The AWS service that a request is signed for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Service {
     S3,
@@ -42,7 +42,7 @@ pub(super) enum Service {
 }
 
 impl Service {
-    /// Its name in signatures and in the addresses of its endpoints.
+    /// The name used in signatures and endpoint host names.
     fn name(self) -> &'static str {
         match self {
             Self::S3 => "s3",
@@ -54,7 +54,7 @@ impl Service {
         }
     }
 
-    /// The variable by which AWS's own tools find another endpoint of it.
+    /// The standard environment variable that overrides the service's endpoint.
     fn variable(self) -> &'static str {
         match self {
             Self::S3 => "AWS_ENDPOINT_URL_S3",
@@ -67,7 +67,7 @@ impl Service {
     }
 }
 
-/// The endpoint that stands in for all that a service has, if one is set as AWS's own tools are told.
+/// The service-specific or global endpoint override, if set.
 pub(super) fn own_endpoint(config: &SdkConfig, service: Service) -> Option<String> {
     let own = std::env::var(service.variable()).ok().filter(|url| !url.is_empty());
     own.or_else(|| config.endpoint_url().map(str::to_owned))
@@ -115,7 +115,7 @@ async fn regional_endpoint(
     Ok(url.replacen("elasticloadbalancing", service.name(), 1))
 }
 
-/// A request that is not signed yet.
+/// Builds an unsigned POST request.
 pub(super) fn post(url: &str, content_type: &'static str, body: String) -> Result<HttpRequest, String> {
     let mut request = HttpRequest::new(SdkBody::from(body));
     let said = |error: &(dyn std::error::Error + 'static)| root(error).to_string();
@@ -153,7 +153,7 @@ fn cut(error: impl std::error::Error) -> Trouble {
     Trouble::Cut { words: error.to_string() }
 }
 
-/// Adds the signature.
+/// Adds a SigV4 signature.
 pub(super) fn signed(
     request: &mut HttpRequest,
     service: Service,
@@ -163,7 +163,7 @@ pub(super) fn signed(
     signed_at(request, service, credentials, region, SystemTime::now())
 }
 
-/// The same for a request that is sent at another time.
+/// Adds a SigV4 signature dated `time`.
 pub(super) fn signed_at(
     request: &mut HttpRequest,
     service: Service,
@@ -204,7 +204,7 @@ pub(super) fn is_fresh(credentials: &Credentials) -> bool {
     credentials.expiry().is_none_or(|expiry| SystemTime::now() + BEFORE_EXPIRY < expiry)
 }
 
-/// Credentials, for as long as they are good.
+/// Caches credentials until they are about to expire or AWS rejects them.
 #[derive(Debug)]
 pub(super) struct Purse {
     provider: Option<SharedCredentialsProvider>,
@@ -230,7 +230,7 @@ impl Purse {
         Ok(fresh)
     }
 
-    /// The next call asks for credentials again, if that is why this one was refused.
+    /// Clears the cache if the error calls for new credentials.
     pub(super) fn refused(&self, api: &Api, trouble: &Trouble) {
         if api.is_due(&self.renewal, trouble) {
             *self.kept.lock().unwrap_or_else(PoisonError::into_inner) = None;

@@ -1,8 +1,8 @@
-//! What target groups say of all their targets: one question for a group, however many hosts want to know.
+//! Caches target health per group, so that one request serves all hosts.
 //!
-//! Promise: an answer is as young as was asked for, and a group is asked by one call at a time.
+//! Guarantees: a result is no older than the caller allows, and each group has at most one request in flight.
 //!
-//! Absent on purpose: a clock of its own. A group that nobody wants to know of is not asked.
+//! Out of scope: background refresh. Groups are only queried on demand.
 
 use std::{
     collections::BTreeMap,
@@ -19,22 +19,21 @@ use super::{
 };
 use crate::{Group, health::Unsaid, pace::Bucket, permissions::Action};
 
-/// So long nobody asks a group again that gave no answer.
+/// How long a failed request is cached.
 const REFUSED: Duration = Duration::from_secs(2);
 
-/// The standings of all targets of some groups. Clones share them.
+/// The cached health of all targets in the queried groups. Clones share the cache.
 #[derive(Debug, Clone)]
 pub struct Standings {
     session: Session,
-    /// By ARN.
+    /// Keyed by ARN.
     groups: Arc<Mutex<BTreeMap<String, Arc<Asked>>>>,
 }
 
-/// One group.
 #[derive(Debug)]
 struct Asked {
     group: TargetGroups,
-    /// Held by whoever asks: all others want the same answer.
+    /// Locked during a request, so that concurrent callers share its response.
     last: tokio::sync::Mutex<Option<Answer>>,
 }
 
@@ -44,11 +43,11 @@ struct Answer {
     said: Result<Said, (FaultKind, String)>,
 }
 
-/// By id and port.
+/// Keyed by target id and port.
 type Said = BTreeMap<(String, i32), Result<TargetHealth, Unsaid>>;
 
 impl Session {
-    /// To ask whole groups. It has an allowance of calls of its own, so that this host does not wait for what others want to know.
+    /// Creates a cache with a separate rate limit, so that queries for other hosts do not delay this host's own calls.
     #[must_use]
     pub fn standings(&self) -> Standings {
         Standings { session: self.clone().paced_by(Bucket::default()), groups: Arc::default() }
@@ -56,10 +55,11 @@ impl Session {
 }
 
 impl Standings {
-    /// What a group in `region` says of the target, whose port is the one that it has there. The answer is no older than `age`; returns how old it is.
+    /// Returns the target's health and the age of that result. A cached result is used if it is no older than `age`.
+    /// `target` must have the port with which it is registered in the group.
     ///
     /// # Errors
-    /// The group does not say, or cannot have such a target.
+    /// The health is unavailable, or the target does not fit the group's target type.
     pub async fn of(
         &self,
         region: &str,
@@ -69,7 +69,7 @@ impl Standings {
     ) -> Result<(TargetHealth, Duration), Fault> {
         let asked = self.asked(region, group);
         let wanted = target.clone();
-        // Whoever asks may give up, and the others go on waiting for the same answer.
+        // Spawn the request, so that it continues for other waiters if this caller is cancelled.
         let told = tokio::spawn(async move { asked.of(&wanted, age).await }).await;
         let attempted = || format!("ask target group {} about all its targets", group.name);
         told.unwrap_or_else(|ended| Err(Fault::new(FaultKind::Transient, attempted(), ended)))
@@ -96,7 +96,7 @@ impl Asked {
             None => {
                 let asked = Instant::now();
                 let said = self.ask().await.map_err(|fault| (fault.kind, Chain(&fault).to_string()));
-                // All who have waited are refused at once, however long it took.
+                // Date a failure from its end, so that all waiters share it even if the request was slow.
                 let asked = if said.is_ok() { asked } else { Instant::now() };
                 last.insert(Answer { asked, said })
             }
@@ -107,7 +107,7 @@ impl Asked {
         };
         let named = self.group.named(member, target).await?;
         let key = (named.id.unwrap_or_default(), named.port.unwrap_or_default());
-        // A whole answer leaves out whom the group does not know.
+        // The response lists only registered targets.
         let standing = said.get(&key).cloned().unwrap_or(Ok(TargetHealth::Absent));
         let standing = standing.map_err(|unsaid| Fault::new(FaultKind::Transient, attempted(), unsaid))?;
         Ok((standing, answer.asked.elapsed()))
@@ -134,7 +134,7 @@ impl Answer {
 }
 
 impl TargetGroups {
-    /// All targets that the group knows.
+    /// Lists all targets in the group.
     pub(super) async fn all(&self, group: &Group) -> Result<Vec<TargetHealthDescription>, Fault> {
         let question = self.client.describe_target_health().target_group_arn(&group.arn);
         let answer = self.api.call(Action::DescribeTargetHealth, question.send()).await;

@@ -1,7 +1,7 @@
 //! Deregisters the targets that terminated hosts left behind.
 //!
-//! A target that is an instance disappears with it. One that is an address stays, unhealthy for ever. Only unhealthy
-//! targets are taken out: an address that answers may belong to another machine by now.
+//! Instance targets disappear with their instance, but IP targets stay registered and unhealthy. Only unhealthy targets
+//! are removed, because a responding address may have been reassigned to another machine.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -15,24 +15,23 @@ use super::{
 };
 use crate::{Group, permissions::Action};
 
-/// Further instances of a service have the ports after the first one's: this many at most.
+/// Maximum number of instances per service. They use consecutive ports.
 const INSTANCES_LIMIT: i32 = 64;
 
-/// What became of targets at addresses that nobody has any more.
+/// The result of a sweep, as `address:port` strings.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Swept {
-    /// They are deregistered.
     pub deregistered: Vec<String>,
-    /// They are not found unhealthy, or not yet.
+    /// Targets that stay registered because they are not reported unhealthy.
     pub left: Vec<String>,
 }
 
 impl Session {
-    /// Deregisters from a target group whose targets are addresses those of them that are unhealthy at one of `gone`, at a port that a service has which
-    /// listens on `group.port`.
+    /// Deregisters the unhealthy IP targets whose address is in `gone` and whose port is in the service's range, which
+    /// starts at `group.port`.
     ///
     /// # Errors
-    /// A call does not work.
+    /// A request failed.
     pub async fn sweep(&self, region: &str, group: &Group, gone: &BTreeSet<IpAddr>) -> Result<Swept, Fault> {
         let targets = self.target_groups(region, vec![group.clone()], group.port);
         let mut swept = Swept::default();
@@ -52,7 +51,7 @@ impl Session {
                     dead.push(target.clone());
                 }
                 Ok(TargetHealth::Absent | TargetHealth::Draining) => {}
-                // One that gets nothing just now may be alive.
+                // Even an unused target may be alive.
                 Ok(TargetHealth::Initial | TargetHealth::InService | TargetHealth::Unused { .. })
                 | Err(_) => {
                     swept.left.push(named);

@@ -1,4 +1,4 @@
-//! Targets of target groups.
+//! Implements [`Balancer`] for ELB target groups.
 
 use std::{
     collections::BTreeMap,
@@ -23,33 +23,32 @@ use super::{
 };
 use crate::{Group, health::Health, is_instance_id, lifecycle, permissions::Action};
 
-/// How long a target group lets its targets drain, in seconds; an attribute of a target group in the reference of the API of Elastic Load
-/// Balancing, version 2015-12-01.
+/// The target group attribute for the deregistration delay (ELB API version 2015-12-01).
 const DELAY: &str = "deregistration_delay.timeout_seconds";
-/// The longest that it may be set to, in seconds, by the same page.
+/// The largest deregistration delay that AWS allows.
 const DELAY_LIMIT_SECS: u64 = 3_600;
-/// Whether an NLB closes the connections that are open at the end of a drain; an attribute by the same page. An ALB always does.
+/// The attribute that makes an NLB close open connections at the end of a drain. An ALB always closes them.
 const TERMINATION: &str = "deregistration_delay.connection_termination.enabled";
-/// An NLB goes on sending new connections to a target for so long after it was deregistered, whatever its delay. AWS recommends a delay of no
-/// less in its guide to Network Load Balancers.
+/// An NLB may send new connections to a deregistered target for this long, regardless of the configured delay. AWS's
+/// NLB guide recommends at least this delay.
 const NETWORK_DRAIN: Duration = Duration::from_secs(120);
-/// It is asked for again after so long: all instances of a host leave at once, and it is a matter of their group.
+/// How long the delay is cached, so that instances that deregister together share one request.
 const DELAY_FRESH: Duration = Duration::from_secs(10);
-/// Who leaves waits for it no longer than this: the drain goes on without.
+/// Timeout for optional lookups, such as the deregistration delay. The drain proceeds without their result.
 pub(super) const DELAY_WAIT: Duration = Duration::from_secs(2);
 
-/// A service's target groups. The host is a target of each. Clones share what was learned of them.
+/// A service's target groups. The host is a target in each. Clones share the cached state.
 #[derive(Debug, Clone)]
 pub struct TargetGroups {
     pub(super) client: Client,
     pub(super) api: Arc<Api>,
-    /// The metadata of the instance that this is.
+    /// The local instance's metadata service, when running on EC2.
     pub(super) instance: Option<Service>,
     pub(super) groups: Arc<[Member]>,
     pub(super) left_before: Arc<LeftBefore>,
-    /// Where the service's first instance listens.
+    /// The port of the service's first instance.
     first_port: u16,
-    /// How long a target of an NLB drains at the least.
+    /// The minimum drain time behind an NLB.
     network_drain: Duration,
 }
 
@@ -72,7 +71,6 @@ impl TargetGroups {
         Self { network_drain, ..self }
     }
 
-    /// What the group is, as it says itself.
     pub(super) async fn describe(&self, group: &Group) -> Result<TargetGroup, Fault> {
         let attempted = || format!("describe target group {}", group.name);
         let question = self.client.describe_target_groups().target_group_arns(&group.arn);
@@ -94,7 +92,7 @@ impl TargetGroups {
         kind.await.copied()
     }
 
-    /// How the target is named in the group.
+    /// The target's id and port in the group.
     pub(super) async fn named(&self, member: &Member, target: &Target) -> Result<TargetDescription, Fault> {
         let id = match self.kind(member).await?.names {
             Names::Ip => target.address.ip().to_string(),
@@ -133,8 +131,8 @@ impl TargetGroups {
         Ok(found)
     }
 
-    /// Whether the instance is let serve: an Auto Scaling group has deregistered one that it is about to terminate, EC2 ends a spot instance in two
-    /// minutes, and requests that such a one is given once more would be cut off.
+    /// Fails if the lifecycle state or a spot interruption forbids registration. Requests sent to an instance that is
+    /// about to be terminated would be cut off.
     async fn is_let(&self, target: &Target) -> Result<(), Fault> {
         let Some(instance) = &self.instance else { return Ok(()) };
         let state = instance.target_lifecycle_state().await.unwrap_or_default();
@@ -148,8 +146,8 @@ impl TargetGroups {
         Err(Fault::new(FaultKind::Permanent, format!("register {}", target.host), words))
     }
 
-    /// As [`Self::is_let`]. One that is not let is taken out: it may be registered nevertheless, by us just now or by an earlier call whose
-    /// answer was lost. Where that fails, its fault is the answer, so that it is tried again.
+    /// Like [`Self::check_lifecycle`], but also deregisters the target on failure. It may just have been registered, possibly
+    /// by a call whose response was lost. A deregistration error takes precedence, so that the caller retries.
     async fn is_let_or_leaves(&self, target: &Target) -> Result<(), Fault> {
         let is_let = self.is_let(target).await;
         if is_let.is_err() {
@@ -158,7 +156,7 @@ impl TargetGroups {
         is_let
     }
 
-    /// How long its targets drain: lately, as it may be changed at any time.
+    /// The group's drain time. Cached only briefly, because operators can change it at any time.
     pub(super) async fn drain(&self, member: &Member) -> Result<Duration, Fault> {
         let is_network = self.kind(member).await?.is_network;
         let mut known = member.drain.lock().await;
@@ -192,7 +190,7 @@ impl TargetGroups {
         Ok(attributes.filter_map(|attribute| Some((attribute.key?, attribute.value?))).collect())
     }
 
-    /// What is wanting in how the groups are set up, as far as they say. None of it keeps a host from changing.
+    /// Best-effort warnings about the groups' configuration. They do not block a rollout.
     pub async fn warnings(&self) -> Vec<String> {
         let mut found = Vec::new();
         for member in &*self.groups {
@@ -223,13 +221,13 @@ impl TargetGroups {
         let call = self.client.deregister_targets().target_group_arn(&member.group.arn);
         match self.api.call(Action::DeregisterTargets, call.targets(named.clone()).send()).await {
             Ok(_) => {
-                // Where an earlier run of the agent had it leave, its drain began then.
+                // If a previous agent process deregistered the target, keep that start time for the drain.
                 if !self.left_before.is_so() {
                     member.has_left(&named);
                 }
                 Ok(())
             }
-            // It is none of the group's, which is what was wanted.
+            // The target is already absent.
             Err(trouble) if trouble.is_invalid_target() => Ok(()),
             Err(trouble) => Err(trouble.into_fault(Action::DeregisterTargets, attempted())),
         }
@@ -266,11 +264,11 @@ impl Balancer for TargetGroups {
     async fn join(&self, target: &Target) -> Result<(), Fault> {
         self.is_let_or_leaves(target).await?;
         all(join_all(self.groups.iter().map(|member| self.register(member, target))).await)?;
-        // Its group may have decided meanwhile, and have deregistered it before it was registered.
+        // Check again: Auto Scaling may have begun termination, and deregistered the target just before this registration.
         self.is_let_or_leaves(target).await
     }
 
-    /// A drain whose length nobody tells is a drain all the same.
+    /// Succeeds with `None` if the drain time cannot be read.
     async fn leave(&self, target: &Target) -> Result<Option<Duration>, Fault> {
         let lengths = timeout(DELAY_WAIT, join_all(self.groups.iter().map(|member| self.drain(member))));
         let (left, lengths) = tokio::join!(self.deregister_all(target), lengths);
@@ -318,7 +316,7 @@ fn ask_attributes(group: &Group) -> String {
     format!("ask target group {} how long its targets drain", group.name)
 }
 
-/// Says so if connections through an NLB may outlive the drain of this group.
+/// Warns if NLB connections can outlive the group's drain.
 fn outlived(group: &Group, attributes: &BTreeMap<String, String>) -> Option<String> {
     let ends = attributes.get(TERMINATION).is_some_and(|value| value == "true");
     (!ends).then(|| {
@@ -330,7 +328,7 @@ fn outlived(group: &Group, attributes: &BTreeMap<String, String>) -> Option<Stri
     })
 }
 
-/// All worked, or the first that did not has the word.
+/// Returns the first error, if any.
 fn all(done: Vec<Result<(), Fault>>) -> Result<(), Fault> {
     done.into_iter().collect()
 }
@@ -347,7 +345,7 @@ pub(super) fn health_of(found: &TargetHealthDescription, is_network: bool) -> He
     }
 }
 
-/// The target for people: the host, and how the group names it where that is different.
+/// Formats a target for messages, adding the host name if it differs from the target id.
 fn of(target: &Target, named: &TargetDescription) -> String {
     let (id, port) = (named.id().unwrap_or_default(), named.port().unwrap_or_default());
     if id == target.host.as_str() { format!("{id}:{port}") } else { format!("{} ({id}:{port})", target.host) }

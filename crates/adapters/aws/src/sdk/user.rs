@@ -1,4 +1,4 @@
-//! The credentials of a user of the command line, and what to do when there are none.
+//! Loads a CLI user's AWS credentials, and suggests how to sign in if that fails.
 
 use std::error::Error;
 
@@ -14,7 +14,7 @@ use ports::{Fault, FaultKind};
 
 use super::{Session, causes, signed::is_fresh};
 
-/// Ends a loop of `source_profile`s.
+/// Guards against `source_profile` cycles.
 const MAX_SOURCE_PROFILES: usize = 16;
 
 impl Session {

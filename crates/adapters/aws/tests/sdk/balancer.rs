@@ -1,4 +1,4 @@
-//! Targets: what every balancer owes, and what is AWS's own.
+//! The balancer contract, and behaviour specific to ELB.
 
 use std::{
     net::SocketAddr,
@@ -210,7 +210,7 @@ async fn all_calls_of_an_agent_share_one_allowance() {
     let service = Service::new(0).await;
     let id = stage.instance(service.ip()).await;
     let (group, _) = stage.group("web", &quick(TargetType::Instance)).await;
-    // The allowance that ships.
+    // Use the production rate limit.
     let session = aws::Session::new(stage.config());
     let (one, target) = target_of(&session, &[&group], &id, service.address);
     let (two, _) = target_of(&session, &[&group], &id, service.address);
@@ -293,7 +293,7 @@ async fn only_unhealthy_targets_at_addresses_that_are_gone_are_swept() {
     }
     wait_for("the dead one to be gone", async || state(&dead).await == "gone").await;
     assert_eq!((state(&lives).await.as_str(), state(&other).await.as_str()), ("healthy", "unhealthy"));
-    // Behind no listener nobody knows who is alive.
+    // Without a listener there are no health checks, so nothing is swept.
     stage.control.detach("web").await.unwrap();
     let of = Group { arn: group.arn.clone(), name: group.name.clone(), port: other.address.port() };
     let swept = stage.session().sweep(REGION, &of, &[other.address.ip()].into()).await.expect("sweep");
@@ -316,7 +316,7 @@ async fn who_leaves_is_told_how_long_the_longest_drain_takes_where_that_is_known
         assert_eq!(told.expect("leave"), Some(Duration::from_secs(7)));
     }
     assert_eq!(stage.calls(ASK).await, 2, "each group is asked once, whoever leaves");
-    // Whoever cannot be told leaves all the same, and soon.
+    // Deregistration succeeds promptly even if the delay cannot be read.
     for cause in [Cause::Error, Cause::Denied, Cause::Slow { ms: 60_000 }] {
         let (balancer, target) = target_of(&stage.session(), &[&short, &long], &id, service.address);
         balancer.join(&target).await.expect("join");

@@ -1,4 +1,4 @@
-//! What goes wrong, in the words that an operator reads.
+//! Fault kinds and messages of failed calls.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use ports::{Balancer as _, Fault as Told, FaultKind, TargetHealth, fault::Chain}
 
 use crate::stage::{REGION, Service, Stage, quick, target_of};
 
-/// What is told of a registration that goes wrong like this.
+/// Injects `cause` into a registration and returns the resulting fault.
 async fn told(cause: Cause) -> Told {
     let stage = Stage::new().await;
     let service = Service::new(0).await;
@@ -74,7 +74,7 @@ async fn an_answer_from_the_past_is_told_as_it_is() {
     let stale = Fault::of("elasticloadbalancing:DescribeTargetHealth", Cause::Stale { ms: 60_000 });
     balancer.join(&target).await.expect("join");
     stage.control.add_fault(&stale).await.unwrap();
-    // The group was not there then, or the target was not: neither is made up to be a standing of now.
+    // The stale response predates the group or the target. The adapter passes it on unchanged.
     match balancer.health(&target).await {
         Ok(standing) => assert_eq!(standing, TargetHealth::Absent),
         Err(fault) => assert!(!fault.source.to_string().is_empty()),

@@ -1,4 +1,4 @@
-//! Who the instance is.
+//! Instance identity from the metadata service.
 
 use aws::{AddressKind, IdentityError, identity};
 use fakeaws::{Fault, FaultKind, NewInstance};

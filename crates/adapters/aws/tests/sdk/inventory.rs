@@ -1,4 +1,4 @@
-//! Who is in the fleet.
+//! EC2 discovery.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -13,7 +13,7 @@ fn inventory(stage: &Stage, address: AddressKind) -> Ec2Inventory {
     let tags = [(TAG.0.to_owned(), vec![TAG.1.to_owned()])].into();
     let inventory =
         stage.session().inventory(Fleet { tags, address, port: 7100, poll: Duration::from_millis(50) });
-    // As the leader does, who need not wait for all others.
+    // The leader polls without the per-host delay.
     inventory.set_leading(true);
     inventory
 }

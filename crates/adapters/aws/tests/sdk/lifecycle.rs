@@ -1,4 +1,4 @@
-//! Instances that their Auto Scaling group is about to take away.
+//! Registration of instances that Auto Scaling is about to terminate.
 
 use fakeaws::{Fault, FaultKind as Cause, TargetType};
 use ports::{Balancer as _, FaultKind, TargetHealth};
@@ -30,7 +30,7 @@ async fn an_instance_that_its_auto_scaling_group_is_about_to_take_away_is_not_re
         stage.control.set_lifecycle(&id, state).await.expect("set it");
         balancer.join(&target).await.expect("it is let");
     }
-    // What is not said forbids nothing.
+    // An unreadable lifecycle state does not block registration.
     stage.control.set_lifecycle(&id, Some("Terminated")).await.expect("set it");
     stage.control.add_fault(&Fault::of("imds:*", Cause::Unavailable)).await.unwrap();
     balancer.join(&target).await.expect("it is let");
@@ -58,7 +58,7 @@ async fn a_registration_that_comes_after_its_group_has_decided_is_taken_back() {
         wait_for("it to be deregistered", is_absent).await;
     };
 
-    // The decision comes while the registration is under way: it is there when it is looked at again.
+    // Termination begins during the registration, and the second check detects it.
     stage.control.add_fault(&Fault::of(REGISTER, Cause::Slow { ms: 3_000 })).await.unwrap();
     let deciding = async {
         wait_for("the registration", async || stage.calls(REGISTER).await == 1).await;
@@ -69,14 +69,14 @@ async fn a_registration_that_comes_after_its_group_has_decided_is_taken_back() {
     assert_eq!((stage.calls(REGISTER).await, stage.calls(DEREGISTER).await), (1, 1));
     leaves().await;
 
-    // A registration whose answer was lost has taken effect, and who tries again is refused.
+    // A registration takes effect but its response is lost. The retry is rejected.
     stage.control.clear_faults().await.unwrap();
     stage.control.set_lifecycle(&id, None).await.expect("set it");
     stage.control.add_fault(&Fault::of(REGISTER, Cause::LoseAnswer)).await.unwrap();
     assert_eq!(balancer.join(&target).await.expect_err("no answer").kind, FaultKind::Transient);
     stage.control.clear_faults().await.unwrap();
     stage.control.set_lifecycle(&id, Some("Terminated")).await.expect("set it");
-    // Where it cannot be taken out, that is what is told, so that it is tried again.
+    // A deregistration failure is returned first, so that the caller retries.
     stage.control.add_fault(&Fault::of(DEREGISTER, Cause::Throttle)).await.unwrap();
     assert_eq!(balancer.join(&target).await.expect_err("not taken out").kind, FaultKind::Throttled);
     stage.control.clear_faults().await.unwrap();

@@ -1,4 +1,4 @@
-//! The clients against a stand-in for AWS on loopback: no test here reaches a network.
+//! Tests the clients against `fakeaws` on loopback. No test uses an external network.
 
 mod alarms;
 mod balancer;

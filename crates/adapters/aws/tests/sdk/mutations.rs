@@ -1,4 +1,4 @@
-//! What is almost a proof, and almost an answer of STS.
+//! Fuzzes proofs and STS responses with small mutations.
 
 use std::{net::SocketAddr, time::SystemTime};
 
@@ -22,13 +22,13 @@ use crate::{
 
 const SEED: u64 = 20_261_223;
 
-/// The same text with one to three small things wrong.
+/// Applies one to three random edits to `text`.
 fn mutated(text: &str, chance: &mut StdRng) -> Vec<u8> {
     let mut bytes = text.as_bytes().to_vec();
     for _ in 0..chance.random_range(1..=3) {
         let at = chance.random_range(0..bytes.len());
         let end = (at + chance.random_range(1..40)).min(bytes.len());
-        // One that is there already fits in more often than any other.
+        // A byte taken from the text is more likely to parse than a random one.
         let other = bytes[chance.random_range(0..bytes.len())];
         match chance.random_range(0..7) {
             0 => bytes[at] = other,
@@ -69,7 +69,7 @@ async fn no_other_proof_than_the_one_that_was_made_is_good() {
             senseless += 1;
             continue;
         }
-        // What only STS can tell: another signature, key or token, or a time that is near.
+        // Only STS can detect a changed signature, key or token, or a slightly changed time.
         untrue += 1;
         let verdict = sts.verify(&proof, &binding()).await;
         assert!(matches!(verdict, Err(Unproven::Refused(Refusal::Signature(_)))), "{proof:?}: {verdict:?}");
@@ -80,7 +80,7 @@ async fn no_other_proof_than_the_one_that_was_made_is_good() {
     );
 }
 
-/// Something that is asked in place of STS, and gives the same answer to everybody.
+/// A stub STS that returns a preset response to every request.
 struct Oracle {
     address: SocketAddr,
     answer: watch::Sender<Vec<u8>>,
@@ -106,7 +106,7 @@ impl Oracle {
         Self { address, answer }
     }
 
-    /// What makes of it whoever asks about a good proof.
+    /// Verifies a valid proof while the stub returns `head` and `body`.
     async fn verdict(&self, sts: &Sts, proof: &Proof, head: &str, body: &[u8]) -> Result<Caller, Unproven> {
         let length = body.len();
         let head = format!("HTTP/1.1 {head}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n");
@@ -120,7 +120,7 @@ impl Oracle {
     }
 }
 
-/// As STS writes it.
+/// A response body in STS's format.
 fn answer(arn: &str, user_id: &str) -> String {
     let result = json!({ "Account": "123456789012", "Arn": arn, "UserId": user_id });
     let metadata = json!({ "RequestId": "01234567-89ab-cdef-0123-456789abcdef" });
@@ -150,7 +150,7 @@ async fn an_answer_says_what_stands_in_it_or_nothing() {
         read += 1;
         let text = String::from_utf8_lossy(&body);
         let Principal::Role { name, id, session } = &caller.principal else { panic!("{text}") };
-        // Another name is another role. That it was STS who said so, its certificate shows.
+        // A mutated name parses as another role. In production, TLS authenticates the response.
         let arn = format!("arn:aws:sts::{}:assumed-role/{name}/{session}", caller.account);
         let said: serde_json::Value = serde_json::from_slice(&body).expect("JSON");
         let result = &said["GetCallerIdentityResponse"]["GetCallerIdentityResult"];
@@ -238,7 +238,7 @@ async fn an_answer_of_another_form_is_none() {
     assert!(matches!(&person.principal, Principal::User { name, .. } if name == "ann"), "{person:?}");
 }
 
-/// With a clock that runs as soon as there is nothing to do but wait.
+/// Uses tokio's paused clock.
 #[tokio::test]
 async fn an_answer_is_awaited_for_ten_seconds_at_most() {
     let stage = Stage::new().await;

@@ -1,4 +1,4 @@
-//! What is found out before anything is touched.
+//! Preflight checks of target groups.
 
 use std::net::SocketAddr;
 
@@ -68,7 +68,7 @@ async fn a_preflight_that_was_throttled_goes_on_where_it_was_and_the_next_one_be
         stage.control.add_fault(&Fault::of(&of(call), Cause::Throttle)).await.unwrap();
     };
     let calls = ["DescribeTargetHealth", "DescribeTargetGroupAttributes", "DescribeTargetGroups"];
-    // Another one is throttled at each try, as when somebody else uses up what AWS allows.
+    // Throttle a different call on each attempt, as if another program were using up the quota.
     only(calls[0]).await;
     let fault = balancer.check(&target).await.expect_err("it is told to slow down");
     assert_eq!(fault.kind, FaultKind::Throttled);
@@ -109,7 +109,7 @@ async fn a_host_in_a_zone_that_no_load_balancer_reaches_is_told_before_it_is_tou
     }
 }
 
-/// A metadata service that says these things at paths with these ends, and nothing else. Returns where it is.
+/// Starts a stub metadata service for `(path suffix, value)` pairs, and returns its URL.
 async fn metadata(says: Vec<(&'static str, String)>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind a metadata service");
     let address = listener.local_addr().expect("it is bound");

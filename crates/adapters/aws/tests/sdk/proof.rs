@@ -1,4 +1,4 @@
-//! Who somebody is, by a question to STS that he signed and the verifier sends.
+//! Identity proofs through signed STS requests.
 
 use std::time::{Duration, SystemTime};
 
@@ -18,12 +18,11 @@ use crate::stage::{REGION, Stage};
 const MINUTE: Duration = Duration::from_secs(60);
 const ASKED: &str = "sts:GetCallerIdentity";
 
-/// What both ends of a connection know.
 pub(crate) fn binding() -> Binding {
     Binding { cluster: "prod".parse().expect("a name"), nonce: [7; 32], key: [9; 32] }
 }
 
-/// An instance of this role, and the session of its agent.
+/// Launches an instance with `role`. Returns its id and a session on it.
 pub(crate) async fn instance(stage: &Stage, role: Option<&str>) -> (String, Session) {
     let new = NewInstance { role: role.map(str::to_owned), ..NewInstance::default() };
     let id = stage.control.launch(&new).await.expect("launch").id;
@@ -32,7 +31,7 @@ pub(crate) async fn instance(stage: &Stage, role: Option<&str>) -> (String, Sess
     (id, session)
 }
 
-/// A proof of an instance, and its id.
+/// Launches an instance. Returns its id and a proof of its identity.
 pub(crate) async fn host(stage: &Stage) -> (String, Proof) {
     let (id, session) = instance(stage, Some("host")).await;
     let credentials = session.instance_credentials().await.expect("credentials");
@@ -57,7 +56,7 @@ async fn refusal(sts: &Sts, proof: &Proof, binding: &Binding) -> Refusal {
     }
 }
 
-/// The `authorization` for a question with these headers, as any client of AWS makes it.
+/// Computes the standard SigV4 `authorization` header for a request with these headers.
 fn signed(credentials: &Credentials, url: &str, region: &str, at: SystemTime, headers: &[&str]) -> String {
     let Binding { cluster, nonce, key } = binding();
     let hex = |bytes: [u8; 32]| bytes.map(|byte| format!("{byte:02x}")).concat();
@@ -150,7 +149,7 @@ async fn a_proof_of_another_time_is_refused_before_sts_is_asked() {
     let now = SystemTime::now();
     for (time, words) in [
         (now - 20 * MINUTE, "signed 20 min before now"),
-        // STS takes this one. Whoever had the credentials for a moment could make it for later.
+        // STS would accept this one, so a brief holder of the credentials could sign it for later use.
         (now + 14 * MINUTE, "min after now"),
         (now + 20 * MINUTE, "min after now"),
     ] {
@@ -179,7 +178,7 @@ async fn exactly_what_proves_something_has_to_be_signed() {
     };
     assert_eq!(with(&HEADERS), good);
     let longer = [&HEADERS[..], &["x-more"]].concat();
-    // STS takes each of the shorter ones, whatever the verifier writes into the header that is missing.
+    // STS would accept the shorter lists with any value in the unsigned headers.
     for headers in [&HEADERS[..4], &HEADERS[..2], &[HEADERS[0], HEADERS[1], HEADERS[2], HEADERS[4]], &longer]
     {
         let refusal = refusal(&sts, &with(headers), &binding()).await;
@@ -215,7 +214,7 @@ async fn a_role_is_told_by_account_and_id_and_never_by_its_name() {
         let chosen = check(NewKey::session("host", name)).await.unwrap_err();
         assert!(chosen.starts_with(&format!("its session is named {name:?}")), "{chosen}");
     }
-    // Somebody has chosen this name as well. Only EC2 knows, which is why the verdict is not enough.
+    // A caller-chosen session name passes too, which is why the verifier must also check with EC2.
     assert_eq!(check(NewKey::session("host", id)).await, Ok(()));
 
     stage.control.remake_role("host").await.expect("make the role again");
@@ -249,7 +248,7 @@ async fn a_region_is_in_the_table_or_refused() {
     assert_eq!(stage.calls(ASKED).await, 0);
 }
 
-/// Nothing is sent: the signature shows for which host it is.
+/// Sends no requests: the signature identifies the endpoint.
 #[test]
 fn each_partition_has_its_own_domain() {
     let config =
@@ -280,7 +279,7 @@ async fn an_sts_that_fails_is_no_refusal() {
         (FaultKind::Throttle, Kind::Throttled, "Throttling: Rate exceeded"),
         (FaultKind::Unavailable, Kind::Transient, "ask STS in eu-central-1 who signed a proof: "),
         (FaultKind::Html, Kind::Transient, "answered 502, which is not an AWS response"),
-        // By the policy of a VPC's endpoint, perhaps: all proofs are refused then, good ones too.
+        // For example, a VPC endpoint policy may deny all requests, including valid proofs.
         (FaultKind::Denied, Kind::Permanent, "AccessDenied"),
         (FaultKind::Drop, Kind::Transient, "ask STS in eu-central-1 who signed a proof: "),
         (FaultKind::CutAnswer, Kind::Transient, "ask STS in eu-central-1 who signed a proof: "),

@@ -1,4 +1,4 @@
-//! An instance that its Auto Scaling group, or EC2 itself, takes away.
+//! Auto Scaling termination hooks and spot interruptions.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::stage::{Stage, wait_for};
 /// A name that has to be escaped.
 const GROUP: &str = "web+1";
 
-/// An instance of the group, and a session on it.
+/// Launches an instance in the group. Returns its id and a session on it.
 async fn on_instance(stage: &Stage, tags_in_metadata: bool) -> (String, Session) {
     let tags = [(SCALING_TAG.to_owned(), GROUP.to_owned())].into();
     let lifecycle = Some("InService".to_owned());
@@ -61,7 +61,7 @@ async fn an_instance_knows_that_it_is_taken_away_and_that_it_stays_after_all() {
     stage.control.set_lifecycle(&id, None).await.unwrap();
     stage.control.interrupt(&id, None).await.unwrap();
     assert_eq!(taker().await, None);
-    // Silence is no word that it stays.
+    // A failed request must not be mistaken for the absence of a notice.
     stage.control.add_fault(&Fault::of("imds:*", Cause::Denied)).await.unwrap();
     session.notice().await.expect_err("nobody knows");
 }
@@ -144,7 +144,7 @@ async fn what_of_a_group_works_against_the_fleet_is_said_with_what_to_do() {
     let warnings = session.scaling_warnings(0).await;
     assert!(warnings[2].contains("set it to 1 to 1"), "{warnings:?}");
 
-    // One that belongs to no group has nothing to be warned of, nor has a machine that is no instance.
+    // There are no warnings outside an Auto Scaling group, or outside EC2.
     stage.control.set_lifecycle(&id, None).await.unwrap();
     assert_eq!(session.scaling_warnings(1).await, [""; 0]);
     assert_eq!(stage.session().scaling_warnings(1).await, [""; 0]);
@@ -164,7 +164,7 @@ async fn the_api_of_a_group_is_found_in_every_partition() {
         ("us-gov-west-1", false, "https://autoscaling.us-gov-west-1.amazonaws.com"),
     ] {
         let mut config = stage.config().into_builder().region(Region::new(region)).use_dual_stack(dual_stack);
-        // Its tags are in its metadata, which are here: nothing is called there.
+        // The tags come from the fake metadata service, so the real endpoint is never called.
         config.set_endpoint_url(None);
         let session = Session::new(config.build()).on_instance_of(&format!("http://{metadata}"));
         let group = session.expect("an address").scaling_group().await.expect("it is found");

@@ -1,4 +1,4 @@
-//! What every test needs: an account, a session that speaks with it, and hosts that answer.
+//! Shared fixtures: a fake AWS account, sessions for it, and stub services.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -23,26 +23,24 @@ use tokio::{
     sync::Notify,
 };
 
-/// Longest wait for anything that has to come.
+/// Timeout for expected events.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
-/// The one region of the account.
 pub(crate) const REGION: &str = "eu-central-1";
-/// The tag of the fleet.
 pub(crate) const TAG: (&str, &str) = ("deployinator:cluster", "prod");
 
-/// An account, and how it is spoken with.
+/// A `fakeaws` server and its control client.
 pub(crate) struct Stage {
     pub(crate) server: Server,
     pub(crate) control: Control,
 }
 
 impl Stage {
-    /// Whoever waits for something asks more often than AWS would take.
+    /// Disables AWS's rate limits, which polling tests would exceed.
     pub(crate) async fn new() -> Self {
         Self::with(Settings { rates: vec![], ..Settings::default() }).await
     }
 
-    /// The same with these settings, and instances that run at once.
+    /// Uses `settings`, except that instances skip the pending state.
     pub(crate) async fn with(settings: Settings) -> Self {
         let settings = Settings { pending: Duration::ZERO, ..settings };
         let server = Server::start(Options { settings, ..Options::default() }).await.expect("start fakeaws");
@@ -50,7 +48,7 @@ impl Stage {
         Self { server, control }
     }
 
-    /// Where calls go, signed with credentials that stand for nobody's.
+    /// An SDK configuration with the fake endpoint and dummy credentials.
     pub(crate) fn config(&self) -> SdkConfig {
         let credentials = Credentials::new("AKIDTEST", "secret", None, None, "test");
         SdkConfig::builder()
@@ -61,12 +59,12 @@ impl Stage {
             .build()
     }
 
-    /// One that may call as often as it likes: the account's clocks are fast.
+    /// A session with practically no rate limit, to keep up with the fake's short timers.
     pub(crate) fn session(&self) -> Session {
         Session::new(self.config()).paced_by(Bucket::new(1_000_000, 1_000_000))
     }
 
-    /// A group that a load balancer sends requests to, and where these arrive.
+    /// Creates a target group behind a load balancer. Also returns the listener's address.
     pub(crate) async fn group(&self, name: &str, options: &GroupOptions) -> (GroupView, SocketAddr) {
         let group = self.control.put_group(name, options).await.expect("make a group");
         let balancer = NewBalancer { name: format!("lb-{name}"), ..NewBalancer::default() };
@@ -76,12 +74,11 @@ impl Stage {
         (group, listener.address)
     }
 
-    /// An instance of the fleet at this address.
+    /// Launches an instance with the fleet's tag, and returns its id.
     pub(crate) async fn instance(&self, ip: Ipv4Addr) -> String {
         self.instance_in(None, ip).await
     }
 
-    /// The same in this zone.
     pub(crate) async fn instance_in(&self, zone: Option<&str>, ip: Ipv4Addr) -> String {
         let tags = [(TAG.0.to_owned(), TAG.1.to_owned())].into();
         let zone = zone.map(str::to_owned);
@@ -89,14 +86,14 @@ impl Stage {
         self.control.launch(&new).await.expect("launch an instance").id
     }
 
-    /// How often these calls were made since the counters were reset.
+    /// The number of calls to `action` since the counters were reset.
     pub(crate) async fn calls(&self, action: &str) -> u64 {
         let calls = self.control.calls().await.expect("count the calls");
         calls.iter().filter(|count| count.action == action).map(|count| count.calls).sum()
     }
 }
 
-/// A service of one host, which passes health checks unless it is told not to, and holds requests for `/hold`.
+/// A stub service that passes health checks while `healthy` is set, and holds requests for `/hold`.
 pub(crate) struct Service {
     pub(crate) address: SocketAddr,
     pub(crate) healthy: Arc<AtomicBool>,
@@ -105,7 +102,7 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    /// On an address that no other test has.
+    /// Listens on an address that no other test uses.
     pub(crate) async fn new(port: u16) -> Self {
         let address = SocketAddr::new(fresh().into(), port);
         let listener = TcpListener::bind(address).await.expect("bind a service");
@@ -155,7 +152,7 @@ async fn answer(
     let _ = connection.shutdown().await;
 }
 
-/// A loopback address that nobody else in this process has.
+/// A loopback address that is unique within this process.
 pub(crate) fn fresh() -> Ipv4Addr {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let [a, b] = u16::try_from(std::process::id() % 60_000).expect("it is small").to_be_bytes();
@@ -163,7 +160,7 @@ pub(crate) fn fresh() -> Ipv4Addr {
     Ipv4Addr::new(127, 16 + a % 100, b, next + 2)
 }
 
-/// Waits until it is so.
+/// Polls until the condition holds. Panics after [`DEADLINE`].
 pub(crate) async fn wait_for(what: &str, mut so: impl AsyncFnMut() -> bool) {
     let until = Instant::now() + DEADLINE;
     while !so().await {
@@ -172,7 +169,7 @@ pub(crate) async fn wait_for(what: &str, mut so: impl AsyncFnMut() -> bool) {
     }
 }
 
-/// A group whose targets are named so and get well fast.
+/// Group options with fast health checks and a short drain.
 pub(crate) fn quick(target_type: TargetType) -> GroupOptions {
     GroupOptions {
         target_type,
@@ -183,7 +180,7 @@ pub(crate) fn quick(target_type: TargetType) -> GroupOptions {
     }
 }
 
-/// A host that is one target of these groups, and the balancer that says so.
+/// A balancer for `groups`, and the target for `host`.
 pub(crate) fn target_of(
     session: &Session,
     groups: &[&GroupView],

@@ -1,4 +1,4 @@
-//! What hosts at rest are told: one answer of a group for all of them.
+//! The health cache, which serves all steady hosts from one request per group.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -11,7 +11,7 @@ use ports::{Balancer as _, Fault as Told, FaultKind, Target, TargetHealth};
 use crate::stage::{REGION, Service, Stage, quick, target_of, wait_for};
 
 const HEALTH: &str = "elasticloadbalancing:DescribeTargetHealth";
-/// How old an answer may be for a host at rest.
+/// Maximum age of a cached result for a steady host.
 const AT_REST: Duration = Duration::from_secs(9);
 
 async fn ask(
@@ -24,7 +24,7 @@ async fn ask(
     standings.of(REGION, &group, target, age).await.map(|(standing, _)| standing)
 }
 
-/// A hundred targets at one address, of which the first one answers.
+/// Registers 100 targets on one IP address. Only the first one responds.
 async fn hundred(stage: &Stage, group: &GroupView, first: SocketAddr) -> Vec<Target> {
     let target = |past| Target {
         host: format!("h{past}").parse().expect("a name"),
@@ -42,7 +42,7 @@ async fn hundred(stage: &Stage, group: &GroupView, first: SocketAddr) -> Vec<Tar
 
 #[tokio::test]
 async fn a_hundred_hosts_at_rest_take_one_call_of_what_the_account_may_make() {
-    // With the rates that AWS has.
+    // Use AWS's default rate limits.
     let stage = Stage::with(Settings::default()).await;
     let service = Service::new(0).await;
     let slow = GroupOptions { health_interval: Duration::from_secs(600), ..quick(TargetType::Ip) };

@@ -1,4 +1,4 @@
-//! What a load balancer or AWS does that says nothing about a release.
+//! Load balancer and AWS conditions that are not caused by a release.
 
 use std::{
     sync::{
@@ -55,7 +55,7 @@ async fn a_target_is_registered_again_as_it_was() {
     }
 }
 
-/// Also if the agent is restarted while its host is out.
+/// With `restarted`, the agent restarts while the target is deregistered.
 async fn registers_again_as_it_was(restarted: bool) {
     let stage = Stage::new().await;
     let service = Service::new(0).await;
@@ -111,7 +111,7 @@ async fn the_drain_of_an_nlb_goes_on_while_the_agent_is_restarted() {
         let balancer = balancer.with_network_drain(drain).recalling(&before);
         assert_eq!(balancer.health(&target).await.expect("standing"), expected, "left {left:?} ago");
         if left.is_some() {
-            // An agent that goes on with a change has its host leave again.
+            // An agent that resumes a change deregisters the target again.
             balancer.leave(&target).await.expect("leave");
             assert_eq!(balancer.health(&target).await.expect("standing"), expected, "left {left:?} ago");
         }
@@ -150,7 +150,7 @@ async fn behind_an_nlb_a_target_drains_for_longer_than_its_group_says() {
     assert!(drain <= began.elapsed(), "{:?}", began.elapsed());
 }
 
-/// Counts how often it is asked.
+/// A credentials provider that counts its calls.
 #[derive(Debug, Clone, Default)]
 struct Purse(Arc<AtomicU32>);
 

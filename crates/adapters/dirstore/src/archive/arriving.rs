@@ -9,7 +9,7 @@ use std::{
 use ports::origin::Bytes;
 use tokio::sync::mpsc::Receiver;
 
-/// The bytes of a download. They end when the sender is dropped, also after a failure.
+/// Reads chunks from a channel. Reaches EOF when the sender is dropped, even if the download failed.
 pub(super) struct Arriving {
     from: Receiver<Bytes>,
     now: Bytes,

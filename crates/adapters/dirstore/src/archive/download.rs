@@ -1,6 +1,6 @@
-//! Reads an archive to its end, and goes on where it was cut off.
+//! Downloads an archive, resuming after interruptions.
 //!
-//! Absent on purpose: tries of what has not begun. Whoever asks for an archive decides when to ask again.
+//! Out of scope: retrying a download that has received no data. The caller decides on that.
 
 use std::time::Duration;
 
@@ -18,27 +18,25 @@ use tokio::{
 use super::{Archive, hex};
 use crate::trouble::Trouble;
 
-/// Longest silence of a server before it is asked for the rest anew.
+/// A connection that delivers no data for this long is reopened.
 const SILENCE: Duration = Duration::from_secs(20);
-/// A download that has got nothing for so long is given up.
+/// A download that makes no progress for this long fails.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Time between two tries to go on.
 const PAUSE: Duration = Duration::from_millis(200);
-/// So little is read for its digest alone, once it cannot be unpacked: another digest says more.
+/// If unpacking fails with at most this much left, the download finishes anyway: a digest mismatch is a clearer error.
 const FEW_BYTES: u64 = 8 << 20;
 
-/// An archive that is being read.
 pub(super) struct Download<'a> {
     origin: &'a dyn Origin,
     archive: &'a Archive,
     head: Head,
     body: Box<dyn Body>,
     read: u64,
-    /// So many of the bytes that come next have been read: the server cannot begin further on.
+    /// Bytes to discard because the server resumed before the requested offset.
     known: u64,
-    /// When something new came last.
+    /// When new data last arrived.
     came: Instant,
-    /// Whether a later response had another tag: it came from another mirror, or the archive was replaced.
+    /// Whether the ETag changed on resume, because of another mirror or a replaced archive.
     is_retagged: bool,
     /// Whether the digest matched.
     is_verified: bool,
@@ -60,17 +58,17 @@ impl<'a> Download<'a> {
         })
     }
 
-    /// Bytes of the whole, if that is known.
+    /// The total size, if known.
     pub(super) fn length(&self) -> Option<u64> {
         self.head.length
     }
 
-    /// Bytes that have come.
+    /// The number of bytes received.
     pub(super) fn read(&self) -> u64 {
         self.read
     }
 
-    /// Hands all of it on, and checks its digest. `hears` is told how many bytes have come.
+    /// Streams the archive to `into` and verifies its digest. `on_progress` receives the number of bytes so far.
     pub(super) async fn feed(&mut self, into: Sender<Bytes>, hears: impl Fn(u64)) -> Result<(), Trouble> {
         let mut hash = Sha256::new();
         let mut is_wanted = true;
@@ -95,7 +93,7 @@ impl<'a> Download<'a> {
         )))
     }
 
-    /// Adds to a complaint about the content what the server did to it.
+    /// Attributes a content error to a changed ETag or a `Content-Encoding`, unless the digest matched.
     pub(super) fn explain(&self, trouble: Trouble) -> Trouble {
         match (trouble, &self.head.encoding) {
             (trouble, _) if self.is_verified => trouble,
@@ -107,7 +105,7 @@ impl<'a> Download<'a> {
         }
     }
 
-    /// The next bytes, from another connection if this one was cut; nothing after the last.
+    /// Returns the next chunk, reconnecting if necessary. `None` at the end.
     async fn next(&mut self) -> Result<Option<Bytes>, Fault> {
         loop {
             match self.arrives().await {
@@ -141,7 +139,7 @@ impl<'a> Download<'a> {
         }
     }
 
-    /// Opens the rest. Where that does not come to anything for too long, the last fault is the answer.
+    /// Reopens the download at the current offset. Returns the last fault if it is permanent, or after [`STALL_TIMEOUT`].
     async fn go_on(&mut self, mut fault: Fault) -> Result<(), Fault> {
         let resume = Resume { from: self.read, tag: self.head.tag.clone() };
         while 0 < self.read && fault.kind != FaultKind::Permanent && self.came.elapsed() < PATIENCE {

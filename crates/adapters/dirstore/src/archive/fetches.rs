@@ -1,6 +1,6 @@
-//! The archives that are being fetched, and those that were lately.
+//! Tracks running and recently finished downloads.
 //!
-//! A fetch goes on when nobody waits for it any more, so that a push that is sent again, and the staging that follows it, find what has come.
+//! A fetch continues after its callers stop waiting, so that a retried push and the later staging can reuse it.
 
 use std::{
     collections::HashMap,
@@ -18,28 +18,28 @@ use tokio::sync::watch;
 use super::{Archive, Digest};
 use crate::{listing::Listing, summary::Summary, trouble::Trouble, write};
 
-/// What was unpacked and is not staged by then has been pushed to other hosts only, or not at all.
+/// How long an unpacked archive is kept. If it is not staged by then, this host does not need it.
 pub(super) const KEPT: Duration = Duration::from_secs(600);
-/// A failure that nobody has heard of by then is not the answer to a new question.
+/// How long a failure is kept for a caller to collect.
 const FAILURE_KEPT: Duration = Duration::from_secs(10);
 
-/// Most unpacked copies that pushes and dry runs may cause, finished or not.
+/// Maximum number of unpacked copies, finished or not, that pushes and dry runs may create.
 const COPIES: usize = 4;
-/// Most archives whose release is remembered.
+/// Maximum number of cached archive-to-release mappings.
 const KNOWN: usize = 256;
 
-/// A folder that is removed when nobody needs it; nothing is left there once it was given its place.
+/// A directory that is removed on drop, unless it has been renamed into the store.
 #[derive(Debug)]
 pub(super) struct Folder(pub(super) PathBuf);
 
 impl Drop for Folder {
     fn drop(&mut self) {
-        // What cannot be removed now is removed when the agent starts.
+        // Leftovers are removed when the agent next starts.
         let _ = write::remove(&self.0);
     }
 }
 
-/// An archive that was unpacked and has its digest.
+/// An unpacked and verified archive.
 #[derive(Debug)]
 pub(super) struct Fetched {
     pub(super) folder: Folder,
@@ -49,10 +49,9 @@ pub(super) struct Fetched {
     pub(super) bytes: u64,
 }
 
-/// How a fetch ended. All who wait for it are told the same.
+/// The result of a fetch, shared by all waiters.
 pub(super) type Ended = Result<Arc<Fetched>, Arc<Trouble>>;
 
-/// How far a fetch is.
 #[derive(Debug, Clone)]
 pub(super) enum State {
     Begun(StageProgress),
@@ -77,16 +76,16 @@ impl State {
     }
 }
 
-/// What is known of an archive that was fetched once.
+/// Cached metadata of a previously fetched archive.
 #[derive(Debug, Clone)]
 pub(super) struct Known {
     pub(super) release: ReleaseId,
     pub(super) summary: Summary,
-    /// Its size.
+    /// Size of the archive.
     pub(super) bytes: u64,
 }
 
-/// By digest and address. A digest is public, so alone it would open a release to a caller who cannot supply its content.
+/// Keyed by digest and address. Digests are public, so a digest alone must not give access to a release.
 type Releases = HashMap<(Digest, String), Known>;
 
 #[derive(Debug, Default)]
@@ -98,12 +97,13 @@ pub(super) struct Fetches {
 }
 
 impl Fetches {
-    /// A number that no other fetch has.
+    /// Allocates a unique fetch number.
     pub(super) fn number(&self) -> u64 {
         self.begun.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// The fetch of what a push names; `begin` is called where there is none. None if `needs_room` and too many are running.
+    /// Subscribes to the fetch of `source`, calling `begin` if there is none. Returns `None` if `needs_room` is set and too
+    /// many fetches are running.
     pub(super) fn join(
         &self,
         source: &str,
@@ -132,7 +132,7 @@ impl Fetches {
         tokio::spawn(self.clone().sweep_later());
     }
 
-    /// Removes a copy that was just made, once it has expired. No later fetch may come to do that.
+    /// Sweeps once a new copy has expired, because there may be no later fetch to trigger the sweep.
     pub(super) async fn sweep_later(self: Arc<Self>) {
         tokio::time::sleep(KEPT + Duration::from_secs(1)).await;
         self.sweep();
@@ -152,7 +152,7 @@ impl Fetches {
         self.discard_if(|other, _| other == source);
     }
 
-    /// Removes what nobody has come back for.
+    /// Removes expired results.
     pub(super) fn sweep(&self) {
         self.discard_if(|_, state| state.is_old());
     }
@@ -173,7 +173,7 @@ impl Fetches {
         );
     }
 
-    /// How far it is; nothing where it is not under way.
+    /// The progress of a running fetch.
     pub(super) fn so_far(&self, source: &str) -> Option<StageProgress> {
         match &*self.under_way().get(source)?.borrow() {
             State::Begun(so_far) => Some(*so_far),
@@ -181,7 +181,7 @@ impl Fetches {
         }
     }
 
-    /// The next one who asks for it begins anew. One that has begun already goes on.
+    /// Drops a finished result, so that the next request fetches again. A running fetch is unaffected.
     pub(super) fn forget(&self, source: &str) {
         let mut under_way = self.under_way();
         let is_over = |fetch: &watch::Receiver<State>| matches!(&*fetch.borrow(), State::Ended(..));
@@ -202,18 +202,17 @@ impl Fetches {
         self.releases().get(&(archive.sha256, archive.address.to_string())).cloned()
     }
 
-    /// Whoever panicked with it held a whole list.
+    /// Ignores poisoning, because a panic cannot leave the map inconsistent.
     fn under_way(&self) -> MutexGuard<'_, HashMap<String, watch::Receiver<State>>> {
         self.under_way.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// As [`Self::under_way`].
     fn releases(&self) -> MutexGuard<'_, Releases> {
         self.releases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// A large folder takes a while to remove.
+/// Drops the fetches on a blocking thread, because removing a large directory is slow.
 fn discard(fetches: Vec<watch::Receiver<State>>) {
     if !fetches.is_empty() {
         tokio::task::spawn_blocking(move || drop(fetches));

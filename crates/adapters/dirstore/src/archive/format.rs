@@ -1,4 +1,4 @@
-//! Tells the format of a download from its first bytes, because addresses need not have an extension.
+//! Detects a download's format from its first bytes, because the address may have no extension.
 
 use std::io::{self, Read};
 
@@ -10,12 +10,11 @@ const GZIP: [u8; 2] = [0x1f, 0x8b];
 /// The longest header of a zstd frame.
 const HEADER_BYTES: usize = 18;
 
-/// The content of a download. Each reader consumes all of it, which its digest needs.
+/// The content of a download. Each reader consumes the whole input, so that the digest can be verified.
 pub(super) enum Content {
-    /// A tar stream.
     Tar {
         stream: Box<dyn Read>,
-        /// Its length, if the compressor recorded it at the start.
+        /// The uncompressed length, if the header records it.
         bytes: Option<u64>,
     },
     /// A program or a script.

@@ -1,7 +1,7 @@
-//! Makes an archive of a release.
+//! Packs a release into a `.tar.zst`.
 //!
-//! Promise: the same content gives the same bytes, whoever packs it, where and when: entries are sorted, times and owners are fixed, and of
-//! the modes only what matters to a release is left, which is what may be run and what is private.
+//! Guarantees: the output is reproducible. Entries are sorted, timestamps and owners are fixed, and modes record only
+//! whether an entry is executable and whether it is private.
 
 use std::{
     io::{self, Write},
@@ -28,28 +28,27 @@ use crate::{
     trouble::Trouble,
 };
 
-/// How much `zstd` tries: its own default, which keeps up with a disk.
+/// zstd's default level, which is fast enough to keep up with a disk.
 const LEVEL: i32 = 3;
-/// Files in an archive begin at a multiple of this.
+/// The tar block size.
 const BLOCK_BYTES: u64 = 512;
-/// The time of everything, in seconds. Some programs take 0 for no time at all.
+/// The modification time of all entries. Some programs treat 0 as unset.
 const TIME_SECS: u64 = 1;
 
-/// What was packed.
+/// The result of [`pack`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Packed {
-    /// The digest of the archive, in hexadecimal digits.
+    /// The archive's digest, in hex.
     pub sha256: String,
-    /// Its size.
+    /// The archive's size.
     pub bytes: u64,
-    /// The release that hosts find in it.
     pub release: ReleaseId,
 }
 
-/// Packs the release in `root` into `to`. `hears` is told how far it is. Blocks for as long as that takes.
+/// Packs the release in `root` and writes the archive to `to`. Blocking.
 ///
 /// # Errors
-/// It is no release, or cannot be read or written.
+/// `root` is not a valid release, or I/O fails.
 pub fn pack(root: &Path, to: impl Write, hears: impl FnMut(StageProgress)) -> Result<Packed, NotARelease> {
     packed(root, to, hears).map_err(|trouble| match trouble {
         Trouble::Unfit(problem) => NotARelease::Invalid {
@@ -69,7 +68,7 @@ fn packed(root: &Path, to: impl Write, mut hears: impl FnMut(StageProgress)) -> 
     let way_out = "which an archive does not keep; remove them (setcap -r), or push the directory itself";
     capabilities::none(root, &entries, way_out)?;
     let mut encoder = Encoder::new(Hashing::new(to), LEVEL).map_err(unwritten)?;
-    // So a host knows how much room it needs before it fetches the rest.
+    // The size in the frame header lets a host check its disk space before downloading the rest.
     encoder.set_pledged_src_size(Some(length(&entries).map_err(unwritten)?)).map_err(unwritten)?;
     encoder.include_checksum(true).map_err(unwritten)?;
     let mut tar = Builder::new(encoder);
@@ -94,7 +93,6 @@ fn packed(root: &Path, to: impl Write, mut hears: impl FnMut(StageProgress)) -> 
     Ok(Packed { sha256: hex(&written.hash.finalize().into()), bytes: written.bytes, release: listing.id() })
 }
 
-/// Everything of an entry but its content.
 fn head(tar: &mut Builder<impl Write>, entry: &Entry) -> io::Result<()> {
     let mut header = Header::new_gnu();
     header.set_mtime(TIME_SECS);
@@ -113,7 +111,7 @@ fn head(tar: &mut Builder<impl Write>, entry: &Entry) -> io::Result<()> {
         Kind::Link { target } => {
             header.set_entry_type(EntryType::Symlink);
             let target = target.as_os_str().as_bytes();
-            // As it is: the library would write some targets in another way, and the release would be another one.
+            // Write the target verbatim. The `tar` crate would normalize it, which would change the release id.
             if header.set_link_name_literal(target).is_err() {
                 let mut long = Header::new_gnu();
                 long.set_entry_type(EntryType::GNULongLink);
@@ -126,7 +124,7 @@ fn head(tar: &mut Builder<impl Write>, entry: &Entry) -> io::Result<()> {
     tar.append_data(&mut header, &entry.path, io::empty())
 }
 
-/// Bytes of all of it before it is compressed.
+/// The size of the uncompressed tar stream.
 fn length(entries: &[Entry]) -> io::Result<u64> {
     let mut tar = Builder::new(Hashing::new(io::sink()));
     let mut content = 0;
@@ -143,7 +141,7 @@ fn padding_after(bytes: u64) -> u64 {
     bytes.next_multiple_of(BLOCK_BYTES) - bytes
 }
 
-/// Hashes and counts what is written.
+/// A writer that hashes and counts its output.
 struct Hashing<W> {
     to: W,
     hash: Sha256,

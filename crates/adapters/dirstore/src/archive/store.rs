@@ -1,4 +1,4 @@
-//! The store of directories, for releases that come as archives too.
+//! Adds archive sources to the directory store.
 
 use std::{
     collections::BTreeSet,
@@ -28,14 +28,14 @@ use super::{
 };
 use crate::{Store, shelf::Shelf, summary::Summary, trouble::Trouble};
 
-/// Parts of an archive that may have arrived and not be unpacked yet.
+/// The number of chunks buffered between the download and the unpacker.
 const QUEUE: usize = 32;
-/// The longest wait for the server of an archive that this host already has.
+/// Timeout for checking that an already staged archive still exists on its server.
 const PRESENCE_TIMEOUT: Duration = Duration::from_secs(7);
-/// Time between two checks whether another fetch may begin.
+/// The poll interval while too many fetches are running.
 const ROOM_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A store whose releases are directories of this host, or archives that an [`Origin`] reads.
+/// A release store for local directories and for archives downloaded from an [`Origin`].
 #[derive(Clone)]
 pub struct Archives {
     directories: Store,
@@ -44,18 +44,17 @@ pub struct Archives {
 }
 
 impl Archives {
-    /// Around the store that keeps them.
     pub fn new(directories: Store, origin: Arc<dyn Origin>) -> Self {
         Self { directories, origin, fetches: Arc::default() }
     }
 
-    /// The store that keeps them: once a release is staged, it is a directory, wherever it came from.
+    /// The underlying store. Every staged release is a directory, regardless of its source.
     #[must_use]
     pub fn directories(&self) -> &Store {
         &self.directories
     }
 
-    /// Fetches an archive, or waits for a running fetch. Staging, which has a `progress`, does not wait for room.
+    /// Fetches an archive, or joins a running fetch. Staging, which passes `progress`, bypasses the concurrency limit.
     async fn fetch(&self, source: &str, progress: Option<&Progress>) -> Ended {
         let archive = Archive::read(source).map_err(|why| Arc::new(Trouble::Unfit(why)))?;
         let mut fetch = loop {
@@ -106,14 +105,14 @@ impl Archives {
         fetch
     }
 
-    /// The release that an archive is, if this host has it already.
+    /// The cached metadata for `source`, if its release is already staged.
     async fn known(&self, source: &str) -> Option<(Archive, Known)> {
         let archive = Archive::read(source).ok()?;
         let known = self.fetches.known(&archive)?;
         self.directories.staged().await.ok()?.contains(&known.release).then_some((archive, known))
     }
 
-    /// Whether an archive that this host need not fetch is there for the others, and for those to come.
+    /// Checks that an already staged archive is still available to other hosts, including future ones.
     async fn check_there(&self, archive: &Archive, known: &Known) -> Result<(), Trouble> {
         // The push cannot wait for a slow server. Hosts that need the archive report their own failures.
         let Ok(opened) = timeout(PRESENCE_TIMEOUT, self.origin.open(&archive.address, None)).await else {
@@ -133,7 +132,7 @@ fn so_far(bytes_done: u64, bytes: Option<u64>) -> StageProgress {
     StageProgress { bytes_done, bytes: bytes.unwrap_or_default(), ..StageProgress::default() }
 }
 
-/// Downloads and unpacks at the same time. What comes of it is whole, or nothing.
+/// Downloads and unpacks concurrently. Leaves no files behind on failure.
 async fn fetched(
     origin: &dyn Origin,
     shelf: Arc<Shelf>,
@@ -161,7 +160,7 @@ async fn fetched(
     let fetched = match fed {
         Ok(()) => unpacked.map(|unpacked| Fetched { bytes: download.read(), ..unpacked }),
         Err(trouble) => {
-            // What was unpacked is removed, which takes a while.
+            // Dropping removes the unpacked files, which can be slow.
             let _ = spawn_blocking(move || drop(unpacked)).await;
             Err(trouble)
         }
@@ -169,7 +168,7 @@ async fn fetched(
     fetched.map_err(|trouble| download.explain(trouble))
 }
 
-/// Why an archive is no release, or why nobody knows.
+/// Distinguishes an invalid archive or address from an infrastructure fault.
 fn refusal(source: &str, trouble: Arc<Trouble>) -> NotARelease {
     let is_to_blame = match &*trouble {
         Trouble::Unfit(_) => true,
@@ -241,7 +240,7 @@ impl ReleaseStore for Archives {
         self.fetches.forget(&release.source);
         self.fetches.forget(&upload);
         let (id, directories) = (release.id.clone(), self.directories.clone());
-        // The service need not wait for the copy that it is mended from.
+        // Make the repair copies in the background, so that they do not delay the service's start.
         tokio::spawn(async move {
             let keep = move |shelf: &Shelf| {
                 shelf.keep_originals(&id, &fetched.listing);

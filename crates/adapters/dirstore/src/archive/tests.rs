@@ -1,4 +1,4 @@
-//! Archives from a place that breaks off, lies and is away.
+//! Tests archive downloads against an origin that can disconnect, stall or serve the wrong content.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -36,28 +36,28 @@ mod packing;
 mod parcels;
 
 const KEEP: usize = 3;
-/// As a server hands them out.
+/// The chunk size of responses.
 const PART_BYTES: usize = 1000;
 
-/// What lies somewhere, and how that place behaves.
+/// The fake origin's content and fault settings.
 #[derive(Default)]
 struct Lying {
     archives: BTreeMap<String, Bytes>,
-    /// The next connections end after so many bytes each.
+    /// For each upcoming connection, the number of bytes after which it is cut.
     cuts: VecDeque<usize>,
-    /// It always begins at the beginning.
+    /// Ignore range requests.
     no_ranges: bool,
-    /// Nothing arrives for as long as this is so.
+    /// Stall all responses while set.
     holds: bool,
-    /// It does not say how long anything is.
+    /// Omit the content length.
     no_length: bool,
-    /// After the next connection, this lies at every address.
+    /// Replaces every archive after the next request.
     then: Option<Bytes>,
-    /// Each response has another tag.
+    /// Return a different ETag in each response.
     has_mirrors: bool,
-    /// Its `Content-Encoding`.
+    /// The `Content-Encoding` header.
     encoding: Option<String>,
-    /// From which byte on it was asked, each time.
+    /// The start offset of each request so far.
     asked: Vec<u64>,
 }
 
@@ -69,7 +69,7 @@ impl Place {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Puts an archive there. Returns what a push would name.
+    /// Stores an archive and returns its URL.
     fn put(&self, bytes: Vec<u8>) -> String {
         let address = format!("https://releases.example/web-{}.tar.zst", hex(&Sha256::digest(&bytes).into()));
         self.lock().archives.insert(address.clone(), bytes.into());
@@ -77,7 +77,7 @@ impl Place {
     }
 }
 
-/// What is left of a connection, whether it ends before the archive does, and where it comes from.
+/// A response body: the remaining bytes, whether it ends with an error, and its origin.
 struct Sent(Bytes, bool, Place);
 
 #[ports::async_trait]
@@ -139,13 +139,13 @@ impl Around {
         Self { folder, place, store, made: AtomicUsize::new(0) }
     }
 
-    /// A new release with content of its own.
+    /// Creates a release directory with unique content.
     fn release(&self) -> PathBuf {
         let number = self.made.fetch_add(1, Ordering::Relaxed);
         let root = self.folder.path().join(format!("source-{number}"));
         fs::create_dir_all(root.join("bin")).expect("the test makes its own source");
         write(&root, "bin/serve", &format!("#!/bin/sh\necho {number}\n"), 0o755);
-        // So that it arrives in several parts.
+        // Incompressible data makes the archive span several chunks.
         let noise: Vec<u8> = (0..400).flat_map(|part| Sha256::digest(format!("{number} {part}"))).collect();
         fs::write(root.join("noise"), noise).expect("and all that is in it");
         root
@@ -155,7 +155,7 @@ impl Around {
         self.folder.path().join("state/releases")
     }
 
-    /// What an attempt has left besides staged releases.
+    /// The temporary directories left in the store.
     fn unfinished(&self) -> Vec<String> {
         let entries = fs::read_dir(self.releases()).expect("the store's folder is listed");
         let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
@@ -166,7 +166,7 @@ impl Around {
         self.store.resolve(source).await.unwrap_or_else(|no| panic!("{source}: {no:?}"))
     }
 
-    /// Why a push is rejected.
+    /// The error message with which `source` is rejected.
     async fn refusal(&self, source: &str) -> String {
         match self.store.resolve(source).await {
             Err(NotARelease::Invalid { source_name, problem, next }) => {
@@ -210,7 +210,7 @@ impl Fixture for Around {
     }
     async fn withdraw(&self, source: &str) {
         self.place.lock().archives.remove(source);
-        // A push has left it here, which is no source.
+        // Also drop the unpacked copy that `resolve` cached.
         self.store.fetches.forget(source);
     }
     async fn tamper(&self, release: &ReleaseId) {
@@ -257,7 +257,7 @@ async fn an_archive_is_the_release_that_its_directory_is_and_is_staged_as_that()
     assert_eq!(fs::read_link(copy.join("bin/key")).unwrap(), Path::new("../share//./key"));
     assert_eq!(fs::read(copy.join("noise")).unwrap(), fs::read(root.join("noise")).unwrap());
     assert_eq!(around.unfinished(), [""; 0]);
-    // It was fetched once, and is only looked for when it is pushed again.
+    // The archive was downloaded once. A second push only checks that it still exists.
     assert_eq!(around.place.lock().asked, [0]);
     assert_eq!(around.resolve(&source).await, release);
     assert_eq!(around.place.lock().asked, [0, 0]);

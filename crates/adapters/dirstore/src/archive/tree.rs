@@ -1,6 +1,7 @@
-//! The folder that an archive is unpacked to.
+//! Writes an archive's entries to a directory.
 //!
-//! Promise: nothing is written outside of it, as everything lies below folders that were made here; and no more than the limits allow.
+//! Guarantees: nothing is written outside the root, because every parent directory is created here. The size limits are
+//! never exceeded.
 
 use std::{
     collections::HashMap,
@@ -26,14 +27,14 @@ use crate::{
 };
 
 const BUFFER_BYTES: usize = 128 * 1024;
-/// Longest path of an entry, as with the system's own.
+/// Matches Linux's `PATH_MAX`.
 const PATH_BYTES: usize = 4096;
-/// Most components of a path.
+/// Maximum number of path components.
 const DEPTH: usize = 256;
-/// After so many bytes the disk is given what was written, and its room is looked at.
+/// Bytes written between background flushes and free space checks.
 const STEP_BYTES: u64 = 32 << 20;
 
-/// How much may be unpacked.
+/// Limits on an unpacked tree.
 pub(super) trait Bounds {
     /// The limit that a tree of this size exceeds, if any. `name_bytes` counts paths and the targets of links.
     fn problem(&self, entries: usize, bytes: u64, name_bytes: u64) -> Option<String>;
@@ -43,13 +44,13 @@ pub(super) trait Bounds {
     fn target(&self) -> Target {
         self.shelf().map_or(Target::Service, |shelf| shelf.target)
     }
-    /// Whether the disk has room for so many more bytes.
+    /// Ensures that `bytes` more fit on the disk.
     fn check_room(&self, bytes: u64) -> Result<(), Trouble> {
         self.shelf().map_or(Ok(()), |shelf| shelf.make_room(0, bytes))
     }
 }
 
-/// What has been unpacked so far.
+/// A partially unpacked directory tree.
 pub(super) struct Tree<'a> {
     root: &'a Path,
     bounds: &'a dyn Bounds,
@@ -61,7 +62,7 @@ pub(super) struct Tree<'a> {
 }
 
 impl<'a> Tree<'a> {
-    /// In a new folder.
+    /// Creates `root`, which must not exist.
     pub(super) fn new(root: &'a Path, bounds: &'a dyn Bounds) -> Result<Self, Trouble> {
         fs::create_dir(root).map_err(Trouble::io("create", root))?;
         let disk = Flushing::begin(root)?;
@@ -78,7 +79,7 @@ impl<'a> Tree<'a> {
             self.make_way(path)?;
             self.make_folder(path)?;
         }
-        // The folder of something that came before it gets its mode now.
+        // This also sets the mode of a directory that an earlier entry created implicitly.
         self.note(path, Kind::Directory, mode, [0; 32])
     }
 
@@ -87,7 +88,7 @@ impl<'a> Tree<'a> {
         fs::create_dir(&target).map_err(Trouble::io("create", target))
     }
 
-    /// A file, which must have `length` bytes if that is given.
+    /// Writes a file, and checks its size against `length` if given.
     pub(super) fn file(
         &mut self,
         path: &Path,
@@ -118,7 +119,7 @@ impl<'a> Tree<'a> {
         self.finish(path, &file, mode, bytes, hash).map(|()| hash)
     }
 
-    /// A second name of a file that came before.
+    /// Unpacks a hard link as a copy of the earlier file `first`.
     pub(super) fn same(&mut self, path: &Path, first: &Path) -> Result<(), Trouble> {
         let Some((Entry { kind: Kind::File { executable, bytes }, others, .. }, hash)) =
             self.found.get(first)
@@ -128,7 +129,7 @@ impl<'a> Tree<'a> {
                 "{path} is a hard link to {first}, which is not an earlier file in the archive"
             )));
         };
-        // As private as the first.
+        // Use the permissions of the original.
         let mode = 0o600 | u32::from(*others) | if *executable { 0o100 } else { 0 };
         let (bytes, hash) = (*bytes, *hash);
         self.make_way(path)?;
@@ -185,7 +186,7 @@ impl<'a> Tree<'a> {
             .map_or(Ok(()), |problem| Err(Trouble::Unfit(problem)))
     }
 
-    /// Makes the folders around something new that did not come before it. One that is a link, say, is no way in.
+    /// Creates the missing parents of a new entry. Rejects duplicates, and parents that are symlinks or files.
     fn make_way(&mut self, path: &Path) -> Result<(), Trouble> {
         if self.found.contains_key(path) {
             return Err(Trouble::Unfit(format!("{} appears twice", path.display())));
@@ -210,7 +211,7 @@ impl<'a> Tree<'a> {
         Ok(())
     }
 
-    /// All is there: what it is, and whether it migrates. It is read-only and on the disk then.
+    /// Validates the tree, makes it read-only and flushes it. Returns the listing, and whether the release has a migration.
     pub(super) fn end(self) -> Result<(Listing, bool), Trouble> {
         let mut found: Vec<(Entry, FileHash)> = self.found.into_values().collect();
         found.sort_unstable_by(|(one, _), (other, _)| content::order(&one.path, &other.path));
@@ -228,7 +229,7 @@ impl<'a> Tree<'a> {
     }
 }
 
-/// A path of an archive as one below its folder; nothing of it is the folder itself.
+/// Normalizes an entry's path, and rejects paths that escape the root. An empty result is the root itself.
 pub(super) fn below(path: &Path) -> Result<PathBuf, Trouble> {
     if PATH_BYTES < path.as_os_str().len() {
         return Err(Trouble::Unfit(format!("it has a path of more than {PATH_BYTES} bytes")));
@@ -249,7 +250,7 @@ pub(super) fn below(path: &Path) -> Result<PathBuf, Trouble> {
     Ok(below)
 }
 
-/// What is read does not make sense.
+/// Converts a read error into an invalid-archive error.
 pub(super) fn broken(error: &std::io::Error) -> Trouble {
     Trouble::Unfit(match error.kind() {
         ErrorKind::UnexpectedEof => "it is truncated".to_owned(),
@@ -257,17 +258,17 @@ pub(super) fn broken(error: &std::io::Error) -> Trouble {
     })
 }
 
-/// Has the disk write all that it was given.
+/// Flushes the file system that contains `folder`.
 fn flush(folder: &File) -> std::io::Result<()> {
     #[cfg(target_os = "linux")]
     return Ok(rustix::fs::syncfs(folder)?);
-    // Hosts are Linux. The command line's copy is temporary.
+    // Only the CLI runs on other systems, and its copy is temporary.
     #[cfg(not(target_os = "linux"))]
     folder.sync_all()
 }
 
-/// Has the disk write while the rest still arrives, so that little is left to wait for. All at once: one file after the other, a release of
-/// many small ones would take minutes.
+/// Flushes in the background during the download, so that the final flush is short. It syncs the whole file system,
+/// because an fsync per file would take minutes for many small files.
 struct Flushing {
     steps: SyncSender<()>,
     thread: JoinHandle<std::io::Result<()>>,
@@ -287,7 +288,7 @@ impl Flushing {
         Ok(Self { steps, thread: thread.map_err(Trouble::io("flush", root))? })
     }
 
-    /// There is more to write. One that is busy sees it next time.
+    /// Requests a flush, unless one is already queued.
     fn go_on(&self) {
         let _ = self.steps.try_send(());
     }

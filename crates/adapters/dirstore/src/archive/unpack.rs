@@ -1,4 +1,4 @@
-//! Unpacks an archive while it arrives.
+//! Unpacks an archive as it is downloaded.
 
 use std::{
     cell::Cell,
@@ -22,16 +22,17 @@ use crate::{
     trouble::Trouble,
 };
 
-/// An archive that unpacks to more than so many times its size is made to fill disks.
+/// An archive with a higher compression ratio is treated as a decompression bomb.
 const MOST_TIMES: u64 = 100;
-/// What is smaller than that fills none.
+/// The ratio limit does not apply up to this unpacked size.
 const HARMLESS_BYTES: u64 = 1 << 20;
-/// Most that may stand between two contents, names for the most part: they are kept in memory.
+/// Limit on the metadata between two files, mostly long names, because it is buffered in memory.
 const NAMES_BYTES: u64 = 1 << 20;
-/// Limit of all paths together, which are kept in memory too.
+/// Limit on the total size of all paths, which are also held in memory.
 pub(super) const ALL_NAMES_BYTES: u64 = 24 << 20;
 
-/// Unpacks what arrives, of `length` bytes if that is known, to the new folder `to`. Says what it is, and whether it migrates.
+/// Unpacks a stream into the new directory `to`. `length` is the stream's size, if known. Returns the listing, and whether
+/// the release has a migration.
 pub(super) fn unpack(
     shelf: Option<&Shelf>,
     target: Target,
@@ -50,7 +51,7 @@ pub(super) fn unpack(
     let mut tree = Tree::new(to, &bounds)?;
     match content {
         Content::Tar { stream, .. } => untar(&mut tree, stream)?,
-        // It may be a service's program, which must not run as root by mistake.
+        // The executable may be a service's program, which must not run as root by mistake.
         Content::Executable(_) if target == Target::System => {
             return Err(Trouble::Unfit(
                 "a single executable is not a system release: put it into a directory as bin/apply".into(),
@@ -70,12 +71,12 @@ fn untar(tree: &mut Tree<'_>, stream: impl Read) -> Result<(), Trouble> {
         take(tree, &mut entry).map_err(blame_names)?;
         names_left.set(NAMES_BYTES);
     }
-    // To its end, where the sum of its content is.
+    // Read to the end, so that the decompressor verifies its checksum.
     io::copy(&mut archive.into_inner(), &mut io::sink()).map_err(|error| broken(&error))?;
     Ok(())
 }
 
-/// No host could create such a name, so another attempt is of no use.
+/// Treats a file name that the OS rejects as an invalid release, because a retry would fail on every host.
 pub(super) fn blame_names(trouble: Trouble) -> Trouble {
     match trouble {
         Trouble::Io { source, .. }
@@ -97,7 +98,7 @@ fn take(tree: &mut Tree<'_>, entry: &mut tar::Entry<'_, impl Read>) -> Result<()
     let target = entry.link_name().map_err(|error| broken(&error))?.map(|target| target.into_owned());
     let target = target.filter(|target| !target.as_os_str().is_empty());
     let is_file = kind.is_file() || kind.is_contiguous() || kind.is_gnu_sparse();
-    // The oldest programs call a folder a file whose name ends with a slash.
+    // Old tar versions store a directory as a file whose name ends with a slash.
     if kind.is_dir() || is_file && entry.path_bytes().ends_with(b"/") {
         return tree.folder(&path, mode);
     }
@@ -125,13 +126,13 @@ fn take(tree: &mut Tree<'_>, entry: &mut tar::Entry<'_, impl Read>) -> Result<()
     Err(Trouble::Unfit(format!("{path} is {what}; only files, directories and links are allowed")))
 }
 
-/// Whether a file comes without its holes, and with a list of them that `tar` does not read.
+/// Whether the entry is a PAX sparse file, which the `tar` crate cannot expand.
 fn has_lost_holes(entry: &mut tar::Entry<'_, impl Read>) -> bool {
     let Ok(Some(said)) = entry.pax_extensions() else { return false };
     said.flatten().any(|one| one.key_bytes().starts_with(b"GNU.sparse."))
 }
 
-/// How much may come out of an archive.
+/// The release limits, plus the compression ratio limit.
 struct Archived<'a> {
     shelf: Option<&'a Shelf>,
     target: Target,
@@ -171,7 +172,7 @@ impl Bounds for Archived<'_> {
     }
 }
 
-/// Lets no more through than it has left.
+/// A reader that fails once its byte budget is used up.
 struct Gate<R> {
     from: R,
     left: Rc<Cell<u64>>,

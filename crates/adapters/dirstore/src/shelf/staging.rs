@@ -1,4 +1,4 @@
-//! How a release gets its place: from a directory that is copied, or from an archive that was unpacked beside it.
+//! Stages a release by copying a directory, or by adopting an unpacked archive.
 
 use std::{fs, path::Path};
 
@@ -27,14 +27,14 @@ impl Shelf {
         let placed =
             made.and_then(|listing| self.place_finished(id, &listing, &unfinished).map(|()| listing));
         if placed.is_err() {
-            // The first trouble is the one to tell; what cannot be removed now is removed at the next attempt.
+            // Report the original error. If cleanup fails, the next attempt repeats it.
             let _ = write::remove(&unfinished);
         }
         self.keep_originals(id, &placed?);
         Ok(())
     }
 
-    /// Whether the release stands here whole. It is the one that was staged last, then.
+    /// Whether the release is staged and usable. If so, marks it as the most recently staged.
     pub(crate) fn stands(&self, id: &ReleaseId) -> Result<bool, Trouble> {
         match self.verify(id) {
             Ok(_) => self.order.note(id, &self.standing()?).map(|()| true),
@@ -43,13 +43,13 @@ impl Shelf {
         }
     }
 
-    /// Gives what was unpacked in `folder` its place. What came out of an archive was hashed on its way to the disk, and is not read again.
+    /// Moves an unpacked archive into the store. Its files were hashed during unpacking and are not read again.
     pub(crate) fn adopt(&self, id: &ReleaseId, listing: &Listing, folder: &Path) -> Result<(), Trouble> {
         is_release(folder, listing, id)?;
         if self.lacks(id, folder)? { self.place_finished(id, listing, folder) } else { Ok(()) }
     }
 
-    /// Whether the release has no place here yet. If it has one and was changed there, it is mended from `source`.
+    /// Whether the release still has to be installed. A corrupt staged release is repaired from `source` instead.
     fn lacks(&self, id: &ReleaseId, source: &Path) -> Result<bool, Trouble> {
         match self.verify(id) {
             Ok(_) => self.order.note(id, &self.standing()?).map(|()| false),
@@ -85,7 +85,7 @@ impl Shelf {
     }
 
     fn place_finished(&self, id: &ReleaseId, listing: &Listing, finished: &Path) -> Result<(), Trouble> {
-        // Noted first: a name or a list without a release is passed over, a release without them would look old.
+        // Write the metadata first. Orphaned metadata is ignored, but a release without metadata would look old.
         self.order.note(id, &self.standing()?)?;
         self.originals.note(id, listing)?;
         let place = self.place(id);
@@ -95,7 +95,7 @@ impl Shelf {
         Ok(())
     }
 
-    /// Puts back what was changed, from what was pushed. Nothing is removed before that is known to be whole.
+    /// Verifies `source` and takes repair copies from it. The staged files are not touched until the next start.
     fn mend_from_source(&self, id: &ReleaseId, source: &Path) -> Result<(), Trouble> {
         let listing = read::list(source, &self.look_at_source(source)?.0)?;
         is_release(source, &listing, id)?;
@@ -107,7 +107,7 @@ impl Shelf {
         self.order.note(id, &self.standing()?)
     }
 
-    /// Keeps a copy of what a staged release consists of where there is room: that it is lacking is no reason not to run the release.
+    /// Makes repair copies if there is enough space. A failure is only logged, because the release can run without them.
     pub(crate) fn keep_originals(&self, id: &ReleaseId, listing: &Listing) {
         let place = self.place(id);
         let (bytes, files) = self.originals.missing(&place, listing);
@@ -119,7 +119,7 @@ impl Shelf {
         }
     }
 
-    /// Makes sure that so much more fits on the disk. Copies only take the room that nothing else needs.
+    /// Ensures that a tree of this size fits on the disk, deleting the repair copies if necessary.
     pub(crate) fn make_room(&self, entries: usize, bytes: u64) -> Result<(), Trouble> {
         if self.check_space(entries, bytes).is_ok() {
             return Ok(());
@@ -140,7 +140,7 @@ impl Shelf {
     }
 }
 
-/// Whether the source holds what was pushed.
+/// Checks that the listing matches the pushed release id.
 fn is_release(source: &Path, listing: &Listing, id: &ReleaseId) -> Result<(), Trouble> {
     let found = listing.id();
     if found == *id { Ok(()) } else { Err(Trouble::Other { path: source.to_owned(), found }) }

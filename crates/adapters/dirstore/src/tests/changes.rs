@@ -1,10 +1,10 @@
-//! What changes behind the store's back.
+//! Detection and repair of modified files.
 
 use super::*;
 
 type Change = fn(&Path);
 
-/// What a service may do to a file that was staged.
+/// Ways in which a service can modify a staged release.
 const DAMAGE: [(&str, Change); 7] = [
     ("content", |root| fs::write(root.join("data"), "x").unwrap()),
     ("a longer file", |root| fs::write(root.join("bin/serve"), "x".repeat(300_000)).unwrap()),
@@ -21,7 +21,7 @@ const DAMAGE: [(&str, Change); 7] = [
     }),
 ];
 
-/// A release that all of [`DAMAGE`] can be done to.
+/// Creates a release with the files that [`DAMAGE`] modifies.
 fn with_data(around: &Around) -> PathBuf {
     let root = around.release();
     write(&root, "data", "data", 0o644);

@@ -1,4 +1,4 @@
-//! What a host has, stays: additions, older stores, ids, links and times.
+//! Added files, stores written by older agents, id stability, links and modification times.
 
 use std::os::unix::fs::MetadataExt as _;
 
@@ -57,7 +57,7 @@ async fn what_only_removed_releases_needed_is_removed() {
     assert_eq!(fs::read_dir(around.releases().join(".originals/lists")).unwrap().count(), KEEP);
 }
 
-/// The id that the first released version gave this very tree: under another one its migration would run again.
+/// The id must match the one that the first version computed. Otherwise the release's migration would run again.
 #[tokio::test]
 async fn an_id_is_the_one_that_was_released() {
     let around = Around::new().await;

@@ -1,4 +1,4 @@
-//! Who may read what is private in a release. Only root can be somebody else: for others there is nothing to see here but modes.
+//! Access to private files. Switching users needs root, so otherwise only the modes are checked.
 
 use std::{os::unix::process::CommandExt as _, process::Command};
 
@@ -19,7 +19,7 @@ fn service(name: &str) -> ServiceName {
     name.parse().expect("the test's own name")
 }
 
-/// A release with a key, a folder that is closed, a program that is closed, and a page for everybody.
+/// Stages a release with a private file, directory and executable, and one public file.
 async fn with_secrets(around: &Around) -> (Release, PathBuf) {
     let root = around.release();
     fs::create_dir(root.join("keys")).unwrap();

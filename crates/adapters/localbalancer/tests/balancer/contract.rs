@@ -1,4 +1,4 @@
-//! The client and the server together owe what every balancer owes.
+//! Runs the `Balancer` contract tests against the client and the server.
 
 use std::{sync::Mutex, time::Duration};
 

@@ -1,4 +1,4 @@
-//! The balancer over real sockets: its contract, and what its requests see.
+//! Tests the balancer over real sockets.
 
 mod contract;
 mod support;

@@ -1,4 +1,4 @@
-//! Targets that do as they are told, and callers that see every byte.
+//! Controllable backends and a minimal HTTP client.
 
 use std::{
     convert::Infallible,
@@ -30,12 +30,11 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// The group that tests use.
 pub(crate) const GROUP: &str = "web";
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// Polls until `done`, and panics with what it waited for.
+/// Polls until `done` returns true. Panics with `what` on timeout.
 pub(crate) async fn wait_for<F: Future<Output = bool>>(what: &str, done: impl Fn() -> F) {
     let poll = async {
         while !done().await {
@@ -48,7 +47,7 @@ pub(crate) async fn wait_for<F: Future<Output = bool>>(what: &str, done: impl Fn
     );
 }
 
-/// A balancer whose checks take little time.
+/// Starts a balancer with fast health checks.
 pub(crate) async fn start(deregistration_delay: Duration) -> (Server, Client) {
     let health_interval = Duration::from_millis(10);
     let groups = GroupOptions { health_interval, deregistration_delay, ..GroupOptions::default() };
@@ -63,7 +62,7 @@ pub(crate) async fn admit(client: &Client, target: &Target) {
     until_standing(client, target, &TargetHealth::InService).await;
 }
 
-/// Waits until the balancer says so of the target.
+/// Waits until the target's health is `wanted`.
 pub(crate) async fn until_standing(client: &Client, target: &Target, wanted: &TargetHealth) {
     wait_for(&format!("{} to be {wanted:?}", target.host), || async {
         client.health(target).await.unwrap() == *wanted
@@ -71,19 +70,19 @@ pub(crate) async fn until_standing(client: &Client, target: &Target, wanted: &Ta
     .await;
 }
 
-/// An answer that was read to its end.
+/// A fully read response.
 #[derive(Debug)]
 pub(crate) struct Seen {
     pub(crate) status: StatusCode,
     pub(crate) text: String,
 }
 
-/// One GET over a connection of its own. An error is an answer that is not complete.
+/// Sends a GET over a new connection. Fails if the response is incomplete.
 pub(crate) async fn get(address: SocketAddr, path: &str) -> Result<Seen, hyper::Error> {
     send(address, Request::get(path).header("host", "test").body(Full::default()).unwrap()).await
 }
 
-/// One request over a connection of its own.
+/// Sends a request over a new connection.
 pub(crate) async fn send(address: SocketAddr, request: Request<Full<Bytes>>) -> Result<Seen, hyper::Error> {
     let stream = TcpStream::connect(address).await.expect("the balancer listens");
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
@@ -94,8 +93,13 @@ pub(crate) async fn send(address: SocketAddr, request: Request<Full<Bytes>>) -> 
     Ok(Seen { status, text })
 }
 
-/// A target. `/healthz` answers as told, `/hold` answers after `let_go`, `/hold-body` begins its answer before, `/count`
-/// answers with the length of the request's body, and everything else answers with the host's name.
+/// A test target with these routes:
+///
+/// - `/healthz` follows `set_healthy`.
+/// - `/hold` responds after `release_one`.
+/// - `/hold-body` starts its response at once, and finishes it after `release_one`.
+/// - `/count` returns the length of the request body.
+/// - Any other path returns the host name.
 pub(crate) struct Backend {
     pub(crate) target: Target,
     shared: Arc<Shared>,
@@ -137,17 +141,17 @@ impl Backend {
         self.shared.healthy.store(healthy, Ordering::SeqCst);
     }
 
-    /// Requests that arrived, health checks not counted.
+    /// The number of requests received, excluding health checks.
     pub(crate) fn requests(&self) -> u64 {
         self.shared.requests.load(Ordering::SeqCst)
     }
 
-    /// Lets one held request go on.
+    /// Releases one held request.
     pub(crate) fn let_go(&self) {
         self.shared.gate.add_permits(1);
     }
 
-    /// Ends at once, as a process does that is killed.
+    /// Drops the listener and all connections, like a killed process.
     pub(crate) fn kill(&self) {
         self.killed.cancel();
     }

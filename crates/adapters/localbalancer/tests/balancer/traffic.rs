@@ -1,4 +1,4 @@
-//! Requests go where they may, and every failure shows.
+//! Routing, draining and failure counting.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -110,7 +110,7 @@ async fn without_a_drain_a_target_that_leaves_is_cut_at_once() {
 
 #[tokio::test]
 async fn a_killed_target_shows() {
-    // The requests must notice, not the health checks.
+    // Keep the target in service despite failed health checks, so that requests hit the failure.
     let (server, client) = start(LONG).await;
     let data = server.data_address();
     let backend = Backend::start("h1").await;
@@ -139,7 +139,7 @@ async fn a_caller_that_breaks_off_frees_the_target() {
     let held = hold(server.data_address(), "/hold", &backend).await;
     client.leave(&backend.target).await.unwrap();
     assert_eq!(client.health(&backend.target).await.unwrap(), TargetHealth::Draining);
-    // Its connection lives in a task that ends when nobody waits for the answer any more.
+    // Aborting the request also ends its connection task, which closes the socket.
     held.abort();
     until_standing(&client, &backend.target, &TargetHealth::Absent).await;
     let counters = client.counters().await.unwrap();

@@ -1,4 +1,4 @@
-//! With a stand-in for Nix, whose words are those of Nix's source.
+//! Tests against a fake Nix, whose messages are taken from Nix's source.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use crate::{
 
 const NOT_HERE: &str = "*--check-validity*) echo \"error: path '/s/x' is not valid\" >&2; exit 1 ;;";
 
-/// A store with no release, whose cache has the one that is returned, as far as `nix` says with these arms.
+/// Returns an empty store and a store path. `arms` are the fake's `case` arms, in which `INFO` prints the path's info.
 fn store(folder: &Path, arms: &str) -> (Store, String) {
     let path = folder.join("nix/store").join(NAME).display().to_string();
     let info = format!(r#"{{"{path}":{{"narHash":"sha256-x","ca":"fixed:r:sha256:1","signatures":[]}}}}"#);

@@ -89,7 +89,7 @@ this path will be fetched (0.00 MiB download, 0.00 MiB unpacked):
 
 #[test]
 fn a_silent_cache_is_known_by_the_address_that_nix_says() {
-    // As 2.35 says it of `https://me:secret@a/x`, and 2.33 and later of `s3://`: read in Nix's source.
+    // URL formats from Nix's source: 2.35 omits credentials, and 2.33 and later resolve `s3://` URLs.
     for (cache, said) in [
         ("https://me:secret@a/x?priority=3", "https://a/x/nix-cache-info"),
         ("https://me:secret@a/x", "https://me:secret@a/x/nix-cache-info"),

@@ -40,7 +40,6 @@ impl LocalClosure {
         Ok(Self { nix, root, paths })
     }
 
-    /// The release id.
     #[must_use]
     pub fn id(&self) -> ReleaseId {
         self.root.release()
@@ -49,7 +48,7 @@ impl LocalClosure {
     /// The content of the path, if it is an index.
     ///
     /// # Errors
-    /// It is an invalid index.
+    /// The index is invalid.
     pub fn index(&self) -> Result<Option<Index>, Fault> {
         Index::read(&self.root).map_err(|trouble| trouble.into_fault("read the index"))
     }

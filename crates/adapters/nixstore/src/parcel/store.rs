@@ -52,7 +52,7 @@ impl Inner {
         Ok(paths.iter().filter(|one| absent.contains(one.path.as_str())).collect())
     }
 
-    /// The paths that Nix would fetch from caches for these arguments, and the addresses that did not answer.
+    /// The paths that Nix would fetch for these arguments, and the URLs that failed to download.
     async fn cached(&self, args: &[&str]) -> (BTreeSet<String>, Vec<String>) {
         let _turn = self.turn.lock().await;
         let (plan, _) = self.dry_run(args).await;
@@ -76,7 +76,7 @@ impl Inner {
         Ok(missing.into_iter().map(|one| one.path.clone()).chain(unsigned).collect())
     }
 
-    /// Those of the valid `paths` whose copy here has no trusted signature. Other hosts would refuse that copy.
+    /// The valid `paths` whose local copy has no trusted signature. Other hosts would reject that copy.
     async fn unsigned_here(&self, settings: &Settings, paths: Vec<&str>) -> Result<Vec<String>, Trouble> {
         if paths.is_empty() {
             return Ok(Vec::new());
@@ -181,7 +181,7 @@ impl Inner {
                 let in_base = self.paths_of_base(&base).await.unwrap_or_default();
                 paths.retain(|info| !in_base.contains(&info.path));
             }
-            // Nix asks caches only about paths that a store lacks, so the question is put to an empty store.
+            // Nix queries caches only for paths that the store lacks, so use an empty store.
             let empty = self.options.cache_dir.join("empty").display().to_string();
             let mut args = vec!["--store", &empty, "--option", "gc-reserved-space", "0"];
             args.extend(paths.iter().map(|info| info.path.as_str()));

@@ -1,4 +1,4 @@
-//! With a stand-in for Nix, whose words are those of Nix's source.
+//! Tests against a fake Nix, whose messages are taken from Nix's source.
 
 use std::{fs, path::Path};
 
@@ -10,7 +10,7 @@ use crate::{
     standin::{self, NAME},
 };
 
-/// A store with one release, of which `nix-store` says `about_it` when it is verified.
+/// A store with one release. The fake runs the given shell code for `--verify-path`.
 fn store(folder: &Path, about_it: &str) -> (Store, Release) {
     let path = folder.join("nix/store").join(NAME);
     fs::create_dir_all(path.join("bin")).unwrap();
@@ -43,7 +43,7 @@ async fn only_a_path_that_nix_names_as_changed_is_damaged() {
     let changed = format!("echo \"path '/s/{NAME}' was modified! expected hash 'a', got 'b'\" >&2");
     for (about_it, kind) in [
         (format!("{changed}; exit 1"), FaultKind::Permanent),
-        // The rest of the list was not read.
+        // Nix aborted before it had verified all paths.
         (
             format!("{changed}; echo 'error: reading from file: Input/output error' >&2; exit 1"),
             FaultKind::Transient,
@@ -67,7 +67,7 @@ async fn only_a_path_that_nix_names_as_changed_is_damaged() {
     }
 }
 
-/// Since 2.22 the daemon warns of each setting that it does not take, whatever the failure is.
+/// Since Nix 2.22, the daemon warns about every ignored setting, even if it is unrelated to the failure.
 #[tokio::test]
 async fn only_caches_and_keys_that_were_refused_are_told_as_such() {
     let warning = |setting: &str| {

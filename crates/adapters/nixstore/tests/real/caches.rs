@@ -1,4 +1,4 @@
-//! Caches over HTTP that behave badly, on loopback. Their threads end with the test's process; nobody waits for them.
+//! Faulty HTTP caches on loopback. Their threads are detached and end with the test process.
 
 use std::{
     fs,
@@ -12,30 +12,29 @@ use std::{
     thread,
 };
 
-/// How a cache behaves.
 #[derive(Debug, Clone)]
 pub(crate) enum Manner {
-    /// It serves what is in this folder.
+    /// Serves the directory normally.
     Serves(PathBuf),
-    /// It lets everybody know that it is a cache, and nobody what is in this folder.
+    /// Serves `nix-cache-info`, and returns 403 for everything else.
     Denies(PathBuf),
-    /// It takes connections, and never says a word.
+    /// Accepts connections but never responds.
     Dark,
-    /// It serves small files, and of large ones so many bytes; then it says nothing more.
+    /// Hangs after sending `after` bytes of a large file.
     Stalls { folder: PathBuf, after: usize },
-    /// It serves small files, and large ones so slowly that there is time to do something: so many bytes every 20 ms.
+    /// Sends large files at `step` bytes per 20 ms.
     Slow { folder: PathBuf, step: usize },
 }
 
-/// A cache whose test looks at it, or ends it.
+/// A handle to observe and control a running cache.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Cache {
     pub(crate) address: String,
-    /// How many connections it was asked for.
+    /// The number of accepted connections.
     pub(crate) asked: Arc<AtomicUsize>,
-    /// Bytes of files that it has sent.
+    /// The number of body bytes sent.
     pub(crate) sent: Arc<AtomicUsize>,
-    /// Whether it ends each new connection without a word.
+    /// While set, new connections are closed immediately.
     pub(crate) is_down: Arc<AtomicBool>,
 }
 
@@ -44,7 +43,7 @@ pub(crate) fn start(manner: Manner) -> String {
     start_watched(manner).address
 }
 
-/// The same, to be looked at.
+/// Starts a cache and returns its handle.
 pub(crate) fn start_watched(manner: Manner) -> Cache {
     let listener = TcpListener::bind("127.0.0.1:0").expect("loopback");
     let address = format!("http://{}", listener.local_addr().expect("it is bound"));
@@ -62,7 +61,7 @@ pub(crate) fn start_watched(manner: Manner) -> Cache {
     watched
 }
 
-/// An address at which nobody listens.
+/// The URL of a closed port.
 pub(crate) fn closed() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("loopback");
     format!("http://{}", listener.local_addr().expect("it is bound"))
@@ -88,7 +87,7 @@ fn answer(mut stream: TcpStream, manner: &Manner, cache: &Cache) {
             let _ = stream.write_all(b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n");
             continue;
         };
-        // As a cache that was told to compress what it says of its paths.
+        // Mimic a cache that is configured to compress its metadata.
         let coding = if content.starts_with(GZIP) { "content-encoding: gzip\r\n" } else { "" };
         let head = format!("HTTP/1.1 200 OK\r\n{coding}content-length: {}\r\n\r\n", content.len());
         let _ = stream.write_all(head.as_bytes());
@@ -103,7 +102,7 @@ fn answer(mut stream: TcpStream, manner: &Manner, cache: &Cache) {
                     if stream.write_all(part).is_err() {
                         return;
                     }
-                    // The pace of a cache, not a wait for anything.
+                    // This sleep throttles the transfer.
                     thread::sleep(std::time::Duration::from_millis(20));
                 }
             }

@@ -1,4 +1,4 @@
-//! The contract that every store obeys.
+//! Runs the `ReleaseStore` contract tests.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Through Nix's daemon, as a trusted user and as another one.
+//! Tests through the Nix daemon, as a trusted and an untrusted user.
 
 use std::{
     collections::BTreeSet,
@@ -18,7 +18,7 @@ use crate::{
     world,
 };
 
-/// A daemon of Nix, ended with the test.
+/// A Nix daemon that is killed on drop.
 pub(crate) struct Daemon(Child);
 
 impl Drop for Daemon {
@@ -28,8 +28,8 @@ impl Drop for Daemon {
     }
 }
 
-/// The way to a daemon is in the environment of the agent, which a test cannot change for itself alone: Nix is called through a script. Both have
-/// this world's `nix.conf`.
+/// Starts a daemon, and returns options that use it. Wrapper scripts set `NIX_REMOTE`, because all tests share the
+/// process environment. The daemon and its clients use the test's `nix.conf`.
 pub(crate) fn through_daemon(nixery: &Nixery, trusted: &str) -> (Daemon, Options) {
     let socket = nixery.path("nix/var/nix/daemon-socket/socket");
     let mut daemon = nixery.command("nix-daemon");
@@ -79,7 +79,7 @@ async fn all_of_it_works_through_a_daemon() {
     assert!(text.contains("is not in any cache that this host uses"), "{text}");
 }
 
-/// As for an agent that is not root, and leaves caches and keys to `nix.conf`.
+/// Simulates a non-root agent that takes its caches and keys from `nix.conf`.
 fn untrusted(nixery: &Nixery, cache: &str) -> (Daemon, Store) {
     let conf = format!("substituters = {cache}\ntrusted-public-keys = {}\n", nixery.key);
     fs::write(nixery.path("etc/nix.conf"), conf).unwrap();
@@ -88,7 +88,7 @@ fn untrusted(nixery: &Nixery, cache: &str) -> (Daemon, Store) {
     (daemon, Store::open(options).unwrap())
 }
 
-/// What a failed attempt to stage says.
+/// Expects staging to fail with a transient fault, and returns the message.
 async fn fault(store: &Store, release: &Release) -> String {
     let fault = store.stage(release, &Progress::ignored()).await.expect_err("it was staged");
     assert_eq!(fault.kind, FaultKind::Transient, "{}", Chain(&fault));
@@ -108,7 +108,7 @@ async fn who_is_not_trusted_hears_what_is_wrong_and_not_that() {
     let text = fault(&store, &release).await;
     assert!(text.contains("is not in any cache that this host uses"), "{text}");
 
-    // The daemon remembers that answer, and does not take it from this user to ask again.
+    // The daemon has cached the miss, and ignores an untrusted user's TTL override.
     fs::rename(&aside, &info).unwrap();
     let text = fault(&store, &release).await;
     assert!(

@@ -1,4 +1,4 @@
-//! What does not work: each class has its own words, at the push and on the host that stages.
+//! Each failure mode has a distinct message, both at push time and during staging.
 
 use std::{fs, sync::atomic::Ordering::Relaxed};
 
@@ -21,14 +21,14 @@ fn release(path: &str) -> Release {
     Release { id, source: path.to_owned(), migrates: false, schema: None }
 }
 
-/// What a failed attempt to stage says; it is not staged then.
+/// Expects staging to fail and leave nothing staged. Returns the fault's kind and message.
 async fn fault(store: &Store, path: &str) -> (FaultKind, String) {
     let fault = store.stage(&release(path), &Progress::ignored()).await.expect_err("it was staged");
     assert!(store.staged().await.expect("it can be asked").is_empty(), "a failed attempt counts as staged");
     (fault.kind, Chain(&fault).to_string())
 }
 
-/// What a push is refused with.
+/// Expects the push to be rejected. Returns the problem and the advice.
 async fn refusal(store: &Store, source: &str) -> (String, String) {
     match store.resolve(source).await {
         Err(NotARelease::Invalid { source_name, problem, next }) => {
@@ -74,7 +74,7 @@ async fn what_no_cache_has_is_told_with_the_caches_and_comes_once_it_is_publishe
     assert_eq!(kind, FaultKind::Transient, "{text}");
     assert_says(&text, &["is not in any cache that this host uses", &nixery.cache(), &second, "publish"]);
 
-    // A moment later it is there: that there was nothing is not remembered.
+    // The miss is not cached, so the path is found right after it is published.
     nixery.run("nix", &["copy", "--from", &kept_cache, "--no-check-sigs", &path]);
     nixery.publish(&path);
     nixery.forget();
@@ -138,7 +138,7 @@ async fn refusal_of_missing(nixery: &Nixery, store: &Store, path: &str) -> (Stri
 async fn a_signature_by_another_key_of_the_same_name_is_not_taken() {
     let nixery = Nixery::new();
     let store = world::store(&nixery);
-    // The store goes on trusting the first key of this name.
+    // The store still trusts the original key with this name.
     nixery.new_key("cache-1");
     let path = nixery.offer(&Recipe::default());
     let (kind, text) = fault(&store, &path).await;
@@ -169,7 +169,7 @@ async fn a_cache_that_refuses_and_one_that_is_dark_are_named() {
         assert_eq!(kind, FaultKind::Transient, "{text}");
         assert_says(&text, &["is not in any reachable cache", &cache, why]);
     }
-    // One that answers is enough.
+    // One reachable cache is enough.
     let both = vec![caches::closed(), nixery.cache()];
     let store = with(&nixery, |options| options.substituters = Some(both));
     store.stage(&release(&path), &Progress::ignored()).await.expect("the second cache has it");
@@ -294,7 +294,7 @@ async fn a_bin_that_is_a_link_is_followed_in_the_cache_and_on_the_disk() {
     fs::create_dir_all(&folder).unwrap();
     std::os::unix::fs::symlink(format!("{real}/bin"), folder.join("bin")).unwrap();
     let path = nixery.run("nix-store", &["--add", folder.to_str().unwrap()]);
-    // What is added by hand needs nothing, as far as Nix knows.
+    // `nix-store --add` records no references, so publish the link's target separately.
     nixery.publish(&real);
     nixery.publish(&path);
     assert!(store.resolve(&path).await.expect("it is here").migrates);

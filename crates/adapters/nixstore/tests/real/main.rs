@@ -1,6 +1,6 @@
-//! The store against Nix itself. Each test has a Nix store of its own below a temporary directory, and needs neither root nor a network.
+//! Tests against real Nix. Each test uses its own temporary store, and needs neither root nor a network.
 //!
-//! Run by `cargo xtask nix`, after `cargo xtask setup nix` has installed what they need.
+//! Install the prerequisites with `cargo xtask setup nix`, then run `cargo xtask nix`.
 
 mod caches;
 mod contract;

@@ -1,4 +1,5 @@
-//! A Nix store, a key and a cache of one test, for whoever tests with Nix itself. What is built is published and taken out of the store again, so that staging has to fetch it.
+//! A shared fixture for tests with real Nix. It builds and publishes releases, then deletes them from the store so that
+//! staging has to fetch them.
 
 use std::{
     fs,
@@ -9,7 +10,7 @@ use std::{
 
 use tempfile::TempDir;
 
-/// Builds a release without anything of nixpkgs. A dependency is named by its path, and is not copied.
+/// Builds a release without nixpkgs. A dependency is referenced by its store path.
 const RELEASE: &str = r#"
 { name, serve, migrate, pad, script ? "", dep ? null }:
 derivation {
@@ -29,29 +30,29 @@ derivation {
 }
 "#;
 
-/// What a release of a test is like.
+/// The contents of a test release.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Recipe {
-    /// What `bin/serve` does, for the shell.
+    /// The shell code of `bin/serve`.
     pub(crate) serve: String,
-    /// What `bin/migrate` does; without it there is none.
+    /// The shell code of `bin/migrate`. If empty, the file is omitted.
     pub(crate) migrate: String,
     /// Shell commands that add files to `$out`.
     pub(crate) script: String,
-    /// Megabytes of noise in it.
+    /// Megabytes of random padding.
     pub(crate) pad: usize,
-    /// What it needs, by its store path.
+    /// The store path of a dependency.
     pub(crate) needs: Option<String>,
 }
 
-/// A Nix store, a key and a cache of one test; gone with it.
+/// A temporary Nix store, signing key and binary cache.
 pub(crate) struct Nixery {
     dir: TempDir,
     made: AtomicUsize,
     pub(crate) key: String,
 }
 
-/// What is in a store is read-only, and is not removed then but by root; a disk that was mounted there is in the way as well.
+/// Unmounts any test disk and makes the store writable, so that the directory can be removed.
 impl Drop for Nixery {
     fn drop(&mut self) {
         let quiet = |program: &str, option: &str, path: &Path| {
@@ -88,7 +89,7 @@ impl Nixery {
         format!("file://{}", self.path("cache").display())
     }
 
-    /// A new key of this name; returns the public one. The secret one is in a file of its name.
+    /// Generates a key pair and returns the public key. The secret key is written to `NAME.sec`.
     pub(crate) fn new_key(&self, name: &str) -> String {
         let (secret, public) = (self.path(&format!("{name}.sec")), self.path(&format!("{name}.pub")));
         let _ = fs::remove_file(&secret);
@@ -96,7 +97,7 @@ impl Nixery {
         fs::read_to_string(public).expect("the key").trim().to_owned()
     }
 
-    /// A command of Nix on this world's store.
+    /// A Nix command that uses this store.
     pub(crate) fn command(&self, program: &str) -> Command {
         let mut command = Command::new(program);
         command.env("HOME", self.path("home")).env("NIX_CONF_DIR", self.path("etc")).env("NIX_REMOTE", "");
@@ -113,7 +114,7 @@ impl Nixery {
         output.unwrap_or_else(|error| panic!("{program}: {error}; `cargo xtask setup nix` installs it"))
     }
 
-    /// Runs a command of Nix on this world's store, and returns what it prints.
+    /// Runs a Nix command on this store, and returns its stdout.
     pub(crate) fn run(&self, program: &str, args: &[&str]) -> String {
         let output = self.try_run(program, args);
         let said = String::from_utf8_lossy(&output.stderr);
@@ -121,7 +122,7 @@ impl Nixery {
         String::from_utf8(output.stdout).expect("store paths").trim().to_owned()
     }
 
-    /// Builds a release with content of its own, and leaves it in the store.
+    /// Builds a release with unique content, and leaves it in the store.
     pub(crate) fn build(&self, recipe: &Recipe) -> String {
         let number = self.made.fetch_add(1, Ordering::Relaxed);
         let expression = self.path("release.nix");
@@ -146,24 +147,24 @@ impl Nixery {
         self.run("nix-build", &args)
     }
 
-    /// Signs a path and all that it needs.
+    /// Signs a path's closure.
     pub(crate) fn sign(&self, path: &str, key: &str) {
         let secret = self.path(&format!("{key}.sec"));
         self.run("nix", &["store", "sign", "-k", text(&secret), "-r", path]);
     }
 
-    /// Puts a path and all that it needs into the cache.
+    /// Copies a path's closure to the cache.
     pub(crate) fn publish(&self, path: &str) {
         let cache = format!("{}?compression=none&write-nar-listing=true", self.cache());
         self.run("nix", &["copy", "--to", &cache, path]);
     }
 
-    /// Takes everything out of the store that nothing needs.
+    /// Runs the garbage collector.
     pub(crate) fn forget(&self) {
         self.run("nix-store", &["--gc"]);
     }
 
-    /// A release that is in the cache, signed, and not in the store.
+    /// Builds, signs and publishes a release, then deletes it from the store.
     pub(crate) fn offer(&self, recipe: &Recipe) -> String {
         let path = self.build(recipe);
         self.sign(&path, "cache-1");
@@ -177,7 +178,7 @@ impl Nixery {
         self.try_run("nix-store", &["--check-validity", path]).status.success()
     }
 
-    /// Changes a file of a store path behind Nix's back.
+    /// Modifies a store path outside Nix.
     pub(crate) fn tamper(&self, path: &str) {
         use std::os::unix::fs::PermissionsExt as _;
         let (bin, serve) = (Path::new(path).join("bin"), Path::new(path).join("bin/serve"));
@@ -188,7 +189,7 @@ impl Nixery {
     }
 }
 
-/// The hash of a store path, by which caches name their files.
+/// The hash part of a store path, which caches use in their file names.
 pub(crate) fn hash(path: &str) -> &str {
     path.rsplit('/').next().and_then(|name| name.split_once('-')).expect("a store path").0
 }

@@ -1,4 +1,4 @@
-//! What it costs to judge a push before the release is here.
+//! Validation of a push without fetching the release.
 
 use std::{fs, process::Command, sync::atomic::Ordering::Relaxed};
 

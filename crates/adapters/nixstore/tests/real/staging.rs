@@ -1,4 +1,4 @@
-//! What works: fetched, there already, checked, mended, pinned, collected, collected.
+//! Fetching, verification, repair and garbage collection.
 
 use std::{
     collections::BTreeSet,
@@ -27,7 +27,7 @@ pub(crate) async fn staged(store: &Store, path: &str) -> Release {
     release
 }
 
-/// Two releases that share what they need.
+/// Publishes two releases with a shared dependency. Returns the dependency first.
 pub(crate) fn related(nixery: &Nixery) -> (String, String, String) {
     let shared = nixery.build(&Recipe::default());
     let needs = Some(shared.clone());
@@ -50,7 +50,7 @@ async fn what_is_staged_survives_a_garbage_collection_and_what_is_not_does_not()
     nixery.run("nix-store", &["--gc"]);
     assert!(nixery.is_valid(&one) && nixery.is_valid(&shared) && !nixery.is_valid(&two));
     assert_eq!(store.verify(&release.id).await.unwrap(), Path::new(&one));
-    // Another agent of the same folders finds what was staged.
+    // The staged release survives reopening the store.
     assert_eq!(world::store(&nixery).staged().await.unwrap(), BTreeSet::from([release.id]));
 }
 
@@ -85,7 +85,7 @@ async fn damage_to_what_a_release_needs_is_found_before_use_and_mended_by_stagin
     assert_eq!(store.staged().await.unwrap(), BTreeSet::new(), "it counts as staged no more");
     store.stage(&release, &Progress::ignored()).await.expect("it is fetched again");
     store.verify(&release.id).await.expect("it is whole");
-    // Somebody took it away by force.
+    // Force-delete the release.
     nixery.run("nix-store", &["--delete", "--ignore-liveness", &one]);
     let text = Chain(&store.verify(&release.id).await.expect_err("it is gone")).to_string();
     assert!(text.contains("missing from the Nix store"), "{text}");
@@ -100,7 +100,7 @@ async fn files_that_are_gone_are_damage_too() {
     let store = world::store(&nixery);
     let (shared, one, _) = related(&nixery);
     let release = staged(&store, &one).await;
-    // Only root may remove from a folder that nobody may write to.
+    // Make the directories writable, so that a non-root user can delete them.
     nixery.tamper(&shared);
     fs::set_permissions(&shared, fs::Permissions::from_mode(0o755)).unwrap();
     fs::remove_dir_all(&shared).unwrap();
@@ -143,7 +143,7 @@ async fn an_attempt_that_is_killed_in_the_middle_is_no_harm() {
 async fn attempts_at_once_do_not_trip_over_each_other() {
     let nixery = Nixery::new();
     let (_, one, two) = related(&nixery);
-    // Two agents on one host share Nix's store, and nothing of theirs.
+    // Two agents share the Nix store, but have separate state directories.
     let mine = world::store(&nixery);
     let other = Store::open(Options { ..Options::of(&nixery.path("other")) }).is_ok();
     assert!(other);
@@ -189,7 +189,7 @@ async fn old_releases_go_with_what_only_they_needed() {
     for path in &paths {
         releases.push(staged(&store, path).await.id);
     }
-    // Somebody else on this host uses the second one.
+    // Add an unrelated GC root for the second release.
     let link = nixery.path("theirs");
     nixery.run("nix-store", &["--realise", &paths[1], "--add-root", link.to_str().unwrap()]);
     let keep = BTreeSet::from([releases[2].clone()]);

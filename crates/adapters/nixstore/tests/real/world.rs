@@ -1,13 +1,13 @@
-//! The store under test, with a Nix of its own around it.
+//! Opens the store under test on a [`Nixery`].
 
 use nixstore::{Options, Store};
 
 use crate::nixery::Nixery;
 
-/// How many releases the stores of tests keep.
+/// The number of releases that test stores keep.
 pub(crate) const KEEP: usize = 3;
 
-/// Options of a store that asks this Nix's cache, and trusts its key.
+/// Options that use the fixture's store, cache and key.
 pub(crate) fn options(nixery: &Nixery) -> Options {
     Options {
         store_dir: nixery.store_dir(),

@@ -1,4 +1,4 @@
-//! Ends whose keys no CA has signed.
+//! Authentication of self-signed keys.
 
 use std::{
     net::IpAddr,
@@ -10,7 +10,7 @@ use model::key::Owner;
 use super::*;
 use crate::{Answer, Binding, Book, Notary, OwnKey, Proof, Purpose, Sources};
 
-/// Takes everybody's word, which is `NAME BINDING`, except that of `liar`.
+/// Accepts any proof of the form `NAME BINDING`, unless the name is `liar`.
 struct Gullible {
     name: &'static str,
     book: Book,
@@ -47,7 +47,7 @@ impl Notary for Gullible {
 struct World {
     dir: tempfile::TempDir,
     ca: Authority,
-    /// Who has given a proof away, in order.
+    /// The names of the peers that created a proof, in order.
     proofs: Arc<Mutex<Vec<&'static str>>>,
 }
 
@@ -58,7 +58,7 @@ impl World {
         Self { dir, ca, proofs: Arc::default() }
     }
 
-    /// A new start of the end with this name.
+    /// Loads the named peer's credentials from disk, as after a restart.
     fn end(&self, name: &'static str) -> Credentials {
         let (file, is_host) = (self.dir.path().join(format!("{name}.key")), name != "job");
         let book = Book::open(&file.with_extension("json"), "prod");

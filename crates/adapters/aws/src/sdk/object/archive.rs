@@ -1,4 +1,4 @@
-//! Opens an archive in S3, from any byte on.
+//! Starts or resumes the download of an S3 archive.
 
 use ports::{
     Fault,
@@ -15,7 +15,7 @@ impl Object {
     /// Opens the archive, from its start or from where a download was interrupted.
     ///
     /// # Errors
-    /// S3 does not answer in time, denies access, or does not return the archive.
+    /// S3 times out, denies access, or does not return the archive.
     pub async fn open(&self, resume: Option<&Resume>) -> Result<Opened<Arriving>, Fault> {
         let mut headers = Vec::new();
         if let Some(resume) = resume {
@@ -25,7 +25,7 @@ impl Object {
         let call = async {
             let response = self.get(headers).await?;
             match response.status().as_u16() {
-                // These mean the same as from any web server.
+                // `Head::read` handles these standard HTTP statuses.
                 200 | 206 | 412 | 416 => Ok(Ok(response)),
                 _ => self.refusal(response).await.map(Err),
             }

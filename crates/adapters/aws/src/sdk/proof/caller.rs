@@ -1,4 +1,4 @@
-//! Whom STS knows by a signature, and whether that is an instance.
+//! Parses the identity that STS returns, and matches it against an instance.
 
 use std::fmt;
 
@@ -7,30 +7,28 @@ use serde::Deserialize;
 
 use super::Refusal;
 
-/// Who signed a proof.
+/// The identity that signed a proof.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caller {
-    /// The part of AWS that the account is in, as ARNs name it: `aws`, `aws-cn`.
+    /// The partition in the ARN, such as `aws` or `aws-cn`.
     pub partition: String,
-    /// The number of the account.
+    /// The 12-digit account id.
     pub account: String,
-    /// Who it is there.
     pub principal: Principal,
 }
 
-/// A user or a role. Names can be given again when their owner is deleted; ids cannot.
+/// An IAM user or role. Names can be reused after deletion; ids cannot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Principal {
-    /// A session of a role.
+    /// An assumed-role session.
     Role {
         /// The role's name, without its path.
         name: String,
         /// The role's id: `AROA…`.
         id: String,
-        /// The name of the session. EC2 gives it the instance's id; **anybody else who may assume the role chooses it**.
+        /// The session name. EC2 sets it to the instance id, but **any other principal that can assume the role can choose it**.
         session: String,
     },
-    /// A user.
     User {
         /// The user's name, without its path.
         name: String,
@@ -48,38 +46,23 @@ impl fmt::Display for Principal {
     }
 }
 
-/// Why somebody is not the instance that is expected.
+/// The reason why a caller is not the expected instance.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Stranger {
-    /// Of another account, whatever the role is named.
+    /// The caller is in another account.
     #[error("it is in account {theirs}, but this host is in {ours}")]
-    Account {
-        /// Its account.
-        theirs: String,
-        /// This host's.
-        ours: String,
-    },
-    /// Not of this host's role.
+    Account { theirs: String, ours: String },
+    /// The caller does not have this host's role.
     #[error(
         "it is {theirs}, and this host has {ours}; a role that was deleted and recreated is a different role"
     )]
-    Role {
-        /// Who it is.
-        theirs: String,
-        /// Who this host is.
-        ours: String,
-    },
-    /// The role was not given to it by EC2.
+    Role { theirs: String, ours: String },
+    /// The session name is not an instance id, so EC2 did not create the session.
     #[error("its session is named {0:?}, but an instance's session is named after its instance id")]
     Session(String),
-    /// Another instance.
+    /// The caller is another instance.
     #[error("it is {theirs}, and not {expected}")]
-    Instance {
-        /// Its id.
-        theirs: String,
-        /// The one that it should be.
-        expected: HostId,
-    },
+    Instance { theirs: String, expected: HostId },
 }
 
 impl Caller {
@@ -89,14 +72,15 @@ impl Caller {
         matches!(&self.principal, Principal::Role { id, .. } if id == role)
     }
 
-    /// Whether this can be the expected instance, by what the verifier itself is (`own`).
+    /// Checks that the caller has the account and role of the verifier (`own`), and a session named `expected`.
     ///
-    /// **That is not enough to let it in.** Whoever may assume the role can name a session after any instance, and STS shows no difference. So the
-    /// caller must still look with `DescribeInstances` whether the instance runs and has the fleet's tags, whether the connection comes from
-    /// its address, and whether no other key was admitted for it. Operators must let `ec2.amazonaws.com` alone assume the role.
+    /// **This alone is not enough to admit a host.** Any principal that can assume the role can name its session after any
+    /// instance. The verifier must also check with `DescribeInstances` that the instance is running and has the fleet's
+    /// tags, that the connection comes from its address, and that no other key was admitted for it. The role's trust
+    /// policy must allow only `ec2.amazonaws.com`.
     ///
     /// # Errors
-    /// It is somebody else.
+    /// The identity does not match.
     pub fn must_be(&self, expected: &HostId, own: &Self) -> Result<(), Stranger> {
         if (&self.partition, &self.account) != (&own.partition, &own.account) {
             let account = |of: &Self| format!("{} in {}", of.account, of.partition);
@@ -117,7 +101,7 @@ impl Caller {
         Ok(())
     }
 
-    /// What STS answers, if that is one whole document of the form that it has. It can be of somebody who is neither a user nor a role.
+    /// Parses an STS response. Returns `None` if it is malformed, and an error if the caller is neither a user nor a role.
     pub(super) fn read(answer: &[u8], partition: &str) -> Option<Result<Self, Refusal>> {
         let Answer { response: Response { result, metadata } } = serde_json::from_slice(answer).ok()?;
         tracing::debug!(request = metadata.request_id, "STS says who signed a proof");
@@ -146,7 +130,7 @@ fn user(path: &str, id: &str) -> Option<Principal> {
     (is_name(name) && is_id(id, "AIDA")).then(|| Principal::User { name: name.into(), id: id.into() })
 }
 
-/// As IAM takes names.
+/// Whether `text` is a valid IAM name.
 fn is_name(text: &str) -> bool {
     let is_fit = |byte: u8| byte.is_ascii_alphanumeric() || b"_+=,.@-".contains(&byte);
     (1..=64).contains(&text.len()) && text.bytes().all(is_fit)
@@ -157,7 +141,7 @@ fn is_id(text: &str, kind: &str) -> bool {
     text.starts_with(kind) && (16..=128).contains(&text.len()) && text.bytes().all(is_fit)
 }
 
-/// `^i-[0-9a-f]{8,17}$`: stricter than what names a host, as this is chosen by strangers.
+/// Matches `^i-[0-9a-f]{8,17}$`. Stricter than [`crate::is_instance_id`], because session names are untrusted.
 fn is_instance(session: &str) -> bool {
     let is_fit = |rest: &str| {
         (8..=17).contains(&rest.len()) && rest.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
@@ -165,7 +149,7 @@ fn is_instance(session: &str) -> bool {
     session.strip_prefix("i-").is_some_and(is_fit)
 }
 
-// No field may be missing or doubled. Unknown ones are ignored: AWS adds fields without a new API version.
+// Missing and duplicate fields are errors. Unknown fields are ignored, because AWS adds them without a new API version.
 
 #[derive(Deserialize)]
 struct Answer {

@@ -1,4 +1,4 @@
-//! What a proof says of itself, before STS is asked.
+//! Validates a proof locally before it is sent to STS.
 
 use std::time::{Duration, SystemTime};
 
@@ -6,56 +6,55 @@ use aws_smithy_types::date_time::{DateTime, Format};
 
 use super::{Proof, regions};
 
-/// How far the clocks of both ends may be apart. STS takes three times as much, for whoever had the credentials once.
+/// Maximum clock skew. STS allows 15 minutes, which would give a former holder of the credentials more time.
 const WINDOW: Duration = Duration::from_secs(5 * 60);
-/// Longest token of a session. AWS promises no limit; they have about 1 KB.
+/// Maximum session token size. AWS documents no limit; tokens are typically about 1 KB.
 const TOKEN_LIMIT_BYTES: usize = 16 * 1024;
-/// What is signed, in order. What is not signed proves nothing, so it has to be exactly this.
+/// The exact list of signed headers, in order. An unsigned header would not bind the proof.
 const SIGNED: &str = "accept;content-type;host;x-amz-date;x-amz-security-token;x-deployinator-cluster;x-deployinator-key;\
                       x-deployinator-nonce";
 
-/// What is wrong with a proof.
+/// The reason why a proof is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// Of a region that is not in the table.
+    /// The region is not in the endpoint table.
     #[error("the proof is for the region {0:?}, which this release does not know")]
     Region(String),
-    /// A part that AWS's clients do not write so.
+    /// The named header is not in AWS's format.
     #[error("the proof's {0} is not in AWS's format")]
     Malformed(&'static str),
-    /// For another day, region or service.
+    /// The credential scope has the wrong date, region or service.
     #[error("the proof is signed for {0:?}, and not for STS on the day and in the region that it names")]
     Scope(String),
-    /// Other headers are signed.
+    /// The signed headers are not exactly the required ones.
     #[error("the proof signs the headers {0:?}, which are not exactly the required ones")]
     Headers(String),
-    /// Made at another time.
+    /// The timestamp is outside the allowed clock skew.
     #[error(
         "the proof was signed {} min {} now by this host's clock, and {} min are allowed: synchronise both clocks \
          (`timedatectl set-ntp true`)", apart.as_secs() / 60, if *ahead { "after" } else { "before" }, WINDOW.as_secs() / 60
     )]
     Clock {
-        /// How far from now.
         apart: Duration,
-        /// It is from the future.
+        /// The timestamp is in the future.
         ahead: bool,
     },
-    /// STS refuses the signature, or the credentials that it was made with.
+    /// STS rejected the signature or the credentials.
     #[error(
         "STS does not accept the proof: it is for another cluster, connection or challenge, or its credentials are no \
          longer valid ({0})"
     )]
     Signature(String),
-    /// Neither a user nor a session of a role, by the ARN.
+    /// The ARN is neither a user nor an assumed role.
     #[error("the proof is of {0}, which is neither a user nor a role")]
     Principal(String),
 }
 
 impl Proof {
-    /// Whether it can be good at this time of the verifier. Whether its signature is, only STS knows.
+    /// Validates the format and the timestamp. Only STS can verify the signature.
     ///
     /// # Errors
-    /// It cannot.
+    /// See [`Refusal`].
     pub fn check(&self, now: SystemTime) -> Result<(), Refusal> {
         regions::find(&self.region)?;
         let signed = moment(&self.date).ok_or(Refusal::Malformed("x-amz-date"))?;
@@ -96,7 +95,7 @@ impl Proof {
     }
 }
 
-/// The time that `20261123T094500Z` says.
+/// Parses a timestamp such as `20261123T094500Z`.
 fn moment(text: &str) -> Option<SystemTime> {
     let is_basic = text.len() == 16
         && text.bytes().enumerate().all(|(at, byte)| match at {
@@ -121,7 +120,7 @@ fn is_signature(text: &str) -> bool {
     text.len() == 64 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// As much of what a stranger says as people want to read.
+/// Truncates untrusted text for use in an error message.
 pub(super) fn short(text: &str) -> String {
     text.chars().take(200).collect()
 }

@@ -1,17 +1,17 @@
-//! Where STS is. A region that somebody names is looked up, and never becomes part of an address by its form alone.
+//! STS endpoints. A region name is untrusted input, so it must be in this table before it is used in a URL.
 
 use super::Refusal;
 
-/// Regions that are apart from all others: accounts, roles and ARNs of one mean nothing in another.
+/// An isolated group of regions with its own accounts, roles and ARNs.
 #[derive(Debug)]
 pub(super) struct Partition {
-    /// As ARNs name it.
+    /// The name used in ARNs.
     pub(super) name: &'static str,
     domain: &'static str,
     regions: &'static [&'static str],
 }
 
-/// As AWS's own clients have them.
+/// Matches the partition data of the AWS SDKs.
 const PARTITIONS: [Partition; 8] = [
     Partition {
         name: "aws",
@@ -73,7 +73,7 @@ pub(super) fn find(region: &str) -> Result<&'static Partition, Refusal> {
 }
 
 impl Partition {
-    /// STS in one of its regions. Neither FIPS nor dual stack: the signature is for one host, and both ends have to mean the same.
+    /// The regional STS endpoint. Never FIPS or dual-stack, because both sides must agree on the signed host name.
     pub(super) fn url(&self, region: &str) -> String {
         format!("https://sts.{region}.{}/", self.domain)
     }

@@ -115,7 +115,7 @@ impl<R: Read> Decoder<'_, R> {
     }
 }
 
-/// Holds a parcel to the size in its header, for which limits and disk space were checked.
+/// Limits a parcel to the size in its header, which was checked against the limits and the disk space.
 struct Announced<'a> {
     shelf: &'a Shelf,
     entries: usize,

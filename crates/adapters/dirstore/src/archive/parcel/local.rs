@@ -42,7 +42,7 @@ impl LocalRelease {
     /// Checks and hashes the release at `path`. A file is unpacked below the directory `scratch`.
     ///
     /// # Errors
-    /// It is not a release, or cannot be read.
+    /// `path` is not a valid release, or cannot be read.
     pub fn open(
         path: &Path,
         target: Target,
@@ -59,7 +59,6 @@ impl LocalRelease {
         Ok(Self { name, contents: Contents { root, listing, originals: None }, _unpacked: unpacked })
     }
 
-    /// The release id.
     #[must_use]
     pub fn id(&self) -> ReleaseId {
         self.contents.listing.id()

@@ -7,7 +7,7 @@
 //! | header | [`MAGIC`], the base's id or an empty text, `u64` entries, `u64` unpacked bytes |
 //! | each entry | `u8` tag, `u16` mode, path, and the tag's fields |
 //!
-//! It has no hashes, as they do not compress. The receiver computes them, and compares the resulting release id.
+//! Hashes are omitted because they do not compress. The receiver computes them and checks the resulting release id.
 
 mod contents;
 mod decode;

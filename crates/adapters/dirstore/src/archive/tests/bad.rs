@@ -1,4 +1,4 @@
-//! Archives that somebody else has made, badly or in bad faith.
+//! Malformed and malicious archives.
 
 use tar::{Builder, EntryType, Header};
 
@@ -11,14 +11,14 @@ fn add(tar: &mut Tar, path: &str, kind: EntryType, target: &str, content: &[u8])
     header.set_entry_type(kind);
     header.set_mode(0o755);
     header.set_size(content.len() as u64);
-    // As no honest program would name it.
+    // Write the raw name to bypass the `tar` crate's path validation.
     header.as_old_mut().name[..path.len()].copy_from_slice(path.as_bytes());
     header.set_link_name_literal(target).unwrap();
     header.set_cksum();
     tar.append(&header, content).unwrap();
 }
 
-/// An archive of a release, and of what `more` adds.
+/// Builds an archive with `bin/serve` and the entries that `more` adds.
 pub(super) fn with(more: impl FnOnce(&mut Tar)) -> Vec<u8> {
     let mut tar = Builder::new(Vec::new());
     add(&mut tar, "./bin/serve", EntryType::Regular, "", b"#!/bin/sh\n");
@@ -84,7 +84,7 @@ async fn what_would_fill_the_disk_or_the_memory_is_refused_early() {
             "{said}"
         );
     }
-    // A name of megabytes.
+    // A 20 MiB file name.
     let archive = with(|tar| add(tar, "name", EntryType::GNULongName, "", &zeros));
     let said = around.refusal(&around.place.put(archive)).await;
     assert!(said.contains("too much metadata between two files"), "{said}");
@@ -108,7 +108,7 @@ async fn what_is_not_whole_or_another_one_says_so() {
     put(&packed(&around.release()));
     let said = around.refusal(&source).await;
     assert!(said.contains("or it is a different archive"), "{said}");
-    // It was cut off before it got its name.
+    // The digest matches, because the archive was truncated before it was hashed.
     let said = around.refusal(&around.place.put(whole[..whole.len() / 2].to_vec())).await;
     assert_eq!(said, "it is truncated");
     let said = around.refusal(&around.place.put(b"<html>no such page</html>".to_vec())).await;

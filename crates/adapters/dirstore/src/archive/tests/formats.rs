@@ -1,4 +1,4 @@
-//! Gzip archives, single executables, and servers that change what they send.
+//! Gzip archives, single executables, and servers that alter their responses.
 
 use std::io::Write as _;
 
@@ -38,7 +38,7 @@ async fn a_gzip_archive_is_held_to_its_checksum_its_digest_and_the_limits() {
     assert!(around.refusal(&around.place.put(wrong_checksum)).await.starts_with("it is damaged"));
     assert!(around.refusal(&around.place.put(whole[..5000].to_vec())).await.contains("truncated"));
 
-    // Nothing behind the last member may keep the digest from being checked.
+    // Trailing data must not bypass the digest check.
     let source = around.place.put(whole.clone());
     let swapped = [gzip(&tar_of(&around.release())), vec![0; 9 << 20]].concat();
     around.place.lock().archives.insert(source.clone(), swapped.into());
@@ -58,7 +58,7 @@ async fn a_single_executable_becomes_bin_serve() {
         let root = around.release();
         fs::remove_file(root.join("noise")).unwrap();
         fs::write(root.join("bin/serve"), &program).unwrap();
-        // Its first bytes arrive one by one.
+        // Deliver the magic bytes one at a time.
         around.place.lock().cuts = [1, 1, 1].into();
         let release = around.resolve(&around.place.put(program.clone())).await;
         assert_eq!(

@@ -1,4 +1,4 @@
-//! Archives that are made to exhaust the stack, the memory or the disk.
+//! Archives crafted to exhaust the stack, memory or disk.
 
 use ports::fuzz::Fuzzer;
 use tar::{Builder, EntryType, Header};
@@ -129,7 +129,7 @@ fn fuzzed_archives_are_staged_whole_or_refused_as_invalid() {
                     around.store.stage(&release, &Progress::ignored()).await.unwrap();
                     around.store.verify(&release.id).await.unwrap();
                 }
-                // A fault would be tried again and again, and blame the host.
+                // A fault would be retried indefinitely and attributed to the host.
                 Err(refusal) => {
                     assert!(matches!(refusal, NotARelease::Invalid { .. }), "{}", Chain(&refusal));
                 }

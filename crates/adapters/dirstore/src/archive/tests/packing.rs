@@ -1,8 +1,8 @@
-//! What is packed twice is the same.
+//! Packing is reproducible.
 
 use super::*;
 
-/// The same release in two places, made by others at other times.
+/// Two copies of a release that differ in location, creation order and group permissions.
 fn twins(around: &Around) -> [PathBuf; 2] {
     let make = |name: &str, paths: &[&str], mode: u32| {
         let root = around.folder.path().join(name);
@@ -40,7 +40,7 @@ async fn an_archive_says_what_is_in_it_and_how_far_it_is() {
     assert_eq!(said.bytes, archive.len() as u64);
     assert_eq!(said.sha256, hex(&Sha256::digest(&archive).into()));
     assert_eq!(said.release, around.resolve(root.to_str().unwrap()).await.id);
-    // Any program can unpack it, and knows how much room that needs.
+    // The output is standard zstd, with the uncompressed size in its header.
     let length = zstd::zstd_safe::get_frame_content_size(&archive).unwrap();
     assert_eq!(length, Some(zstd::decode_all(&*archive).unwrap().len() as u64));
 }
