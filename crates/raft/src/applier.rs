@@ -1,4 +1,4 @@
-//! openraft's view of the machine: applies, publishes, compacts.
+//! Implements openraft's state machine: applies entries, publishes the state and builds snapshots.
 
 use std::{
     io,
@@ -21,7 +21,7 @@ use crate::{
     types::{LogId, SnapshotMeta, StoredMembership, Types},
 };
 
-/// The machine in memory. What is published is what is applied: there is no second copy.
+/// The in-memory state machine. Entries are applied directly to the published state, so there is no second copy.
 pub(crate) struct Applier<M: Machine> {
     store: Store,
     state: watch::Sender<Arc<M>>,
@@ -31,12 +31,12 @@ pub(crate) struct Applier<M: Machine> {
 }
 
 impl<M: Machine> Applier<M> {
-    /// `outgrown` is told why this release cannot go on, should that be so.
+    /// `outgrown` receives the reason if the state requires a newer release.
     pub(crate) fn new(store: Store, state: watch::Sender<Arc<M>>, outgrown: Arc<OnceLock<String>>) -> Self {
         Self { store, state, applied: None, membership: StoredMembership::<M>::default(), outgrown }
     }
 
-    /// An error of the machine ends the node, before it applies anything more.
+    /// Fails if the state requires a newer release. The error stops the node before it applies another entry.
     fn check(&self, machine: &M) -> io::Result<()> {
         let Some(why) = machine.outgrown() else { return Ok(()) };
         let _ = self.outgrown.set(why.clone());
@@ -62,7 +62,7 @@ impl<M: Machine> RaftStateMachine<Types<M>> for Applier<M> {
                 EntryPayload::Normal(proposal) => {
                     let revision = Revision(entry.log_id.index());
                     let mut reply = None;
-                    // Copies the state only when somebody still looks at the one before.
+                    // Clones the state only if a reader still holds the previous version.
                     self.state
                         .send_modify(|state| reply = Some(Arc::make_mut(state).apply(revision, &proposal.0)));
                     self.check(&self.state.borrow())?;
@@ -104,7 +104,7 @@ impl<M: Machine> RaftStateMachine<Types<M>> for Applier<M> {
     }
 }
 
-/// One view of the machine, to be written as a snapshot while the machine moves on.
+/// A point-in-time state, written as a snapshot while later entries are applied.
 pub(crate) struct Builder<M: Machine> {
     store: Store,
     state: Arc<M>,

@@ -1,4 +1,4 @@
-//! The last step of a message on its way to a peer: over gRPC, or as a simulated network sees fit.
+//! The transport for peer messages: gRPC in production, or a simulated network in tests.
 
 use std::{
     collections::BTreeMap,
@@ -19,13 +19,13 @@ use tonic::{
 
 use crate::{NodeId, Timers};
 
-/// Timeouts and keepalive, which this crate sets.
+/// Applies this crate's timeouts and keepalive settings to an endpoint.
 pub type Waits<'a> = &'a dyn Fn(Endpoint) -> Endpoint;
 
-/// Makes the channel to a node, with these waits. It connects on first use.
+/// Creates a channel to a node, applying the given endpoint settings. The channel connects on first use.
 pub type Dial = Arc<dyn Fn(&NodeId, SocketAddr, Waits<'_>) -> Result<Channel, Error> + Send + Sync>;
 
-/// Reaches nodes in clear text. For loopback, and for those who say so.
+/// Dials without TLS. Meant for loopback, or when TLS is explicitly disabled.
 #[must_use]
 pub fn plaintext() -> Dial {
     Arc::new(
@@ -33,19 +33,18 @@ pub fn plaintext() -> Dial {
     )
 }
 
-/// Why a message was not carried there and back.
 #[derive(Debug)]
 pub(crate) enum NotCarried {
-    /// Nobody could be called.
+    /// The channel could not be created.
     Dial(Error),
-    /// Who was called did not answer, or refused.
+    /// The peer was unreachable, or returned an error.
     Failed(Box<Status>),
 }
 
-/// Carries messages to peers. Whoever asks gives up by itself when it takes too long.
+/// Sends messages to peers. The caller is responsible for timeouts.
 #[tonic::async_trait]
 pub(crate) trait Carry: Send + Sync {
-    /// Brings one message to `to`, which is at `address`, and its answer back.
+    /// Sends a request to the node `to` at `address`, and returns its response.
     async fn carry(
         &self,
         to: &NodeId,
@@ -53,15 +52,15 @@ pub(crate) trait Carry: Send + Sync {
         request: PeerRequest,
     ) -> Result<PeerResponse, NotCarried>;
 
-    /// Takes note of where all members are now. Nobody else is called any more.
+    /// Updates the members' addresses, and drops the connections to all other nodes.
     fn follow(&self, addresses: &BTreeMap<NodeId, SocketAddr>);
 }
 
-/// A channel is given up when it was not used for so many of the longest election timeouts. Voters call each other during an election
-/// only, and would go on probing those connections for ever.
+/// A channel is closed after being idle for this many times `election_max`. Followers contact each other only during
+/// elections, and would otherwise send keepalives on those connections forever.
 const UNUSED: u32 = 5;
 
-/// One gRPC channel for each peer that is called.
+/// A cache of gRPC channels, one per peer.
 pub(crate) struct Channels {
     dial: Dial,
     timers: Timers,
@@ -90,8 +89,7 @@ impl Channels {
             way.used = Instant::now();
             return Ok(way.channel.clone());
         }
-        // A partition can leave a connection that is dead but open: only keepalive notices, and only if it also
-        // runs while no call is under way.
+        // A partition can leave a connection half-open. Detecting that requires keepalives, even on an idle connection.
         let waits = |endpoint: Endpoint| {
             endpoint
                 .connect_timeout(self.timers.connect)
@@ -106,7 +104,7 @@ impl Channels {
     }
 }
 
-/// Runs for as long as there are channels. A call that is under way goes on.
+/// Evicts idle channels until the cache is dropped. In-flight calls are not interrupted.
 async fn give_up_unused(open: Weak<Open>, limit: Duration) {
     let oldest = |open: Arc<Open>| {
         let mut open = open.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,4 +1,4 @@
-//! When a node last heard from whoever leads it.
+//! Tracks a node's last contact with the leader.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::{Machine, Node, Role};
 
-/// When a leader's message was last taken.
+/// The time of the last accepted message from a leader.
 pub(crate) struct Contact {
     opened: Instant,
     heard: Mutex<Option<Instant>>,
@@ -20,7 +20,7 @@ impl Contact {
         Self { opened: Instant::now(), heard: Mutex::default() }
     }
 
-    /// A leader's message was taken.
+    /// Records an accepted message from a leader.
     pub(crate) fn heard(&self) {
         *self.heard.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
@@ -29,25 +29,26 @@ impl Contact {
         *self.heard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A node that was just opened counts as told, until it has had time to hear.
+    /// The time since the last contact. Startup counts as contact, which gives a new node a grace period.
     fn quiet_for(&self) -> Duration {
         self.last().unwrap_or(self.opened).elapsed()
     }
 }
 
 impl<M: Machine> Node<M> {
-    /// When this node last took a message of a leader, if it has since it was opened.
+    /// The time of the last accepted message from a leader, if there was one since startup.
     #[must_use]
     pub fn leader_heard(&self) -> Option<Instant> {
         self.inner.contact.last()
     }
 
-    /// Whether this node has a part in the group: it is in the membership that it knows, and its leader, or its quorum if it leads,
-    /// was heard of lately. An election does not end it; a group that took this node out, which is seldom told, does.
+    /// Whether this node is an active member: it is in its own copy of the membership, and recently had contact with
+    /// the leader or, as leader, with a quorum. Stays true during an election. Becomes false after the node's removal,
+    /// even though a removed node is rarely notified.
     #[must_use]
     pub fn takes_part(&self) -> bool {
         let now = self.inner.status.borrow();
-        // Longer than it takes a group to find a new leader.
+        // Long enough for the group to elect a new leader.
         let limit = self.inner.timers.election_max * 3;
         if now.address(&now.node).is_none() {
             return false;

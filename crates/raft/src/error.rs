@@ -1,4 +1,4 @@
-//! What a node answers when it cannot do what it was asked.
+//! The errors of node operations, and their conversion from openraft's errors.
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
@@ -12,38 +12,35 @@ use crate::{Machine, NodeId, types::Types};
 /// Why a proposal was not acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Not taken: another node leads, or none does at the moment. Ask that one.
+    /// Rejected, because this node is not the leader. Retry on the leader.
     #[error("propose: this node is not the leader; {}", whereabouts(leader.as_ref()))]
     NotLeader {
         /// The leader, if this node knows it.
         leader: Option<(NodeId, SocketAddr)>,
     },
-    /// Not taken: this node leads, but has not heard from a majority for too long.
+    /// Rejected, because this leader has had no recent contact with a quorum.
     #[error("propose: this leader cannot reach a majority of the voters")]
     NoQuorum,
-    /// Taken, and not seen committed: it may commit still, or never. Only asking again for the same thing, in a way
-    /// that the machine recognises, makes it certain.
+    /// The command was submitted, and may or may not commit. To be sure, the caller must retry with a command that the
+    /// state machine deduplicates.
     #[error("propose: not confirmed within {within:?}, but it may still commit")]
     Unknown {
-        /// How long was waited.
         within: Duration,
     },
-    /// Not taken: this node had stopped before it was asked.
+    /// Rejected, because this node had already stopped.
     #[error("propose: this node has stopped ({reason})")]
     Stopped {
-        /// Why.
         reason: String,
     },
-    /// This node stopped while it was asked. It may have sent the command to the others before, who commit it then, or never.
+    /// This node stopped during the call. The command may have been replicated, and may still commit.
     #[error("propose: this node stopped during the proposal ({reason}), but it may still commit")]
     StoppedMeanwhile {
-        /// Why.
         reason: String,
     },
 }
 
 impl ProposeError {
-    /// Whether it may commit still.
+    /// Whether the command may still commit.
     #[must_use]
     pub fn leaves_open(&self) -> bool {
         match self {
@@ -59,13 +56,12 @@ fn whereabouts(leader: Option<&(NodeId, SocketAddr)>) -> String {
     })
 }
 
-/// Why the members were not changed.
+/// Why a membership change failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// The change is committed like a proposal, and was not.
+    /// The change was not committed, for one of the reasons that a proposal can fail.
     #[error("change members")]
     Propose(#[from] ProposeError),
-    /// Another change is not complete yet.
     #[error("change members: another change is in progress")]
     InProgress,
     /// The group must keep a voter.
@@ -74,23 +70,19 @@ pub enum ChangeError {
     /// Only members can be made voters. Add them as learners first.
     #[error("change members: not a member yet: {}", list(nodes))]
     NotMembers {
-        /// The nodes that are not members.
         nodes: BTreeSet<NodeId>,
     },
-    /// A voter is taken out with `set_voters`, which keeps the majority safe.
+    /// Voters must be removed with `set_voters`, which preserves the quorum.
     #[error("remove learner {node}: it is a voter")]
     IsVoter {
-        /// The node.
         node: NodeId,
     },
-    /// A node that is to vote did not get the log in time. Nothing was changed.
+    /// A new voter did not catch up in time. The membership is unchanged.
     #[error("make {node} a voter: it was still {lag} entries behind after {within:?}")]
     NotCaughtUp {
-        /// The node.
         node: NodeId,
-        /// How many entries it lacked.
+        /// The number of entries that the node was behind.
         lag: u64,
-        /// How long was waited.
         within: Duration,
     },
 }
@@ -99,58 +91,50 @@ fn list(nodes: &BTreeSet<NodeId>) -> String {
     nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ")
 }
 
-/// Why the group was not formed.
+/// Why bootstrapping failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BootstrapError {
     /// This node is in a group already.
     #[error("bootstrap: this node is already in a cluster")]
     Initialised,
-    /// The list of members lacks this node.
     #[error("bootstrap: the list of members does not include this node, {node}")]
     NotAMember {
-        /// This node.
         node: NodeId,
     },
-    /// This node has stopped.
     #[error("bootstrap: this node has stopped ({reason})")]
     Stopped {
-        /// Why.
         reason: String,
     },
 }
 
-/// Why the leadership was not handed over.
+/// Why a leadership transfer failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
-    /// This node does not lead.
     #[error("hand over leadership: this node is not the leader")]
     NotLeader,
-    /// There is no other voter, or none that answered lately.
+    /// No other voter has responded recently.
     #[error("hand over leadership: no other voter is reachable")]
     NoSuccessor,
     /// The successor did not take over in time.
     #[error("hand over leadership: {to} did not take over within {within:?}")]
     NotTaken {
-        /// The voter that was to lead.
+        /// The chosen successor.
         to: NodeId,
-        /// How long was waited.
         within: Duration,
     },
-    /// This node has stopped.
     #[error("hand over leadership: this node has stopped ({reason})")]
     Stopped {
-        /// Why.
         reason: String,
     },
 }
 
-/// What openraft said of a write.
+/// The classification of a failed openraft write.
 pub(crate) enum Refused {
-    /// It is refused for now only: a leader that has not heard from a quorum yet, or not lately.
+    /// Retryable: the leader has no current lease from a quorum.
     NoLease,
-    /// It is refused for good.
+    /// Not retryable on this node.
     Propose(ProposeError),
-    /// It is a change of members that cannot be.
+    /// An invalid membership change.
     Change(ChangeError),
 }
 
@@ -177,7 +161,7 @@ pub(crate) fn refused<M: Machine>(
             | ChangeMembershipError::UnsupportedMembershipTransition(_)
             | ChangeMembershipError::NodeMetadataChanged(_) => ChangeError::InProgress,
         }),
-        // Somebody else changed the members meanwhile, before the change or between its two steps.
+        // The membership changed concurrently, either before this change or between its two steps.
         RaftError::APIError(ClientWriteError::PreconditionFailed(_)) => {
             Refused::Change(ChangeError::InProgress)
         }
@@ -208,7 +192,7 @@ pub(crate) fn bootstrap<M: Machine>(
     }
 }
 
-/// Why a node stopped, as text: openraft's error carries its sources in its own.
+/// Formats a fatal error. openraft's message already includes its sources.
 pub(crate) fn reason<M: Machine>(fatal: &Fatal<Types<M>>) -> String {
     fatal.to_string()
 }

@@ -4,27 +4,23 @@ use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-/// Longest node id, in bytes: a host's name and a UUID fit.
+/// Long enough for a host name and a UUID.
 const LIMIT_BYTES: usize = 128;
 
-/// One agent as Raft sees it. An id is used once, ever: a node that lost its directory must come back under a
-/// new one, because its votes and its log are gone.
+/// An agent's Raft id. Ids are never reused: a node that lost its directory must rejoin under a new id, because its
+/// vote and its log are gone.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct NodeId(String);
 
-/// A node id that cannot be used, and what is wrong with it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("node id {value:?}: {problem}")]
 pub struct InvalidNodeId {
-    /// The id as given.
     pub value: String,
-    /// What is wrong with it.
     pub problem: &'static str,
 }
 
 impl NodeId {
-    /// The id as text.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0

@@ -1,41 +1,40 @@
-//! A replicated state machine: give it a deterministic [`Machine`], get the same state on every [`Node`].
+//! A replicated state machine: runs a deterministic [`Machine`] with the same state on every [`Node`].
 //!
-//! Promise: what [`Node::propose`] acknowledged survives the loss of any minority of the voters, and a crash of all of
-//! them. Every call ends within the time it was given. No type of openraft or redb is public here.
+//! Guarantees: a command that [`Node::propose`] acknowledged survives the loss of any minority of the voters, and a
+//! crash of all of them. Every call returns within its timeout. The public API exposes no openraft or redb types.
 //!
-//! Absent on purpose: deciding *who* should be a member, forwarding to the leader, and TLS. A node whose file is lost
-//! or damaged is replaced under a new id, never repaired: the missing part may be a vote or an entry that it has
-//! acknowledged.
+//! Out of scope: choosing the members, forwarding to the leader, and TLS. A node with a lost or corrupt file is
+//! replaced under a new id, never repaired, because it may have lost a vote or an acknowledged entry.
 //!
 //! # Why an alpha of openraft
 //!
-//! Hosts restart one by one all day, and 0.10 handles that where 0.9 does not:
+//! Rolling restarts are routine here, and 0.10 handles them better than 0.9:
 //!
-//! - A follower that was cut off comes back without unseating the leader (pre-vote).
-//! - A leader that is cut off refuses writes within its lease. With 0.9.25 such a write did not return in 10 s.
-//! - A leader hands over on purpose, in some 10 ms instead of an election of 3 s.
+//! - A partitioned follower rejoins without disrupting the leader (pre-vote).
+//! - A partitioned leader rejects writes once its lease expires. With 0.9.25, such a write hangs for more than 10 s.
+//! - A leadership transfer takes about 10 ms, compared with 3 s for an election.
 //!
-//! # Raising openraft
+//! # Upgrading openraft
 //!
 //! The version is pinned, because the interface changes between releases. Never go below 0.10.0-alpha.25, or 0.9.25:
-//! earlier versions can commit without a quorum. After a change of version run this crate's tests (openraft's own suite
-//! for stores, golden bytes, partitions, kills, and `simulated` with more seeds), and look at these places:
+//! earlier versions can commit without a quorum. After an upgrade, run this crate's tests (openraft's storage suite,
+//! golden files, partitions, kills, and `simulated` with more seeds), and review these files:
 //!
 //! - `options.rs` explains each setting that differs from openraft's default.
-//! - `silence.rs` replaces openraft's own silence of a leader without a quorum.
+//! - `silence.rs` replaces openraft's heartbeat suppression for a leader without a quorum.
 //! - `network.rs` implements pre-vote: openraft counts a missing one as granted.
 //! - `crates/util/base2histogram` replaces openraft's statistics, and may need more of their interface.
 //! - `format/` and `wire/` convert to the bytes that released agents store and send. Their golden files never change.
 //!
 //! Then run the cluster tests `mixed_raft` and `upgrade`.
 //!
-//! The store never uses `spawn_blocking`. A runtime that ends cancels such a task, and openraft takes that for a failed
-//! disk. [`atomicfile::blocking`] lets the other tasks run while a write waits for the disk.
+//! The store never uses `spawn_blocking`: a runtime shutdown cancels such tasks, which openraft treats as a disk
+//! failure. [`atomicfile::blocking`] lets other tasks run while a write waits for the disk.
 //!
 //! # Sizes
 //!
-//! A message has at most 64 MiB. A snapshot travels in parts of 4 MiB, and its receiver holds it in memory until it is
-//! whole: 1 GiB at most. A machine must keep its state well below that.
+//! Messages are limited to 64 MiB. Snapshots are sent in 4 MiB parts and reassembled in memory, up to 1 GiB. A state
+//! machine must stay well below that size.
 
 mod applier;
 mod carry;

@@ -1,4 +1,4 @@
-//! What is replicated.
+//! The trait for replicated state machines.
 
 use std::fmt::Debug;
 
@@ -7,19 +7,19 @@ use serde::{Serialize, de::DeserializeOwned};
 
 /// A deterministic machine. Every node applies the same commands in the same order, and so has the same state.
 pub trait Machine: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static {
-    /// One change, as proposed. Its serde form is stored on disk and sent to peers of other releases.
+    /// A proposed change. Its serialized form is stored on disk, and sent to peers that may run other releases.
     type Command: Clone + Serialize + DeserializeOwned + Send + Sync + Debug + 'static;
-    /// The answer to one command. "No" is a reply.
+    /// The result of a command, which may be a rejection.
     type Reply: Clone + Serialize + DeserializeOwned + Send + Sync + Debug + 'static;
 
-    /// Applies one committed command. Total and deterministic: the same for every node, now and after a restart.
+    /// Applies a committed command. Must not fail, and must give the same result on every node and on replay.
     ///
-    /// `revision` is the index of the log entry. It grows with each command, but not always by one: the log also
-    /// holds entries of its own.
+    /// `revision` is the index of the log entry. Revisions increase but have gaps, because the log also contains Raft's
+    /// internal entries.
     fn apply(&mut self, revision: Revision, command: &Self::Command) -> Self::Reply;
 
-    /// Why this release must not go on from this state, if so: it goes by rules that this release does not know. Asked after each command
-    /// and of each snapshot, before anything is applied to it; the node stops then.
+    /// Returns a reason if this state requires a newer release, which stops the node. Checked after each command, and
+    /// before each snapshot is installed.
     fn outgrown(&self) -> Option<String> {
         None
     }

@@ -1,4 +1,4 @@
-//! Changes of the group: who gets the log, who votes, who leads.
+//! Membership changes and leadership transfer.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,11 +18,11 @@ use crate::{
 };
 
 impl<M: Machine> Node<M> {
-    /// Makes `node` a member without a vote, or tells the group that a member is now at `address`. It does not wait
-    /// until the node has the log: [`RaftStatus::peers`](crate::RaftStatus::peers) shows how far it is.
+    /// Adds `node` as a learner, or updates the address of an existing member. Does not wait for the node to catch up;
+    /// [`RaftStatus::peers`](crate::RaftStatus::peers) shows its progress.
     ///
     /// # Errors
-    /// This node does not lead, or the change was not committed.
+    /// This node is not the leader, or the change was not committed.
     pub async fn add_learner(
         &self,
         node: NodeId,
@@ -37,15 +37,15 @@ impl<M: Machine> Node<M> {
             Some(_) | None => ChangeMembers::AddNodes(place),
         };
         let revision = self.change(change, within).await?;
-        // The standing is published a moment after the commit; whoever goes on from here finds the member in it.
+        // The status is published shortly after the commit. Wait for it, so that the caller sees the new member.
         let _ = self.wait(deadline, |now| now.address(&added) == Some(address)).await;
         Ok(revision)
     }
 
-    /// Takes a member without a vote out of the group.
+    /// Removes a learner from the group.
     ///
     /// # Errors
-    /// It votes, this node does not lead, or the change was not committed.
+    /// `node` is a voter, this node is not the leader, or the change was not committed.
     pub async fn remove_learner(&self, node: NodeId, within: Duration) -> Result<Revision, ChangeError> {
         if self.inner.status.borrow().voters.contains_key(&node) {
             return Err(ChangeError::IsVoter { node });
@@ -53,14 +53,14 @@ impl<M: Machine> Node<M> {
         self.change(ChangeMembers::RemoveNodes(BTreeSet::from([node])), within).await
     }
 
-    /// Makes exactly `voters` vote. Those who voted before and are not among them leave the group; learners stay. New
-    /// voters must be members, and are waited for until they have the log as it was at the call.
+    /// Replaces the set of voters. Former voters leave the group; learners stay. New voters must already be members,
+    /// and the call first waits for them to catch up with the current log.
     ///
-    /// A change that was begun goes on when `within` has passed. One that a leader's loss cut in half shows in
-    /// [`RaftStatus::changing`](crate::RaftStatus::changing), and is completed by asking again, for the same voters or, after it, for others.
+    /// A change that has started continues after the timeout. If a leader failure interrupts it,
+    /// [`RaftStatus::changing`](crate::RaftStatus::changing) stays set, and the next call completes it first.
     ///
     /// # Errors
-    /// A new voter is no member or does not catch up, this node does not lead, or the change was not committed.
+    /// A new voter is not a member or does not catch up, this node is not the leader, or the change was not committed.
     pub async fn set_voters(
         &self,
         voters: BTreeSet<NodeId>,
@@ -81,7 +81,7 @@ impl<M: Machine> Node<M> {
         self.change(ChangeMembers::ReplaceAllVoters(voters), remaining()).await
     }
 
-    /// Waits until the new ones among `voters` hold all that the log holds now.
+    /// Waits until all new voters have replicated the current log.
     async fn caught_up(
         &self,
         voters: &BTreeSet<NodeId>,
@@ -112,7 +112,7 @@ impl<M: Machine> Node<M> {
         Ok(())
     }
 
-    /// Waits until the standing is as wanted, or the node has stopped. An error is the standing at the deadline.
+    /// Waits until the status satisfies `wanted`, or the node stops. On timeout, returns the last status as the error.
     async fn wait(
         &self,
         deadline: Instant,
@@ -130,7 +130,7 @@ impl<M: Machine> Node<M> {
         timeout_at(deadline, reached).await.map_err(|_| self.inner.status.borrow().clone())
     }
 
-    /// Commits one change of members.
+    /// Commits one membership change.
     async fn change(
         &self,
         change: ChangeMembers<NodeId, Place>,
@@ -140,7 +140,7 @@ impl<M: Machine> Node<M> {
         let mut patience = Patience::new(deadline, self.inner.timers.heartbeat);
         self.runs()?;
         loop {
-            // A task of its own: a change of voters takes two steps, and must not be dropped between them.
+            // Spawn a task, so that a timeout cannot cancel a voter change between its two steps.
             let (raft, step) = (self.inner.raft.clone(), change.clone());
             let unless_changed = [self.unless_changed(&change)?];
             let attempt =
@@ -162,10 +162,10 @@ impl<M: Machine> Node<M> {
         }
     }
 
-    /// That the members are still those by which this node votes and may make this change.
+    /// Checks that this node may make `change`, and returns a precondition that the membership is still the same.
     ///
-    /// A change that a leader's loss cut in half is completed before another one is begun. openraft would go on from between the two at once,
-    /// and this node, if neither of them has it vote any more, would stop in the middle.
+    /// An interrupted joint change must complete before another starts. Otherwise openraft would move straight to a new
+    /// joint configuration, and this node would stop midway if it is a voter in neither half.
     fn unless_changed(
         &self,
         change: &ChangeMembers<NodeId, Place>,
@@ -185,10 +185,10 @@ impl<M: Machine> Node<M> {
         Ok(Precondition::LastMembershipLogId { last_membership_log_id: members.log_id().clone() })
     }
 
-    /// Hands leadership to the voter that has most of the log and answered lately, and returns it once it leads.
+    /// Transfers leadership to the most up-to-date reachable voter, and returns the new leader once it has taken over.
     ///
     /// # Errors
-    /// This node does not lead, no other voter answers, or the one chosen did not take over in time.
+    /// This node is not the leader, no other voter is reachable, or the successor did not take over in time.
     pub async fn transfer_leadership(&self, within: Duration) -> Result<NodeId, TransferError> {
         let now = self.inner.status.borrow().clone();
         if now.role != Role::Leader {
@@ -208,7 +208,7 @@ impl<M: Machine> Node<M> {
     }
 }
 
-/// Why a node that does not lead refuses.
+/// The error for a request to a node that is not the leader.
 fn not_leader(now: &RaftStatus) -> ProposeError {
     if now.role == Role::Stopped {
         return ProposeError::Stopped { reason: now.stop_reason() };
@@ -219,7 +219,7 @@ fn not_leader(now: &RaftStatus) -> ProposeError {
     }
 }
 
-/// The best voter to lead next: it answered within `fresh`, and has most of the log.
+/// The most up-to-date voter among those that responded within `fresh`.
 fn successor(now: &RaftStatus, fresh: Duration) -> Option<NodeId> {
     let able = now.peers.iter().filter(|(node, peer)| {
         now.voters.contains_key(*node) && peer.last_contact.is_some_and(|at| at.elapsed() <= fresh)

@@ -1,4 +1,4 @@
-//! openraft's view of the peers.
+//! Implements openraft's network traits.
 
 use std::{error::Error, future::Future, marker::PhantomData, sync::Arc, time::Duration};
 
@@ -24,10 +24,10 @@ use crate::{
     },
 };
 
-/// Makes a [`Line`] for each peer that openraft wants to talk to.
+/// Creates a [`Connection`] for each peer.
 pub(crate) struct Network(pub(crate) Arc<Peers>);
 
-/// The way to one peer.
+/// openraft's client for one peer.
 pub(crate) struct Line<M> {
     peers: Arc<Peers>,
     target: NodeId,
@@ -54,8 +54,7 @@ impl<M: Machine> Line<M> {
         answer.map_err(|error| self.classify(action, error))
     }
 
-    /// Says whether openraft should wait before it tries again. It waits for all but a missed deadline, which was
-    /// a wait by itself.
+    /// Converts a call error. openraft backs off after `Unreachable`, but not after `Timeout`, which has already waited.
     fn classify(&self, action: RPCTypes, error: CallError) -> RPCError<Types<M>> {
         match error {
             CallError::TimedOut { to, limit, .. } => {
@@ -69,7 +68,7 @@ impl<M: Machine> Line<M> {
     }
 }
 
-/// What a leader that must be silent is told in place of an answer. openraft waits a moment after it.
+/// Fails while the leader must stay silent. openraft backs off briefly after this error.
 fn unsaid<M: Machine>(peers: &Peers) -> Result<(), Unreachable<Types<M>>> {
     if peers.leader_is_silent() {
         return Err(Unreachable::from_string(
@@ -79,7 +78,7 @@ fn unsaid<M: Machine>(peers: &Peers) -> Result<(), Unreachable<Types<M>>> {
     Ok(())
 }
 
-/// An error with its sources, for a caller that keeps text only.
+/// Formats an error with its sources.
 fn chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
@@ -99,8 +98,8 @@ impl<M: Machine> RaftNetworkV2<Types<M>> for Line<M> {
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<Types<M>>, RPCError<Types<M>>> {
         unsaid(&self.peers)?;
-        // openraft allows three quarters of a heartbeat, which a slow disk can miss for ever with the same entries. It ends a heartbeat
-        // that takes too long by itself.
+        // Ignore openraft's timeout of three quarters of a heartbeat, which a slow disk could miss on every retry.
+        // openraft times out heartbeats separately.
         let limit = self.peers.timers().election_min;
         self.call(RPCTypes::AppendEntries, &Append::from(rpc), limit).await.map(Into::into)
     }
@@ -113,7 +112,7 @@ impl<M: Machine> RaftNetworkV2<Types<M>> for Line<M> {
         self.call(RPCTypes::Vote, &RequestVote::from(rpc), option.soft_ttl()).await.map(Into::into)
     }
 
-    /// A failure must stay one here: openraft counts every answer that is not an error.
+    /// Failures must be returned as errors, because openraft counts every successful response.
     async fn pre_vote(
         &mut self,
         rpc: VoteRequest<Types<M>>,
@@ -147,7 +146,7 @@ impl<M: Machine> RaftNetworkV2<Types<M>> for Line<M> {
 }
 
 impl<M: Machine> Line<M> {
-    /// Sends a snapshot, each message of which may take `limit`.
+    /// Sends a snapshot in parts. `limit` is the timeout for each message.
     async fn send_snapshot(
         &self,
         vote: Vote<M>,

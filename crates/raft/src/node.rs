@@ -34,13 +34,13 @@ use crate::{
     types::{Place, Proposal, Raft, Vote},
 };
 
-/// First pause before a proposal is offered again to a leader that has not heard from its quorum yet.
+/// The backoff for retrying a proposal while the leader has no lease yet.
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(2), max: Duration::from_secs(1) };
 
-/// Stands in for waits that overflow the clock.
+/// Replaces timeouts that would overflow `Instant`.
 const A_YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
-/// One node of a replicated machine. Clones share it.
+/// A handle to one node of a replicated state machine. Cheap to clone.
 ///
 /// Call [`shutdown`](Self::shutdown) and wait for it before the runtime ends.
 pub struct Node<M: Machine> {
@@ -62,7 +62,7 @@ pub(crate) struct Inner<M: Machine> {
 }
 
 impl<M: Machine> Inner<M> {
-    /// A snapshot was offered that this release must not go on from. It is not taken, and the node is of no use any more.
+    /// Stops the node because a received snapshot requires a newer release.
     pub(crate) fn outgrow(&self, why: String) {
         let _ = self.outgrown.set(why);
         let raft = self.raft.clone();
@@ -77,11 +77,11 @@ impl<M: Machine> Clone for Node<M> {
 }
 
 impl<M: Machine> Node<M> {
-    /// Opens the node's file, rebuilds its machine from it, and starts. A node without a group waits for
-    /// [`bootstrap`](Self::bootstrap), or for a leader that adds it.
+    /// Opens the store, restores the state machine and starts the node. An uninitialized node waits for
+    /// [`bootstrap`](Self::bootstrap), or for a leader to add it.
     ///
     /// # Errors
-    /// The file cannot be used, or must not be; it is not changed then.
+    /// The file is inaccessible or fails validation. It is left unchanged.
     pub async fn open(options: Options) -> Result<Self, OpenError> {
         let config = options::config(&options)
             .map_err(|problem| OpenError::Timers { node: options.node.clone(), problem })?;
@@ -93,7 +93,7 @@ impl<M: Machine> Node<M> {
         Self::start(options, config, store, Box::new(channels)).await
     }
 
-    /// Starts on what was opened.
+    /// Starts a node on an open store.
     pub(crate) async fn start(
         options: Options,
         config: openraft::Config,
@@ -124,8 +124,8 @@ impl<M: Machine> Node<M> {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// Forms a group of exactly `members`, this node among them. To be called on one node, or on several with the
-    /// same list: different lists make two groups.
+    /// Forms a group of `members`, which must include this node. Call it on one node, or on several with the same list;
+    /// different lists create separate groups.
     ///
     /// # Errors
     /// This node is in a group already, is not in the list, or has stopped.
@@ -138,17 +138,17 @@ impl<M: Machine> Node<M> {
     /// Whether this node is, or ever was, in a group.
     ///
     /// # Errors
-    /// It has stopped.
+    /// The node has stopped.
     pub async fn is_initialised(&self) -> Result<bool, BootstrapError> {
         let answer = self.inner.raft.is_initialized().await;
         answer.map_err(|fatal| BootstrapError::Stopped { reason: reason(&fatal) })
     }
 
-    /// Has `command` committed and applied, and returns where in the log it stands and what the machine replied.
-    /// When it returns, [`state`](Self::state) of this node shows the effect.
+    /// Commits and applies `command`, and returns its revision and reply. On return, this node's [`state`](Self::state)
+    /// reflects the command.
     ///
     /// # Errors
-    /// See [`ProposeError`], and [`ProposeError::leaves_open`] for whether the command may take effect still.
+    /// See [`ProposeError`]. [`ProposeError::leaves_open`] tells whether the command may still take effect.
     pub async fn propose(
         &self,
         command: M::Command,
@@ -177,7 +177,7 @@ impl<M: Machine> Node<M> {
         }
     }
 
-    /// Whoever has stopped takes nothing.
+    /// Fails if the node has stopped.
     pub(crate) fn runs(&self) -> Result<(), ProposeError> {
         let now = self.inner.status.borrow();
         match now.role {
@@ -186,20 +186,20 @@ impl<M: Machine> Node<M> {
         }
     }
 
-    /// The machine's state, after each change. A reader that keeps it for long makes the next change copy it.
+    /// Watches the state machine. Holding on to a state forces the next change to clone it.
     #[must_use]
     pub fn state(&self) -> watch::Receiver<Arc<M>> {
         self.inner.state.clone()
     }
 
-    /// What the node knows of itself and of its group, after each change.
+    /// Watches the node's Raft status.
     #[must_use]
     pub fn status(&self) -> watch::Receiver<RaftStatus> {
         self.inner.status.clone()
     }
 
-    /// Whether this node leads, asked of a quorum now: true only if it does, and if [`state`](Self::state) then shows
-    /// all that was acknowledged before the call. A leader that only believes that it leads answers false.
+    /// Confirms leadership with a quorum. If this returns true, [`state`](Self::state) includes every command that was
+    /// acknowledged before the call. A stale leader returns false.
     pub async fn confirm_leader(&self, within: Duration) -> bool {
         let asked = self.inner.raft.ensure_linearizable(ReadPolicy::ReadIndex);
         match timeout_at(after(within), asked).await {
@@ -208,31 +208,31 @@ impl<M: Machine> Node<M> {
         }
     }
 
-    /// Why this release can have no part in the group any more, if the node stopped for that.
+    /// The reason, if the node stopped because the state requires a newer release.
     #[must_use]
     pub fn outgrown(&self) -> Option<&str> {
         self.inner.outgrown.get().map(String::as_str)
     }
 
-    /// The gRPC service that the peers of this node call. It does not keep the node alive. Its listener must set
-    /// `TCP_NODELAY`, or each answer can take 40 ms: `TcpIncoming::with_nodelay` does, `Server::tcp_nodelay` does
-    /// not for a listener of one's own.
+    /// The gRPC service for peers. It does not keep the node alive. The listener must set `TCP_NODELAY`, or each
+    /// response can take 40 ms. Use `TcpIncoming::with_nodelay`; `Server::tcp_nodelay` has no effect on a custom
+    /// listener.
     #[must_use]
     pub fn peer_service(&self) -> PeerServer<PeerService<M>> {
         PeerService::server(Arc::downgrade(&self.inner))
     }
 
-    /// The same service, to be called by a gate in front of it that decides when the node may be reached.
+    /// The bare peer service, for a wrapper that controls when the node is reachable.
     #[must_use]
     pub fn peer(&self) -> PeerService<M> {
         PeerService::new(Arc::downgrade(&self.inner))
     }
 
-    /// Hands leadership over if this node leads, stops it, and releases its file.
+    /// Transfers leadership if this node is the leader, then stops the node and closes its store.
     pub async fn shutdown(&self) {
         let leads = self.inner.status.borrow().role == Role::Leader;
         if leads && !self.inner.stopping.swap(true, Ordering::AcqRel) {
-            // Whether it worked or not, the others elect a leader; this only saves them the wait.
+            // Best effort: the transfer only saves the other nodes an election timeout.
             if let Err(error) = self.transfer_leadership(self.inner.timers.election_max).await {
                 tracing::info!(node = %self.inner.node, %error, "stopping without handing over leadership");
             }
@@ -240,7 +240,7 @@ impl<M: Machine> Node<M> {
         self.halt().await;
     }
 
-    /// Stops the node at once and releases its file. The others notice as they would notice a crash.
+    /// Stops the node immediately and closes its store. To its peers, this looks like a crash.
     pub async fn halt(&self) {
         self.inner.stopping.store(true, Ordering::Release);
         if let Err(error) = self.inner.raft.shutdown().await {
@@ -250,16 +250,17 @@ impl<M: Machine> Node<M> {
     }
 }
 
-/// Shows that a leader is there, until the node stops.
+/// Sends heartbeats whenever this node is the leader, until it stops.
 async fn beat<M: Machine>(raft: Raft<M>, mut status: watch::Receiver<RaftStatus>, interval: Duration) {
     while status.wait_for(|now| now.role == Role::Leader).await.is_ok() {
-        // An error is a node that has stopped, which its standing tells next.
+        // This fails only if the node has stopped, which also ends the loop.
         let _ = raft.trigger().heartbeat().await;
         sleep(interval).await;
     }
 }
 
-/// Runs openraft's timer only while this node could start an election. It fires several times a second, and most hosts never vote.
+/// Enables openraft's tick only while this node could start an election. It fires several times a second, and most
+/// hosts never vote.
 async fn tick<M: Machine>(raft: Raft<M>, mut status: watch::Receiver<RaftStatus>) {
     let may_elect = |now: &RaftStatus| {
         now.role != Role::Leader
@@ -272,16 +273,16 @@ async fn tick<M: Machine>(raft: Raft<M>, mut status: watch::Receiver<RaftStatus>
     }
 }
 
-/// The end of a wait, however long.
+/// Converts a timeout to a deadline without overflowing.
 pub(crate) fn after(within: Duration) -> Instant {
     let now = Instant::now();
     now.checked_add(within).unwrap_or(now + A_YEAR)
 }
 
-/// The pauses between attempts: short, growing, and over within a heartbeat or at the deadline.
+/// Retries with backoff for one heartbeat interval, or until the deadline if that is earlier.
 ///
-/// A fresh leader takes no proposal before its first quorum answer, a few milliseconds after its election. A leader
-/// that was cut off answers in the same words, for ever.
+/// A new leader rejects proposals for a few milliseconds, until a quorum first responds. A partitioned leader returns
+/// the same error indefinitely, so retries must be bounded.
 pub(crate) struct Patience {
     until: Instant,
     retries: u32,
@@ -292,7 +293,7 @@ impl Patience {
         Self { until: deadline.min(Instant::now() + heartbeat), retries: 0 }
     }
 
-    /// Waits, and says whether another attempt is due.
+    /// Sleeps until the next attempt. Returns false if no time is left.
     pub(crate) async fn wait(&mut self) -> bool {
         let next = Instant::now() + BACKOFF.next(&mut self.retries);
         if next >= self.until {
@@ -327,7 +328,7 @@ mod tests {
         node.inner.store.close();
         let within = Duration::from_secs(30);
         let refused = node.propose(Order::Add(1), within).await.unwrap_err();
-        // The entry may have been on its way to the others when the disk failed: whoever leads next may commit it.
+        // The entry may have been replicated before the disk failed, so the next leader may commit it.
         assert!(
             matches!(&refused, ProposeError::StoppedMeanwhile { reason } if reason.contains("closed")),
             "{refused}"

@@ -1,4 +1,4 @@
-//! What a node is started with.
+//! The configuration of a node.
 
 use std::{fmt, path::PathBuf, time::Duration};
 
@@ -7,27 +7,24 @@ use openraft::{Config, SnapshotPolicy};
 
 use crate::{Dial, NodeId, plaintext};
 
-/// What a node is started with.
 #[derive(Clone)]
 pub struct Options {
-    /// Who it is. The file in `dir` belongs to this id, and to no other.
+    /// The node's id. Must match the id stored in `dir`.
     pub node: NodeId,
-    /// The cluster that it belongs to. Messages of any other are refused.
+    /// Messages from other clusters are rejected.
     pub cluster: ClusterId,
-    /// Its directory, made if there is none. Holds `raft.redb`.
+    /// The directory of `raft.redb`. Created if missing.
     pub dir: PathBuf,
-    /// It had a file before: without one it is not started, as it would forget what it voted and acknowledged.
+    /// Requires the file to exist. A node that lost its file must not start, because it has lost its vote and its log.
     pub had_file: bool,
-    /// Its timers.
     pub timers: Timers,
-    /// When its log is compacted.
     pub compaction: Compaction,
-    /// How it reaches its peers.
+    /// Creates the channels to peers.
     pub dial: Dial,
 }
 
 impl Options {
-    /// Options with default timers, and peers reached in clear text.
+    /// Options with default timers and no TLS.
     #[must_use]
     pub fn new(node: NodeId, cluster: ClusterId, dir: PathBuf) -> Self {
         Self {
@@ -56,20 +53,20 @@ impl fmt::Debug for Options {
     }
 }
 
-/// The timers of a node. The same on all nodes of a cluster.
+/// Intervals and timeouts. Must be the same on all nodes of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Timers {
-    /// How often a leader shows that it is there. Shorter than `election_min`.
+    /// The heartbeat interval. Must be shorter than `election_min`.
     pub heartbeat: Duration,
-    /// A follower that hears nothing for a random time between this and `election_max` asks for votes.
+    /// The lower bound of the randomized election timeout.
     pub election_min: Duration,
-    /// See `election_min`. Also the lease after which a leader without a quorum takes no more proposals.
+    /// The upper bound of the election timeout. Also the lease after which a leader without a quorum rejects proposals.
     pub election_max: Duration,
-    /// How long a connection may take to be made.
+    /// The connect timeout.
     pub connect: Duration,
-    /// How long an idle connection may be silent before it is probed, and then before it is given up.
+    /// Both the interval and the timeout of HTTP/2 keepalive pings.
     pub keepalive: Duration,
-    /// How long a snapshot may take to be sent and installed.
+    /// The timeout for sending and installing a snapshot.
     pub snapshot: Duration,
 }
 
@@ -86,12 +83,12 @@ impl Default for Timers {
     }
 }
 
-/// When the log is compacted into a snapshot, in entries.
+/// Log compaction thresholds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Compaction {
-    /// A snapshot is made when the log has grown by this many entries since the last.
+    /// The number of entries between snapshots.
     pub every: u64,
-    /// So many entries that a snapshot covers are kept, for followers that are only a little behind.
+    /// The number of entries to keep before a snapshot, for followers that are only slightly behind.
     pub keep: u64,
 }
 
@@ -101,12 +98,12 @@ impl Default for Compaction {
     }
 }
 
-/// Translates to openraft's configuration, or says which timers contradict each other.
+/// Builds openraft's configuration. Fails if the timers are inconsistent.
 pub(crate) fn config(options: &Options) -> Result<Config, String> {
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let Timers { heartbeat, election_min, election_max, snapshot, .. } = options.timers;
-    // openraft gives an answer to a heartbeat no longer than until the next one, so that a leader whose peers are further away than
-    // that would never hear of its quorum. So it is told a longer interval, and only `beat` shows the leader, as often as was asked for.
+    // openraft also uses the heartbeat interval as the response timeout, so a leader with distant peers would never
+    // reach a quorum. Give it a longer interval, and let `send_heartbeats` send them at the configured rate.
     let answer = heartbeat.max(election_min * 3 / 4);
     let config = Config {
         cluster_name: options.cluster.as_str().to_owned(),
@@ -114,19 +111,19 @@ pub(crate) fn config(options: &Options) -> Result<Config, String> {
         enable_heartbeat: false,
         election_timeout_min: millis(election_min),
         election_timeout_max: millis(election_max),
-        // The time for a message is three quarters of this.
+        // openraft allows each message three quarters of this.
         install_snapshot_timeout: millis(snapshot),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(options.compaction.every),
         max_in_snapshot_log_to_keep: options.compaction.keep,
-        // Only a blocking `add_learner` reads it, and its default of 5000 calls an empty node caught up. We wait for
-        // the log itself, see `Node::set_voters`.
+        // Only a blocking `add_learner` uses this, and the default of 5000 would treat an empty node as caught up.
+        // `Node::set_voters` checks replication itself.
         replication_lag_threshold: 10,
         // Without it a node that was cut off comes back with a higher term and unseats a healthy leader.
         enable_pre_vote: Some(true),
-        // It silences heartbeats only: see `silence`.
+        // This setting suppresses only heartbeats; see `silence`.
         quorum_loss_probe_interval: None,
-        // A leader sends its entries while its own disk still works on them, and they may be committed by the others. If it crashes then, it
-        // has forgotten them: leading on in the same term, it would give their places to other entries, and nobody could tell.
+        // A leader replicates entries before its own flush completes, so a crash can lose entries that followers
+        // committed. If it resumed in the same term, it would silently reuse their log ids for different entries.
         enable_leader_restore: Some(false),
         ..Config::default()
     };

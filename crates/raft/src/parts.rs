@@ -1,8 +1,7 @@
-//! The state of a snapshot in transit. It may be larger than a message, and arrives in parts.
+//! Reassembles a snapshot that is sent in several parts.
 //!
-//! Promise: a state is handed out whole, in order and as it was sent, or not at all. Only one is assembled at a time,
-//! and never more than was announced. A new transfer ends the one before it, unless its sender is no longer the leader;
-//! an abandoned transfer is forgotten.
+//! Guarantees: only a complete state with a valid checksum is returned. One snapshot is buffered at a time, up to its
+//! announced size. A new transfer replaces the current one unless its vote is older. Abandoned transfers expire.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
@@ -13,21 +12,21 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::Checksum;
 
-/// Longest state that is taken, in bytes. Far above what the bounds of the state allow: a peer gone wrong must not fill the memory.
+/// Keeps a faulty peer from exhausting memory. Far larger than any valid state.
 const STATE_LIMIT_BYTES: u64 = 1 << 30;
 
-/// Which state, as its sender says with each message.
+/// Identifies the transfer that a message belongs to.
 #[derive(Debug, Clone)]
 pub(crate) struct Announced<V> {
-    /// By which right it is sent.
+    /// The sender's vote.
     pub(crate) vote: V,
-    /// Who sends it, and what it covers.
+    /// The sender and the snapshot's last log id.
     pub(crate) of: String,
-    /// How long the whole is.
+    /// The total size of the state.
     pub(crate) bytes: u64,
 }
 
-/// Why a message of a state is not taken.
+/// Why a snapshot message was rejected.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NotTaken {
     #[error("a state of {0} bytes is larger than any that is taken ({STATE_LIMIT_BYTES})")]
@@ -42,15 +41,15 @@ pub(crate) enum NotTaken {
     Damaged { bytes: usize, sum: Checksum },
 }
 
-/// What has arrived of a state.
+/// The buffer for an incoming snapshot.
 pub(crate) struct Parts<V> {
     place: Arc<Mutex<Place<V>>>,
-    /// What nobody goes on with for so long is forgotten.
+    /// A transfer expires after this long without progress.
     patience: Duration,
 }
 
 struct Place<V> {
-    /// Counts the states that were begun.
+    /// Incremented for each new transfer.
     begun: u64,
     arrived: Option<Arrived<V>>,
 }
@@ -69,7 +68,6 @@ impl<V> Arrived<V> {
 }
 
 impl<V: PartialOrd + Clone + Send + 'static> Parts<V> {
-    /// Nothing yet.
     pub(crate) fn new(patience: Duration) -> Self {
         Self { place: Arc::new(Mutex::new(Place { begun: 0, arrived: None })), patience }
     }
@@ -78,7 +76,7 @@ impl<V: PartialOrd + Clone + Send + 'static> Parts<V> {
         self.place.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes one part, if it is the next one. Returns how much of this state is held now.
+    /// Appends a part if it is the next in order. Returns the number of bytes buffered for this transfer.
     pub(crate) fn take(&self, announced: &Announced<V>, offset: u64, part: &[u8]) -> Result<u64, NotTaken> {
         let end = offset.saturating_add(part.len() as u64);
         let mut place = self.place();
@@ -99,7 +97,7 @@ impl<V: PartialOrd + Clone + Send + 'static> Parts<V> {
         Ok(arrived.state.len() as u64)
     }
 
-    /// The whole state, with its end after the first `before` bytes. It is handed out once.
+    /// Appends the final part `end` at offset `before`, and returns the verified state. This consumes the buffer.
     pub(crate) fn finish(
         &self,
         announced: &Announced<V>,
@@ -138,7 +136,7 @@ fn check<V: PartialOrd>(place: &Place<V>, announced: &Announced<V>, end: u64) ->
     }
 }
 
-/// Lets go of one state once nobody has gone on with it for too long. Ends with that state.
+/// Drops the transfer `which` when it has been idle for too long. Returns early if it completed or was replaced.
 async fn forget<V>(place: Weak<Mutex<Place<V>>>, which: u64, patience: Duration) {
     let mut until = Instant::now() + patience;
     loop {
@@ -231,7 +229,7 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         assert_eq!(parts.take(&of(1, "a", 9), 3, b"two"), Ok(0), "and is begun again by whoever wants it");
-        // The one that is begun next has its own time, not what was left of the last one's.
+        // A new transfer gets a fresh timeout.
         parts.take(&of(1, "a", 9), 0, b"one").unwrap();
         let place = parts.place();
         assert_eq!((place.begun, place.arrived.is_some()), (2, true));

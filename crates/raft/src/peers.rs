@@ -1,4 +1,4 @@
-//! The calling side: what is said to each peer, with a deadline on every call.
+//! The client side of peer RPCs. Every call has a timeout.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +20,6 @@ use crate::{
     wire::{Message, VERSION},
 };
 
-/// Why a call brought no answer.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CallError {
     #[error("call {to} at {address}: no answer within {limit:?}")]
@@ -33,7 +32,7 @@ pub(crate) enum CallError {
     Coding { to: NodeId, source: serde_json::Error },
 }
 
-/// The ways of one node to all others.
+/// A node's client for all of its peers.
 pub(crate) struct Peers {
     me: NodeId,
     cluster: ClusterId,
@@ -45,9 +44,9 @@ pub(crate) struct Peers {
 
 #[derive(Default)]
 struct Lines {
-    /// Where the newest known membership says that nodes are.
+    /// The addresses from the latest known membership.
     addresses: BTreeMap<NodeId, SocketAddr>,
-    /// Since when a peer has not answered, and whether the log tells of it: not every lost message, only those that stay lost.
+    /// For each unreachable peer, the time of the first failure and whether it was logged. Only lasting failures are logged.
     silent: BTreeMap<NodeId, (Instant, bool)>,
 }
 
@@ -64,18 +63,18 @@ impl Peers {
         &self.me
     }
 
-    /// Whether this node must not speak as a leader now: see [`Silence`].
+    /// Whether this leader must suppress its messages; see [`Silence`].
     pub(crate) fn leader_is_silent(&self) -> bool {
         self.silence.is_due(&self.timers, Instant::now())
     }
 
-    /// Takes note of what this node is now: of its quorum, if it leads, and of where the others are.
+    /// Updates the quorum contact and the members' addresses from a new status.
     pub(crate) fn follow(&self, status: &RaftStatus) {
         self.silence.follow(status, Instant::now());
         self.connect(&status.members());
     }
 
-    /// Takes note of a membership: moved nodes are called where they are now, and those that left no more.
+    /// Updates the addresses of members, and forgets removed nodes.
     fn connect(&self, addresses: &BTreeMap<NodeId, SocketAddr>) {
         let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
         if lines.addresses == *addresses {
@@ -86,7 +85,7 @@ impl Peers {
         self.carry.follow(addresses);
     }
 
-    /// Takes note of whether a peer answered.
+    /// Records the result of a call, and logs changes in reachability.
     fn heard(&self, to: &NodeId, answered: Result<(), &CallError>) {
         let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
         let Err(error) = answered else {
@@ -102,13 +101,13 @@ impl Peers {
         }
     }
 
-    /// Where `to` is: at `address`, unless the membership knows better.
+    /// The address of `to` in the latest membership, or `address` if it is not listed.
     fn whereabouts(&self, to: &NodeId, address: SocketAddr) -> SocketAddr {
         let lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
         lines.addresses.get(to).copied().unwrap_or(address)
     }
 
-    /// Sends one message and waits for its answer, at most `limit`.
+    /// Sends a message, and waits up to `limit` for the response.
     pub(crate) async fn call<T: Message>(
         &self,
         to: &NodeId,
@@ -176,7 +175,7 @@ mod tests {
         wire::RequestVote,
     };
 
-    /// Takes every message, and answers none.
+    /// A peer that never responds.
     struct Mute;
 
     #[tonic::async_trait]
@@ -186,7 +185,7 @@ mod tests {
         }
     }
 
-    /// openraft waits before it calls the second one again.
+    /// The distinction matters because openraft backs off only for an unreachable peer.
     #[tokio::test]
     async fn a_peer_that_is_late_is_not_taken_for_one_that_is_away() {
         let incoming = TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap();

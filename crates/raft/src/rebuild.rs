@@ -1,7 +1,6 @@
-//! A new group from what one node of a lost one holds.
+//! Rebuilds a group from one surviving node after the quorum is lost.
 //!
-//! Absent on purpose: whether the old group is lost. If both groups go on, the cluster is split, and this code cannot
-//! see it.
+//! Out of scope: verifying that the old group is gone. If both groups keep running, this code cannot detect the split brain.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,33 +18,31 @@ use crate::{
     types::{LogId, Place, SnapshotMeta, StoredMembership, Vote},
 };
 
-/// The term of a new group's first entry, which nobody proposed.
+/// The term of a rebuilt group's initial snapshot.
 const FIRST_TERM: u64 = 1;
 
-/// How far a node's log goes, committed or not. Of two nodes of one group, the greater one holds all that was acknowledged and that the other
-/// one holds.
+/// The position of a node's last log entry, committed or not. Within a group, the node with the greater position has
+/// every acknowledged entry that the other has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Held {
-    /// The term of its last entry.
     pub term: u64,
-    /// Where its last entry stands.
     pub revision: Revision,
 }
 
-/// What was found in a stopped node's file.
+/// The state recovered from a stopped node's file.
 #[derive(Debug)]
 pub struct Salvaged<M> {
-    /// The state after its last entry.
+    /// The state after the last log entry.
     pub machine: M,
-    /// How far its log goes.
+    /// The position of the last log entry.
     pub held: Held,
 }
 
-/// Reads what a stopped node holds: all entries, for one that is not known to be committed may well have been acknowledged. Nothing when it
-/// never held anything.
+/// Replays a stopped node's whole log, because entries that it does not know to be committed may have been
+/// acknowledged. Returns `None` if the store is empty.
 ///
 /// # Errors
-/// The file cannot be used, or must not be.
+/// The file is inaccessible or fails validation.
 pub fn salvage<M: Machine>(
     dir: &Path,
     node: &NodeId,
@@ -72,11 +69,11 @@ pub fn salvage<M: Machine>(
     salvaged.map_err(|source| OpenError::Unusable { path: store.path().to_owned(), source })
 }
 
-/// Makes the file of a new group in `dir`: `node` alone, at `address`, with `machine` as it is after `revision`. A file that is there is
-/// replaced: call this only for a cluster that nothing refers to yet.
+/// Creates the store of a new single-node group in `dir`, with `machine` as the state at `revision`. This deletes the
+/// content of `dir`, so call it only for a cluster that is not in use yet.
 ///
 /// # Errors
-/// The file cannot be written. Part of it may be there, as of an attempt that is made again.
+/// The file cannot be written. A partial file may remain, which a retry replaces.
 pub fn found<M: Machine>(
     dir: &Path,
     node: &NodeId,
@@ -114,7 +111,7 @@ pub(crate) fn held<M: Machine>(last: &LogId<M>) -> Held {
 }
 
 impl<M: Machine> Node<M> {
-    /// How far its log goes; nothing while it holds none, or has stopped.
+    /// The position of the last log entry. `None` if the log is empty or the node has stopped.
     #[must_use]
     pub fn held(&self) -> Option<Held> {
         self.inner.store.last::<M>().ok().flatten().map(|last| held::<M>(&last))

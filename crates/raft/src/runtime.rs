@@ -1,10 +1,9 @@
-//! The runtime that openraft uses: tokio. In this crate's own tests the random part of election timeouts follows from a
-//! seed, so a simulated run can be repeated.
+//! The async runtime for openraft. Unit tests seed the election jitter, so that simulations are reproducible.
 
-/// Tokio, with chance from the system.
+/// Tokio, with system randomness.
 #[cfg(not(test))]
 pub(crate) type Runtime = openraft::impls::TokioRuntime;
 
-/// Tokio, with chance from a seed.
+/// Tokio, with a seeded RNG.
 #[cfg(test)]
 pub(crate) type Runtime = crate::simulated::Seeded;

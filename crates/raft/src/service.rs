@@ -1,4 +1,4 @@
-//! The answering side: hands the messages of this cluster's nodes to openraft, and refuses all others.
+//! The server side of peer RPCs: validates each envelope, and passes its message to openraft.
 
 use std::sync::Weak;
 
@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-/// Answers the peers of one node.
+/// Serves a node's peer RPCs.
 pub struct PeerService<M: Machine> {
     /// Weak, so that a server which still runs does not keep a stopped node in memory.
     node: Weak<Inner<M>>,
@@ -50,7 +50,7 @@ impl<M: Machine> Peer for PeerService<M> {
     }
 }
 
-/// Refuses what is not meant for this node.
+/// Rejects a request with the wrong version, cluster or recipient.
 fn admit<M: Machine>(node: &Inner<M>, request: &PeerRequest) -> Result<(), Status> {
     let (me, cluster) = (&node.node, &node.cluster);
     let PeerRequest { version, cluster: theirs, from, to, .. } = request;
@@ -77,7 +77,7 @@ async fn dispatch<M: Machine>(node: &Inner<M>, request: PeerRequest) -> Result<V
             let append = read::<Append<M::Command>>(&request)?.into();
             let taken = raft.append_entries(append).await.map_err(|error| stopped(node, &error))?;
             let taken = AppendAnswer::from(taken);
-            // A message from a deposed leader is no contact with the cluster.
+            // A message from a stale leader does not count as contact.
             if !matches!(taken, AppendAnswer::HigherVote(_)) {
                 node.contact.heard();
             }
@@ -105,7 +105,7 @@ async fn dispatch<M: Machine>(node: &Inner<M>, request: PeerRequest) -> Result<V
     }
 }
 
-/// Takes the end of a snapshot, or one that came in one piece.
+/// Handles the final or only message of a snapshot.
 async fn install<M: Machine>(node: &Inner<M>, mut request: PeerRequest) -> Result<Vec<u8>, Status> {
     let InstallSnapshot { vote, meta, before_bytes, state_bytes, state_checksum } = read(&request)?;
     let (vote, meta): (Vote<M>, SnapshotMeta<M>) = (vote.into(), meta.into());
@@ -114,7 +114,8 @@ async fn install<M: Machine>(node: &Inner<M>, mut request: PeerRequest) -> Resul
     let end = std::mem::take(&mut request.state);
     let state = node.parts.finish(&announced, before_bytes, end, &state_checksum);
     request.state = state.map_err(|not_taken| refusal(&request, &not_taken))?;
-    // Found out here, a state of a newer release stops the transfer; found out later, it stops the node.
+    // Parse the state here: an unreadable one then fails only the transfer, whereas during installation it would stop
+    // the node.
     let machine =
         serde_json::from_slice::<M>(&request.state).map_err(|error| unreadable(&request, &error))?;
     if let Some(why) = machine.outgrown() {
@@ -130,7 +131,7 @@ async fn install<M: Machine>(node: &Inner<M>, mut request: PeerRequest) -> Resul
     answer(&SnapshotAnswer { vote: taken.vote.into() })
 }
 
-/// Takes a part of the state of a snapshot, unless its sender leads no more.
+/// Buffers a part of a snapshot, unless the sender's vote is stale.
 fn part<M: Machine>(node: &Inner<M>, request: &PeerRequest) -> Result<Vec<u8>, Status> {
     let SnapshotPart { vote, upto, offset_bytes, state_bytes } = read(request)?;
     let (vote, upto): (Vote<M>, Option<LogId<M>>) = (vote.into(), upto.map(Into::into));
@@ -148,7 +149,7 @@ fn stopped<M: Machine>(node: &Inner<M>, error: &dyn std::fmt::Display) -> Status
     Status::unavailable(format!("node {} has stopped: {error}", node.node))
 }
 
-/// Which snapshot of whom: one node sends the same state for the same end of the log.
+/// Identifies a snapshot. A node always sends the same bytes for the same last log id.
 fn state_of<M: Machine>(request: &PeerRequest, upto: Option<&LogId<M>>) -> String {
     format!("{} {upto:?}", request.from)
 }
@@ -165,7 +166,7 @@ fn read<T: Message>(request: &PeerRequest) -> Result<T, Status> {
     serde_json::from_slice(&request.payload).map_err(|error| unreadable(request, &error))
 }
 
-/// A command that this release does not know ends here: it is not acknowledged, and so this replica stands still.
+/// An unknown command from a newer release fails here. It is not acknowledged, so replication to this node stalls.
 fn unreadable(request: &PeerRequest, error: &serde_json::Error) -> Status {
     let PeerRequest { from, kind, .. } = request;
     tracing::error!(%from, %kind, %error, "a peer's message cannot be read; this release may be too old");

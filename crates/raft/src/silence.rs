@@ -1,11 +1,11 @@
-//! When a leader must stay silent: it has not heard from its quorum for so long that its incoming link may be broken.
+//! Suppresses a leader's messages after it loses contact with its quorum, in case its inbound link is broken.
 //!
-//! A node that hears a leader elects no other one, for a lease. A leader that can send and not receive would therefore
-//! lead for ever, and commit nothing. So it falls silent for long enough that the others can elect another leader. Then
-//! it speaks again for a while, in case the silence was the only problem.
+//! Followers do not start an election while they receive a leader's messages. A leader that can send but not receive
+//! would therefore stay leader forever without committing anything. So it pauses long enough for an election, and then
+//! resumes for a while in case the link has recovered.
 //!
-//! openraft has a silence of its own, for heartbeats only: it sends unacknowledged entries again and again, and each of
-//! them delays an election. That one is switched off, and this one covers all messages of a leader.
+//! openraft's equivalent covers only heartbeats. It keeps resending unacknowledged entries, each of which delays an
+//! election, so it is disabled in favour of this module.
 
 use std::{
     collections::BTreeSet,
@@ -17,20 +17,19 @@ use tokio::time::Instant;
 
 use crate::{NodeId, RaftStatus, Role, Timers};
 
-/// Of a leader's quorum, as far as it is known.
+/// Tracks the leader's last contact with its quorum.
 #[derive(Debug, Default)]
 pub(crate) struct Silence(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
-    /// Who leads and who votes, and since when that is so: nobody can have answered before.
+    /// The term, the voters, and when either last changed. The lease is measured from no earlier than that.
     era: Option<(u64, BTreeSet<NodeId>, Instant)>,
-    /// When a quorum last confirmed this leader. `None` where no other is needed.
+    /// When a quorum last confirmed this leader. `None` if this node is the only voter, or not the leader.
     confirmed: Option<Instant>,
 }
 
 impl Silence {
-    /// Takes note of what this node is now.
     pub(crate) fn follow(&self, status: &RaftStatus, now: Instant) {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if status.role != Role::Leader {
@@ -48,16 +47,16 @@ impl Silence {
         known.confirmed = if alone { None } else { since.max(status.quorum_contact) };
     }
 
-    /// Whether nothing must be said now to whoever would take it for a leader's word.
+    /// Whether the leader's messages must be suppressed at `now`.
     pub(crate) fn is_due(&self, timers: &Timers, now: Instant) -> bool {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known.confirmed.is_some_and(|at| is_due(now.saturating_duration_since(at), timers))
     }
 }
 
-/// Whether a leader is to be silent whose quorum confirmed it so long ago.
+/// Whether a leader must be silent, given the time since a quorum last confirmed it.
 ///
-/// In the silence the others' lease ends, then comes an election, and, if two of them began at once or one was still bound, another one.
+/// The silence covers the followers' lease, one election, and a second one after a split vote or a late lease expiry.
 fn is_due(unconfirmed: Duration, timers: &Timers) -> bool {
     let (silent, shown) = (timers.election_max * 3, timers.election_max);
     match unconfirmed.checked_sub(timers.election_max) {
@@ -70,7 +69,7 @@ fn is_due(unconfirmed: Duration, timers: &Timers) -> bool {
 mod tests {
     use super::*;
 
-    /// In units of `election_max`, so long ago was the quorum heard.
+    /// Whether the leader is silent `eighths / 8 * election_max` after its last quorum contact.
     fn due(eighths: u32) -> bool {
         let timers = Timers::default();
         is_due(timers.election_max * eighths / 8, &timers)

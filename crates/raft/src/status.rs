@@ -1,4 +1,4 @@
-//! What a node knows of itself and of its group, for people and for the code that changes members.
+//! A node's view of its own state and of the membership.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,67 +16,61 @@ use crate::{
     types::{Metrics, Raft},
 };
 
-/// What a node does in its group at the moment.
+/// A node's current Raft role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// It believes that it leads. Only [`Node::confirm_leader`](crate::Node::confirm_leader) makes it certain.
+    /// May be stale; use [`Node::confirm_leader`](crate::Node::confirm_leader) to be sure.
     Leader,
-    /// It follows a leader, and votes.
     Follower,
-    /// It asks for votes.
     Candidate,
-    /// It gets the log, if it is in a group at all, and has no vote.
+    /// A non-voting member, or a node that has not joined a group.
     Learner,
-    /// It has stopped, see [`RaftStatus::failure`].
+    /// See [`RaftStatus::failure`] for the reason.
     Stopped,
 }
 
-/// A peer as its leader sees it.
+/// A peer's replication progress, as seen by the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerStanding {
-    /// The newest entry that the peer is known to hold.
+    /// The last entry known to be replicated to the peer.
     pub matched: Option<Revision>,
-    /// How many entries of the leader's log the peer is not known to hold.
+    /// The number of entries that the peer is behind the leader.
     pub lag: u64,
-    /// When the peer last answered.
+    /// The time of the peer's last response.
     pub last_contact: Option<Instant>,
 }
 
-/// What a node knows of itself and of its group. A view: it may be old before it is read.
+/// A point-in-time view of a node and its group. It may be stale.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftStatus {
-    /// The node.
     pub node: NodeId,
-    /// What it does.
     pub role: Role,
-    /// The term of its newest vote.
+    /// The node's current term.
     pub term: u64,
-    /// The leader that it knows of.
+    /// The current leader, if known.
     pub leader: Option<NodeId>,
-    /// Who votes, and where they are. While the voters change, the old and the new ones.
+    /// The voters and their addresses. During a change, includes both the old and the new voters.
     pub voters: BTreeMap<NodeId, SocketAddr>,
-    /// Voters that the newest change leaves out, for as long as it is not known to be committed: until then the group may still need them.
+    /// Voters whose removal is not yet known to be committed. The group may still need them.
     pub leaving: BTreeMap<NodeId, SocketAddr>,
-    /// The sets of voters of which each must have a majority: two while the voters change.
+    /// The voter sets that each need a majority. There are two during joint consensus.
     pub quorums: Vec<BTreeSet<NodeId>>,
-    /// Who gets the log without a vote, and where they are.
+    /// The non-voting members and their addresses.
     pub learners: BTreeMap<NodeId, SocketAddr>,
-    /// The change of the voters is not complete. If it stays so, because a leader was lost over it, ask again for the
-    /// same voters.
+    /// A membership change is in progress. If a leader failure leaves it stuck, call `set_voters` again with the same voters.
     pub changing: bool,
-    /// The newest entry of its log.
+    /// The last entry in the log.
     pub last_log: Option<Revision>,
-    /// The newest entry that it applied.
     pub last_applied: Option<Revision>,
-    /// The newest entry that its snapshot covers.
+    /// The last entry included in the snapshot.
     pub snapshot: Option<Revision>,
-    /// The newest entry that it no longer holds.
+    /// The last entry removed by compaction.
     pub purged: Option<Revision>,
-    /// The others, seen by a leader. Empty on all other nodes.
+    /// The progress of the other members. Empty unless this node is the leader.
     pub peers: BTreeMap<NodeId, PeerStanding>,
     /// When a quorum last confirmed this leader.
     pub quorum_contact: Option<Instant>,
-    /// Why it stopped, unless it was asked to. A store that failed ends a node for good.
+    /// The fatal error that stopped the node, if any. A storage error stops a node permanently.
     pub failure: Option<String>,
 }
 
@@ -87,19 +81,18 @@ impl RaftStatus {
         self.voters.get(node).or_else(|| self.learners.get(node)).copied()
     }
 
-    /// Why it has stopped.
     pub(crate) fn stop_reason(&self) -> String {
         self.failure.clone().unwrap_or_else(|| "it was asked to".to_owned())
     }
 
-    /// All members, wherever they are.
+    /// All voters and learners, with their addresses.
     #[must_use]
     pub fn members(&self) -> BTreeMap<NodeId, SocketAddr> {
         self.voters.iter().chain(&self.learners).map(|(node, address)| (node.clone(), *address)).collect()
     }
 }
 
-/// Publishes a node's standing until it stops, and has the peers follow it.
+/// Publishes the node's status until it stops, and passes each update to `peers`.
 pub(crate) fn publish<M: Machine>(raft: &Raft<M>, peers: Arc<Peers>) -> watch::Receiver<RaftStatus> {
     let mut metrics = raft.metrics();
     let first = status::<M>(&metrics.borrow_and_update());
@@ -188,7 +181,7 @@ fn peer_standings<M: Machine>(metrics: &Metrics<M>) -> BTreeMap<NodeId, PeerStan
     standings.collect()
 }
 
-/// openraft's instants cannot be converted, only compared with now.
+/// openraft's instants cannot be converted directly, so use the elapsed time.
 fn instant(ago: std::time::Duration) -> Option<Instant> {
     Instant::now().checked_sub(ago)
 }
@@ -203,7 +196,7 @@ mod tests {
         types::{Place, StoredMembership},
     };
 
-    /// Of these sets of voters, with everybody as a member.
+    /// A membership of the nodes a and b, with the given voter sets.
     fn membership(sets: &[&[&str]]) -> Arc<StoredMembership<Tally>> {
         let id = |name: &&str| name.parse::<NodeId>().unwrap();
         let members: BTreeMap<NodeId, Place> =

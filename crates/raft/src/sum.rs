@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// FNV-1a of 64 bits, of what it was shown so far. In text, its hexadecimal digits.
+/// An incremental 64-bit FNV-1a checksum, displayed in hexadecimal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Checksum(u64);
 
@@ -13,13 +13,13 @@ impl Default for Checksum {
 }
 
 impl Checksum {
-    /// Of these bytes.
+    /// Computes the checksum of `bytes`.
     #[must_use]
     pub fn of(bytes: &[u8]) -> Self {
         Self::default().and(bytes)
     }
 
-    /// Of what it was shown before and these bytes.
+    /// Extends the checksum with `bytes`.
     #[must_use]
     pub fn and(self, bytes: &[u8]) -> Self {
         let fold = |sum: u64, &byte: &u8| (sum ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);

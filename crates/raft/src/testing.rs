@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Machine;
 
-/// Adds up.
+/// A running sum.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Tally(u64);
 

@@ -1,4 +1,4 @@
-//! The types that openraft is built from. None of them leaves this crate.
+//! The type configuration for openraft. None of these types is public.
 
 use std::{cmp::Ordering, fmt, marker::PhantomData, net::SocketAddr};
 
@@ -21,13 +21,13 @@ pub(crate) type SnapshotMeta<M> = SnapshotMetaOf<Types<M>>;
 pub(crate) type Raft<M> = openraft::Raft<Types<M>, crate::applier::Applier<M>>;
 pub(crate) type Metrics<M> = openraft::RaftMetrics<Types<M>>;
 
-/// Where a node is reached. A struct, so that it can gain fields in logs that exist already.
+/// A node's address. It is a struct so that fields can be added without breaking existing logs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Place {
     pub(crate) address: SocketAddr,
 }
 
-/// Only openraft's own test suite makes places out of nothing.
+/// Required by openraft's test suite.
 #[cfg(test)]
 impl Default for Place {
     fn default() -> Self {
@@ -35,7 +35,7 @@ impl Default for Place {
     }
 }
 
-/// A command on its way. It prints no content: openraft logs what it carries.
+/// Wraps a command. `Display` omits the content, because openraft logs entries.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct Proposal<T>(pub(crate) T);
@@ -68,7 +68,7 @@ impl<M: Machine> RaftTypeConfig for Types<M> {
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 
-// By hand, because a derive would ask the same of `M`, which is only a name here.
+// Implemented manually, because deriving would add the same bounds to the phantom type `M`.
 impl<M> Clone for Types<M> {
     fn clone(&self) -> Self {
         *self

@@ -1,10 +1,10 @@
-//! Which nodes have a part in the group, as they know themselves.
+//! A node's detection of whether it is still an active member.
 
 use crate::common::{Group, Order, PATIENCE, WITHIN, id, ids};
 use raft::NodeId;
 use tokio::time::{Instant, sleep};
 
-/// Waits until exactly `wanted` of the group's nodes say that they have a part in it.
+/// Waits until exactly the nodes in `wanted` report that they are active members.
 async fn until_part(group: &Group, what: &str, wanted: &[&NodeId]) {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -37,11 +37,11 @@ async fn a_voter_that_is_replaced_while_it_lives_notices_that_it_has_no_part_any
     node.set_voters(voters.clone(), WITHIN).await.unwrap();
     let wanted: Vec<&NodeId> = voters.iter().collect();
     until_part(&group, "the replaced voter has noticed", &wanted).await;
-    // It was told nothing: by what it knows it is still a member, and has a leader.
+    // The removed node was not notified, so its own membership still includes it.
     let told = group.hosts[&gone].node.status().borrow().clone();
     assert!(told.address(&gone).is_some(), "{told:?}");
 
-    // The others hear of each other for as long as nothing happens, and it may come back.
+    // Heartbeats keep the other nodes active while the group is idle, and the removed node can rejoin.
     sleep(group.timers.election_max * 4).await;
     until_part(&group, "the others still take part", &wanted).await;
     node.add_learner(gone.clone(), group.hosts[&gone].address, WITHIN).await.unwrap();

@@ -139,7 +139,7 @@ async fn a_leader_that_is_heard_and_does_not_hear_is_replaced_whatever_it_still_
     group.commit(Order::Add(1)).await;
     let old = group.leader().await;
     group.wires.deafen(&old);
-    // It takes these, and sends them again and again, as it hears of nobody who has them.
+    // The leader accepts these proposals and keeps resending them, because it receives no acknowledgements.
     let node = &group.hosts[&old].node;
     for _ in 0..20 {
         let unseen = node.propose(Order::Add(10), Duration::from_millis(1)).await.unwrap_err();
@@ -166,7 +166,7 @@ async fn a_leader_that_stops_while_it_is_asked_leaves_open_what_becomes_of_it() 
     group.hosts[&old].node.halt().await;
     let open = asked.await.unwrap().unwrap_err();
     assert!(matches!(open, ProposeError::StoppedMeanwhile { .. }) && open.leaves_open(), "{open}");
-    // The others heard it, and have it committed or not: it is theirs to say.
+    // The followers may still commit the first proposal, but a new one is definitely rejected.
     let late = group.hosts[&old].node.propose(Order::Add(100), PATIENCE).await.unwrap_err();
     assert!(matches!(late, ProposeError::Stopped { .. }) && !late.leaves_open(), "{late}");
 }
@@ -179,12 +179,12 @@ async fn a_follower_that_was_cut_off_does_not_unseat_the_leader() {
     let leader = group.leader().await;
     let away = group.hosts.keys().find(|name| **name != leader).unwrap().clone();
     let term = group.hosts[&leader].node.status().borrow().term;
-    // A new leader may not have heard from it yet, and then there is no silence to measure.
+    // Wait for the first contact, from which the follower's silence is measured.
     let heard = |now: &raft::RaftStatus| now.peers[&away].last_contact.is_some();
     group.status(&leader, "has heard from the one to be cut off", heard).await;
 
     group.wires.cut(&away);
-    // Long enough for several elections of its own, each of which pre-vote must stop.
+    // Long enough for the follower to attempt several elections, each of which pre-vote must stop.
     let long = group.timers.election_max * 3;
     let silent = |now: &raft::RaftStatus| now.peers[&away].last_contact.is_some_and(|at| at.elapsed() > long);
     group.status(&leader, "misses the one cut off", silent).await;
@@ -221,7 +221,7 @@ async fn many_proposals_at_once_are_all_applied_in_one_order() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_crashes_before_its_own_flush_does_not_lead_on_without_what_the_others_committed() {
     let mut group = Group::new();
-    // It is back before anybody else is elected.
+    // Use long election timeouts, so that the leader restarts before another is elected.
     (group.timers.election_min, group.timers.election_max) = (Duration::from_secs(3), Duration::from_secs(6));
     group.form(["a", "b", "c"]).await;
     let revision = group.commit(Order::Add(1)).await;
@@ -233,7 +233,7 @@ async fn a_leader_that_crashes_before_its_own_flush_does_not_lead_on_without_wha
         let revision = group.commit(Order::Add(amount)).await;
         group.agree(revision).await;
     }
-    // Its disk has none of these three, as if it had not come round to them; those of the others have.
+    // Roll back the leader's file, as if only the followers had flushed the last three entries.
     group.kill(&leader).await;
     std::fs::write(&file, flushed).unwrap();
     group.start(leader.as_str()).await;

@@ -13,13 +13,13 @@ use raft::{Compaction, Node, Options, Role};
 use rand::RngExt as _;
 use tempfile::TempDir;
 
-/// Where the child finds its directory. Without it, it is not a child.
+/// The variable that passes the directory to the child process.
 const DIRECTORY: &str = "RAFT_KILL_DIRECTORY";
 const ROUNDS: usize = 10;
 
 async fn open(dir: &Path) -> Node<Tally> {
     let mut options = Options::new(id("a"), "blue".parse().unwrap(), dir.to_owned());
-    // Often, so that some kills hit a snapshot or a purge.
+    // Compact often, so that some kills hit a snapshot or a purge.
     options.compaction = Compaction { every: 25, keep: 5 };
     let node = Node::open(options).await.unwrap();
     if !node.is_initialised().await.unwrap() {
@@ -41,7 +41,7 @@ async fn child_that_commits() {
     }
 }
 
-/// Kills its process when dropped, so that a test that fails leaves none behind.
+/// Kills the child on drop, so that a failing test does not leak it.
 struct Victim(Child);
 
 impl Drop for Victim {
@@ -51,7 +51,7 @@ impl Drop for Victim {
     }
 }
 
-/// Starts a child, kills it after so many acknowledgements, and returns the last one that it printed.
+/// Starts a child, kills it after `acknowledgements` commits, and returns the last sum that it printed.
 fn run_and_kill(dir: &Path, acknowledgements: usize) -> u64 {
     let mut command = Command::new(env::current_exe().unwrap());
     command.args(["--exact", "kill::child_that_commits", "--ignored", "--nocapture"]).env(DIRECTORY, dir);

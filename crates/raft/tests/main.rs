@@ -1,4 +1,4 @@
-//! Groups of real nodes on loopback: one program, so that it is linked once.
+//! Integration tests with real nodes on loopback. They share one binary to save link time.
 
 mod common;
 mod contact;

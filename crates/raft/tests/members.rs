@@ -1,4 +1,4 @@
-//! Changes of a group: learners, voters, leaders, addresses.
+//! Membership changes, leadership transfer and address changes.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ async fn a_fresh_learner_gets_a_snapshot_larger_than_a_default_message() {
 async fn a_state_that_is_larger_than_any_message_reaches_a_fresh_learner() {
     let mut group = Group::new();
     group.compaction = Compaction { every: 75, keep: 2 };
-    // A debug build takes its time to read so much.
+    // A debug build parses a snapshot of this size slowly.
     group.timers.snapshot = PATIENCE * 4;
     group.form(["a"]).await;
     let leader = group.leader().await;
@@ -91,7 +91,7 @@ async fn a_voter_is_replaced_and_the_group_goes_on_without_it() {
     let status = group.status(&id("d"), "votes", |now| now.voters.contains_key(&id("d"))).await;
     assert_eq!(status.address(&gone), None);
 
-    // The new one counts: with it, two of three are a majority.
+    // Cut off an old voter, so that the quorum depends on the new one.
     let leader = group.leader().await;
     let other = voters.iter().find(|name| **name != leader && **name != id("d")).unwrap();
     group.wires.cut(other);
@@ -157,7 +157,7 @@ async fn a_leader_that_shuts_down_leaves_a_leader_behind_and_its_file_free() {
     assert!(matches!(refused, ProposeError::Stopped { .. }));
     node.shutdown().await;
 
-    // The stopped node is still there; its file is free all the same.
+    // The file lock is released even though a handle to the stopped node still exists.
     group.kill(&old).await;
     group.start(old.as_str()).await;
     let revision = group.commit(Order::Add(10)).await;

@@ -1,4 +1,4 @@
-//! What a node refuses from its peers.
+//! Validation of peer requests.
 
 use std::time::Duration;
 
@@ -78,7 +78,7 @@ async fn a_node_of_another_cluster_does_not_get_the_log() {
 const NEWER: &str = r#"{"leader_id":{"term":9,"node_id":"x"},"committed":true}"#;
 const OLDER: &str = r#"{"leader_id":{"term":0,"node_id":"x"},"committed":true}"#;
 
-/// The next of two parts of a state of 8 bytes.
+/// A request with one part of an 8-byte snapshot.
 fn part(vote: &str, offset: u64, state: &[u8]) -> PeerRequest {
     let payload = format!(r#"{{"vote":{vote},"upto":null,"offset_bytes":{offset},"state_bytes":8}}"#);
     let (kind, payload) = ("snapshot_part".to_owned(), payload.into_bytes());
@@ -107,7 +107,7 @@ async fn parts_of_a_snapshot_are_taken_by_right_within_bounds_and_as_they_were_s
     assert!(taken(&group, part(NEWER, 0, b"half")).await.contains(r#""held_bytes":4"#));
     let status = refusal(&group, part(NEWER, 4, b"and more")).await;
     assert!(status.message().contains("than the 8 bytes"), "{status}");
-    // Whoever ends in the middle leaves nothing behind.
+    // An abandoned transfer expires.
     let deadline = tokio::time::Instant::now() + PATIENCE;
     while !taken(&group, part(NEWER, 4, b"")).await.contains(r#""held_bytes":0"#) {
         assert!(

@@ -1,10 +1,10 @@
-//! A new group from what one node of a lost one holds.
+//! Rebuilding a group from one surviving node.
 
 use crate::common::{Group, Order, PATIENCE, Tally, WITHIN, id};
 use model::{ClusterId, Revision};
 use raft::{Compaction, NodeId, OpenError, Role};
 
-/// A group of three that lost two; the node that is left has stopped.
+/// Commits to a group of three, and kills all nodes. The former leader is returned as the survivor.
 async fn lost(compaction: Compaction) -> (Group, NodeId, Revision) {
     let mut group = Group::new();
     group.compaction = compaction;
@@ -22,7 +22,7 @@ async fn lost(compaction: Compaction) -> (Group, NodeId, Revision) {
     (group, left, revision)
 }
 
-/// Opens the group that was made from what `left` held, and lets it work.
+/// Opens the group rebuilt from the survivor `left`, and checks that it works.
 async fn goes_on(mut group: Group, left: NodeId, revision: Revision) {
     let (old, dir) = (group.cluster.clone(), group.dir(left.as_str()));
     let salvaged = raft::salvage::<Tally>(&dir, &left, &old).unwrap().unwrap();
@@ -35,7 +35,7 @@ async fn goes_on(mut group: Group, left: NodeId, revision: Revision) {
     let later = Revision(1_000_000);
     let address = "127.0.0.1:9".parse().unwrap();
     for _ in 0..2 {
-        // An attempt that ended half way is made again.
+        // Run it twice, as after an interrupted attempt.
         raft::found(&fresh, &left, address, &group.cluster, later, &salvaged.machine).unwrap();
     }
     let options = raft::Options { dir: fresh, ..group.options(left.as_str()) };
@@ -46,7 +46,7 @@ async fn goes_on(mut group: Group, left: NodeId, revision: Revision) {
     assert_eq!(group.agree(revision).await.sum, 1831);
     assert_eq!(group.hosts[&left].node.held().unwrap().revision, revision);
 
-    // Another one joins, and gets all of it.
+    // A new node joins, and receives the whole state.
     group.start("d").await;
     let node = group.hosts[&left].node.clone();
     node.add_learner(left.clone(), group.hosts[&left].address, WITHIN).await.unwrap();
@@ -55,7 +55,7 @@ async fn goes_on(mut group: Group, left: NodeId, revision: Revision) {
     let revision = group.commit(Order::Add(9)).await;
     assert_eq!(group.agree(revision).await.sum, 1840);
 
-    // And all of it is there after a crash of all.
+    // The state survives a crash of all nodes.
     for name in [left.clone(), id("d")] {
         group.kill(&name).await;
     }
@@ -87,7 +87,7 @@ async fn an_entry_that_is_not_known_to_be_committed_is_salvaged_too() {
     let (low, high) = (others[0].clone(), others[1].clone());
     group.kill(&low).await;
     group.wires.cut(&high);
-    // It is on the leader's disk, and nobody will ever say whether others had it.
+    // The entry reaches only the leader's log, so the leader cannot know whether it was replicated.
     let node = group.hosts[&leader].node.clone();
     let before = node.held();
     let asked = tokio::spawn(async move { node.propose(Order::Add(10), PATIENCE).await });

@@ -1,4 +1,4 @@
-//! As whom programs run: names to numbers, who may be run as whom, and what an account can reach.
+//! Resolves the user and group that a program runs as, and checks their file permissions.
 
 use std::{
     fs, io,
@@ -12,55 +12,45 @@ use nix::{
 };
 use ports::supervisor::Account;
 
-/// Why nothing can be run as an account.
+/// An error from resolving or switching to an account.
 #[derive(Debug, thiserror::Error)]
 pub enum AccountError {
-    /// There is no such user.
     #[error("there is no user {name} on this host; create it, or change service.NAME.user")]
     NoUser {
-        /// The name that was looked for.
         name: String,
     },
-    /// There is no such group.
     #[error("there is no group {name} on this host; create it, or change service.NAME.group")]
     NoGroup {
-        /// The name that was looked for.
         name: String,
     },
-    /// Only root runs programs as somebody else.
     #[error("only an agent that runs as root can run a service as {name}; this one runs as {own}")]
     NotRoot {
-        /// Who was wanted.
+        /// The requested account.
         name: String,
-        /// Who the agent is.
+        /// The agent's uid and gid.
         own: String,
     },
-    /// The system's list of users or groups could not be read.
+    /// The user or group database could not be read.
     #[error("look up {name}")]
     LookUp {
-        /// The user or the group.
         name: String,
-        /// Why not.
         source: io::Error,
     },
 }
 
-/// An account, and what the system knows of its user.
+/// An account, with the home directory and shell from its passwd entry, if it has one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Login {
-    /// The account.
     pub account: Account,
-    /// The user's home, if it is listed.
     pub home: Option<PathBuf>,
-    /// The user's shell, if it is listed.
     pub shell: Option<PathBuf>,
 }
 
-/// Finds the account that `user` and `group` name, by name or number. Without a group it is the user's own one, without a
-/// user it is this process's. None where neither is named.
+/// Resolves `user` and `group`, each a name or a numeric id. The group defaults to the user's primary group, and the
+/// user to the current one. Returns `None` if neither is given.
 ///
 /// # Errors
-/// There is no such user or group, or this process may not run anything as it.
+/// The user or group does not exist, or this process cannot switch to it.
 pub fn resolve(user: Option<&str>, group: Option<&str>) -> Result<Option<Login>, AccountError> {
     if user.is_none() && group.is_none() {
         return Ok(None);
@@ -73,7 +63,7 @@ pub fn resolve(user: Option<&str>, group: Option<&str>) -> Result<Option<Login>,
     let uid = match (&found, user) {
         (Some(found), _) => found.uid.as_raw(),
         (None, Some(name)) => {
-            // A number needs no name, but then nothing tells its group.
+            // A numeric uid needs no passwd entry, but then the group must be given.
             let number = name.parse().ok().filter(|_| group.is_some());
             number.ok_or_else(|| AccountError::NoUser { name: name.to_owned() })?
         }
@@ -107,16 +97,16 @@ fn find<T>(
     found.map_err(|source| AccountError::LookUp { name: name.to_owned(), source: source.into() })
 }
 
-/// Whether the account is this process's own, so that nothing has to be changed to run as it.
+/// Whether this process already runs as `account`.
 #[must_use]
 pub fn is_own(account: &Account) -> bool {
     account.uid == geteuid().as_raw() && account.gid == getegid().as_raw()
 }
 
-/// Whether this process may run anything as `account`.
+/// Checks that this process can run programs as `account`.
 ///
 /// # Errors
-/// It is not root, and the account is another one.
+/// `account` is not the current account, and this process is not root.
 pub(crate) fn may_become(account: &Account) -> Result<(), AccountError> {
     if geteuid().is_root() || is_own(account) {
         return Ok(());
@@ -125,8 +115,7 @@ pub(crate) fn may_become(account: &Account) -> Result<(), AccountError> {
     Err(AccountError::NotRoot { name, own: format!("{}:{}", geteuid(), getegid()) })
 }
 
-/// What keeps `account` from entering the directories of `path`, and from running it if it is a file; none where nothing does,
-/// as far as the mode bits tell.
+/// Describes the first component of `path` whose mode bits deny `account` execute permission, if any.
 #[must_use]
 pub fn barrier(account: &Account, path: &Path) -> Option<String> {
     if account.uid == 0 {
@@ -154,7 +143,7 @@ pub fn barrier(account: &Account, path: &Path) -> Option<String> {
     })
 }
 
-/// Whether more decides who may use the file than its mode tells.
+/// Whether the file has a POSIX ACL, in which case its mode bits are not conclusive.
 fn has_access_list(path: &Path) -> bool {
     rustix::fs::getxattr(path, "system.posix_acl_access", &mut [0; 4096]).is_ok()
 }

@@ -1,8 +1,9 @@
-//! Cgroups of version 2: where they may be made, and one for each program that is started.
+//! cgroup v2 support: finds the delegated subtree, and creates a cgroup for each program.
 //!
-//! A cgroup holds all processes of a program, wherever they flee, and limits them together. One can be made only below a cgroup that
-//! was handed over to the agent (*delegated*) and holds no process itself, so the agent has to run in a cgroup below that.
-//! Absent on purpose: cgroups of version 1, and moving anybody but oneself.
+//! A cgroup contains all processes of a program, even daemonized ones, and limits them together. Its parent must be
+//! delegated to the agent and must not contain processes, so the agent itself runs in a child cgroup.
+//!
+//! Out of scope: cgroup v1, and moving other processes between cgroups.
 
 use std::{
     collections::BTreeSet,
@@ -18,15 +19,13 @@ mod group;
 
 pub(crate) use group::{Group, Visit};
 
-/// What is advised where cgroups cannot be had.
 const ADVICE: &str = "run it with the systemd units of packaging/systemd";
-/// By this name below it a cgroup is known to be the agent's to divide, where systemd does not say so.
+/// If the agent's cgroup has this name, its parent counts as delegated even without systemd's extended attribute.
 const SUBGROUP: &str = "agent";
 /// The cgroup of the unit that holds the services. The units of packaging/systemd use the same path.
 const SERVICES_UNIT: &str = "system.slice/deployinator-services.service";
 const MOUNTS: &str = "/proc/self/mountinfo";
 
-/// What a cgroup can limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Controller {
     Memory,
@@ -48,39 +47,32 @@ impl fmt::Display for Controller {
     }
 }
 
-/// A cgroup below which the agent may make others.
+/// A cgroup in which the agent may create child cgroups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delegation {
     base: PathBuf,
     controllers: BTreeSet<Controller>,
 }
 
-/// Why there is none.
+/// The reason why cgroups are unavailable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoCgroups {
-    /// The system has none of version 2.
     #[error("this system does not have cgroup v2")]
     Missing,
-    /// The controllers belong to version 1.
+    /// All controllers are bound to cgroup v1.
     #[error("cgroup v2 at {mount} has no controllers: they are bound to cgroup v1", mount = mount.display())]
     Bare {
-        /// Where they are.
         mount: PathBuf,
     },
-    /// The agent's own cgroup was not handed over to it.
     #[error("the agent's cgroup {path} is not delegated to it; {ADVICE}", path = path.display())]
     NotDelegated {
-        /// The agent's own, below the root of the tree.
+        /// The agent's cgroup, relative to the mount point.
         path: PathBuf,
     },
-    /// Something could not be read or written.
     #[error("{attempted} {path}: {problem}", path = path.display())]
     Io {
-        /// What.
         attempted: &'static str,
-        /// The file.
         path: PathBuf,
-        /// Why not.
         problem: String,
     },
 }
@@ -95,10 +87,10 @@ fn read(path: &str) -> Result<String, NoCgroups> {
 }
 
 impl Delegation {
-    /// Finds what this process may divide. Looks, and changes nothing.
+    /// Finds the cgroup that is delegated to this process. Read-only.
     ///
     /// # Errors
-    /// There is nothing, or it cannot be used.
+    /// No usable cgroup is delegated.
     pub fn find() -> Result<Self, NoCgroups> {
         let (mounts, own) = (read(MOUNTS)?, read("/proc/self/cgroup")?);
         let mount = mount(&mounts).ok_or(NoCgroups::Missing)?;
@@ -107,7 +99,7 @@ impl Delegation {
     }
 
     /// Finds the cgroup that the agent would use, from another process: that of `deployinator-services.service` if it
-    /// exists, and otherwise the one that this process may divide. Changes nothing.
+    /// exists, and otherwise the one delegated to this process. Read-only.
     ///
     /// # Errors
     /// As [`Self::find`].
@@ -142,22 +134,22 @@ impl Delegation {
         Ok(Self { base, controllers })
     }
 
-    /// Where cgroups are made.
+    /// The parent directory of new cgroups.
     #[must_use]
     pub fn base(&self) -> &Path {
         &self.base
     }
 
-    /// Whether the processes in a cgroup are counted.
+    /// Whether the pids controller is available.
     #[must_use]
     pub fn counts_processes(&self) -> bool {
         self.controllers.contains(&Controller::Pids)
     }
 
-    /// Hands the controllers on to the cgroups that will be made.
+    /// Enables the controllers for child cgroups.
     ///
     /// # Errors
-    /// One could not be handed on.
+    /// `cgroup.subtree_control` cannot be written.
     pub fn enable(&self) -> Result<(), NoCgroups> {
         let file = self.base.join("cgroup.subtree_control");
         let words: Vec<String> = self.controllers.iter().map(|controller| format!("+{controller}")).collect();
@@ -165,7 +157,7 @@ impl Delegation {
     }
 }
 
-/// The limits that can be kept, and in words why the others cannot.
+/// Returns the limits that can be enforced, and a warning about the others.
 #[must_use]
 pub fn enforceable(limits: &Limits, found: Result<&Delegation, &NoCgroups>) -> (Limits, Option<String>) {
     let (mut kept, mut lost, mut why) = (*limits, Vec::new(), BTreeSet::new());
@@ -190,7 +182,7 @@ pub fn enforceable(limits: &Limits, found: Result<&Delegation, &NoCgroups>) -> (
     (kept, Some(format!("{} {verb} not enforced: {}", lost.join(" and "), why.join("; "))))
 }
 
-/// Where cgroups of version 2 are.
+/// Finds the cgroup v2 mount point in `mountinfo`.
 fn mount(mounts: &str) -> Option<PathBuf> {
     mounts.lines().find_map(|line| {
         let (place, kind) = line.split_once(" - ")?;
@@ -199,7 +191,7 @@ fn mount(mounts: &str) -> Option<PathBuf> {
     })
 }
 
-/// Whether systemd handed this cgroup over.
+/// Whether systemd has marked the cgroup as delegated.
 fn is_delegated(cgroup: &Path) -> bool {
     ["user.delegate", "trusted.delegate"].iter().any(|name| {
         let mut value = [0; 8];

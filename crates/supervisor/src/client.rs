@@ -1,6 +1,6 @@
-//! The agent's end of the keeper: finds it, starts it when there is none, asks, and asks again when it dies in between.
+//! The agent's client for a keeper. It starts the keeper on demand, and retries if the keeper dies during a request.
 //!
-//! Every request carries a fence and may be repeated, so an answer that was lost is simply asked for again.
+//! Requests are fenced and idempotent, so a retry after a lost reply is safe.
 
 use std::{
     ffi::OsString,
@@ -25,50 +25,48 @@ pub(crate) mod spawn;
 
 use call::Refused;
 
-/// How long a keeper may take to come up, or to do what takes no time.
+/// Timeout for a keeper's startup, and for requests that do not wait.
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);
-/// Longest single wait for a change; then the client asks again.
+/// The duration of one long poll for changes.
 const CHANGE_WAIT: Duration = Duration::from_secs(30);
-/// Between two tries.
 const TRY_AGAIN: Duration = Duration::from_millis(20);
 
-/// What a client must know.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The keeper's directory, one per service. Made when it is not there. An absolute path of any length.
+    /// The keeper's directory, one per service: an absolute path of any length. Created if missing.
     pub dir: PathBuf,
-    /// What to run to get a keeper: the program and its arguments, the directory among them.
+    /// The command that starts a keeper, including the directory argument.
     pub keeper_command: Vec<OsString>,
-    /// Run with the same arguments in place of the program that `keeper_command` starts with, where that one's file is gone.
+    /// A fallback executable, run with the same arguments if the one in `keeper_command` is missing.
     pub otherwise: Option<PathBuf>,
-    /// The file that `keeper_command` ends up running, when a keeper of another one, or of an earlier file of the same path, is to
-    /// be replaced at the next start of its service. None: the keeper stays as long as it lives.
+    /// The executable that `keeper_command` ultimately runs. A keeper that runs a different file, even one from the
+    /// same path, is replaced at the next start of its service. `None` disables this check.
     pub program: Option<PathBuf>,
-    /// The service, for errors.
+    /// The service's name, for error messages.
     pub service: ServiceName,
-    /// Longest log of one attempt, in bytes; it shrinks to the last half of that.
+    /// The size limit of one attempt's log. A larger log is trimmed to half of the limit.
     pub log_limit_bytes: u64,
-    /// Files that a keeper, and what it starts, may have open, where nothing else is said; this process's own limit when absent.
+    /// The default open file limit of the keeper and its children. `None` inherits this process's limit.
     pub open_files: Option<u64>,
 }
 
-/// Asks the keeper of one service. Clones share what little it remembers.
+/// A client for the keeper of one service. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct KeeperClient {
     options: Arc<Options>,
-    /// Held while a keeper is started, so that one client starts one.
+    /// Prevents concurrent requests from spawning several keepers.
     starting: Arc<Mutex<()>>,
 }
 
 impl KeeperClient {
-    /// A client; nothing is started before the first request.
+    /// Creates a client. The keeper is started by the first request.
     #[must_use]
     pub fn new(options: Options) -> Self {
         Self { options: Arc::new(options), starting: Arc::default() }
     }
 
-    /// Stops the service and its migration, whatever their fences, and ends the keeper. For tearing everything down: the next
-    /// request starts a keeper again, with nothing running.
+    /// Stops the service and its migration regardless of their fences, and then the keeper. Meant for teardown; a later
+    /// request starts a new, idle keeper.
     pub async fn shut_down(&self, grace: Duration) -> Result<(), SupervisorError> {
         match self.ask("shut down", &Request::Quit { grace }, grace + ANSWER_LIMIT).await? {
             Reply::Leaving => Ok(()),
@@ -76,8 +74,8 @@ impl KeeperClient {
         }
     }
 
-    /// Ends the keeper and leaves the service running, to be adopted by the next keeper. Refused as
-    /// [`SupervisorError::Occupied`] while something runs, since an adopted process's exit code cannot be seen.
+    /// Asks an idle keeper to exit. Fails with [`SupervisorError::Occupied`] while a process is running, because the
+    /// next keeper could not get the exit code of an adopted process.
     pub async fn retire(&self) -> Result<(), SupervisorError> {
         match self.ask("retire", &Request::Retire, ANSWER_LIMIT).await? {
             Reply::Leaving => Ok(()),
@@ -97,7 +95,7 @@ impl KeeperClient {
         }
     }
 
-    /// The answer to a start. A keeper of an earlier build does not know how the program is to be run.
+    /// Converts the reply to a start request. If an older keeper does not support the request, the fault has `kind`.
     fn understood(
         &self,
         attempted: &str,
@@ -117,7 +115,7 @@ impl KeeperClient {
         }
     }
 
-    /// Asks until there is an answer, `limit` at the most. Starts a keeper where there is none.
+    /// Sends a request, retrying for up to `limit`. Starts a keeper if none is running.
     async fn ask(
         &self,
         attempted: &str,
@@ -142,7 +140,7 @@ impl KeeperClient {
         }
     }
 
-    /// One connection, one request. Spawning has its own limit and its own words, so its failure is final here.
+    /// Makes one attempt. A failure to spawn is not retried, because spawning has its own timeout and error message.
     async fn once(&self, request: &Request) -> Result<Reply, Refused> {
         let stream = match call::connect(&self.options.dir).await {
             Ok(stream) => stream,
@@ -196,7 +194,7 @@ impl Supervisor for KeeperClient {
     async fn start(&self, launch: &Launch) -> Result<Observation, SupervisorError> {
         self.replace_keeper().await;
         let reply = self.ask_to_start("start", &Request::start(launch)).await?;
-        // It stays only for a migration that runs, and that ends.
+        // Transient: only a running migration can block the keeper's replacement, and it will finish.
         self.understood("start", reply, FaultKind::Transient)
     }
 
@@ -223,7 +221,7 @@ impl Supervisor for KeeperClient {
             self.replace_keeper().await;
         }
         let reply = self.ask_to_start("migrate", &Request::migrate(launch)).await?;
-        // It stays for a service that runs, and that does not end by itself.
+        // Permanent: the running service blocks the keeper's replacement until it is stopped.
         self.understood("migrate", reply, FaultKind::Permanent)
     }
 

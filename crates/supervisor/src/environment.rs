@@ -1,13 +1,13 @@
-//! Files that add to a program's environment, in the format that systemd documents for `EnvironmentFile=`.
+//! Parses environment files in the format of systemd's `EnvironmentFile=`.
 //!
 //! ```text
 //! # a comment, as is a line that begins with `;`
-//! NAME=value with spaces, \\ takes the next character as it is, and joins lines at the end of one
-//! NAME='as it stands, over several lines if need be'
-//! NAME="the same, but \\ works before \" \\ ` and $"
+//! NAME=value with spaces; \\ escapes the next character, or continues the line
+//! NAME='literal text, which may span lines'
+//! NAME="the same, but \\ escapes \" \\ ` and $"
 //! ```
 //!
-//! One thing is stricter: a line that means nothing is refused, not skipped. Absent on purpose: variables within values.
+//! Unlike systemd, this parser rejects a malformed line instead of skipping it. Out of scope: variable expansion.
 
 use std::{
     collections::BTreeMap,
@@ -22,36 +22,30 @@ use std::{
 use ports::supervisor::EnvironmentFile;
 use rustix::fs::OFlags;
 
-/// Longest file that is read, in bytes.
 const FILE_LIMIT_BYTES: u64 = 1 << 20;
 
-/// Why a file was of no use.
 #[derive(Debug, thiserror::Error)]
 pub enum EnvironmentError {
-    /// It could not be read.
     #[error("read environment file {path}", path = path.display())]
     Read {
-        /// The file.
         path: PathBuf,
-        /// Why not.
         source: io::Error,
     },
-    /// One of its lines says nothing that is understood.
+    /// A line is malformed.
     #[error("environment file {path}, line {line}: {problem}", path = path.display())]
     Line {
-        /// The file.
         path: PathBuf,
-        /// Counts from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// What is wrong, without what stands there: it may be a secret.
+        /// Never quotes the value, which may be a secret.
         problem: String,
     },
 }
 
-/// All variables of the files, a later one over an earlier one. An optional file may be missing, but not be wrong.
+/// Reads and merges the files; later ones take precedence. An optional file may be missing, but not malformed.
 ///
 /// # Errors
-/// One of them cannot be read or understood.
+/// A file cannot be read or parsed.
 pub fn read(files: &[EnvironmentFile]) -> Result<BTreeMap<String, String>, EnvironmentError> {
     let mut variables = BTreeMap::new();
     for EnvironmentFile { path, optional } in files {
@@ -69,7 +63,7 @@ pub fn read(files: &[EnvironmentFile]) -> Result<BTreeMap<String, String>, Envir
 
 fn text(path: &Path) -> io::Result<String> {
     let not_blocked = i32::try_from(OFlags::NONBLOCK.bits()).unwrap_or_default();
-    // A pipe would keep the keeper waiting for whoever writes to it.
+    // Without `O_NONBLOCK`, opening a FIFO would block the keeper until a writer appears.
     let file = OpenOptions::new().read(true).custom_flags(not_blocked).open(path)?;
     if !file.metadata()?.is_file() {
         return Err(io::Error::other("it is not a file"));
@@ -82,7 +76,7 @@ fn text(path: &Path) -> io::Result<String> {
     model::text::decode(&bytes).map_err(io::Error::other)
 }
 
-/// A line's number, and what is wrong there.
+/// A line number and an error message.
 type Wrong = (usize, String);
 
 fn parse(text: &str) -> Result<Vec<(String, String)>, Wrong> {
@@ -96,7 +90,7 @@ fn parse(text: &str) -> Result<Vec<(String, String)>, Wrong> {
 
 struct Reader<'a> {
     rest: Peekable<Chars<'a>>,
-    /// Where the next character stands.
+    /// The line number of the next character.
     line: usize,
 }
 
@@ -107,7 +101,7 @@ impl Reader<'_> {
         Some(next)
     }
 
-    /// The next variable; none at the end.
+    /// Parses the next variable. Returns `None` at the end of the input.
     fn variable(&mut self) -> Result<Option<(String, String)>, Wrong> {
         loop {
             match self.rest.peek() {
@@ -150,7 +144,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Up to the end of the line. White space at its end is not part of it, unless a backslash says so.
+    /// Parses an unquoted value up to the end of the line. Trailing whitespace is dropped unless it is escaped.
     fn plain(&mut self) -> String {
         let mut value = String::new();
         let mut whole = 0;
@@ -192,7 +186,7 @@ impl Reader<'_> {
         }
     }
 
-    /// After a quoted value only white space may stand.
+    /// Checks that only whitespace follows a quoted value.
     fn nothing_more(&mut self) -> Result<(), Wrong> {
         let line = self.line;
         while let Some(c) = self.next() {

@@ -1,4 +1,4 @@
-//! The process that changes a host's system and goes back by itself, and the agent's interface to it.
+//! The guard process, which activates a system release and rolls it back on failure, and the agent's interface to it.
 //!
 //! [`model::system::guard::Guard`] decides; this module keeps its record and performs its actions. The guard and the agent share only
 //! the files in `STATE_DIR/system`, called `dir` here. All functions block.
@@ -52,7 +52,7 @@ fn log(message: impl Display) {
     let _ = io::stderr().write_all(format!("{message}\n").as_bytes());
 }
 
-/// Logs the failure of a step that the trial can do without.
+/// Logs the failure of a best-effort step.
 fn log_failure<T>(result: io::Result<T>) -> Option<T> {
     result.inspect_err(|error| log(error)).ok()
 }

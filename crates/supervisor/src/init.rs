@@ -81,7 +81,7 @@ async fn supervise(program: &Path, arguments: &[OsString]) -> io::Result<(Option
 }
 
 struct Backoff {
-    /// The start of the running agent, or else of the next one.
+    /// The start time of the running agent, or the scheduled time of the next start.
     start: Instant,
     delay: Duration,
 }

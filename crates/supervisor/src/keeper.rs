@@ -1,8 +1,9 @@
-//! The keeper: a small process that starts, watches and stops one service, and outlives whoever asked.
+//! The keeper: a small process that starts, monitors and stops one service, and outlives the agent.
 //!
-//! Promise: one keeper a directory; nothing is started before its fence is on disk; a keeper that ends, however it ends, leaves
-//! the service running. SIGTERM ends the keeper and nothing else.
-//! Absent on purpose: threads, and configuration. All it knows comes with a request or from its record.
+//! Guarantees: each directory has at most one keeper. A program's fence is persisted before the program starts, except
+//! for rescues and automatic restarts. The service keeps running if the keeper dies; SIGTERM stops only the keeper.
+//!
+//! Out of scope: threads and configuration files. All input comes from requests or from the record.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, Permissions},
@@ -48,46 +49,39 @@ use door::Door;
 pub use notify::FOLDER as NOTIFY_FOLDER;
 use state::{Event, Keeper};
 
-/// How long a keeper waits for the one before it to let go of the directory.
+/// How long to wait for the previous keeper to release the directory lock.
 const LOCK_WAIT: Duration = Duration::from_secs(5);
-/// How long answers may take to leave when the keeper exits.
+/// How long to wait for pending replies on exit.
 const FAREWELL: Duration = Duration::from_secs(1);
 
-/// Why a keeper did not run.
+/// An error that prevents the keeper from running.
 #[derive(Debug, thiserror::Error)]
 pub enum KeeperError {
-    /// It could not be made a process of its own.
     #[error("detach the keeper from its caller")]
     Detach(#[source] io::Error),
-    /// Its directory cannot be used.
+    /// The keeper's directory is unusable.
     #[error("use {path}", path = path.display())]
     Directory {
-        /// The directory, or what is in it.
+        /// The directory, or a file in it.
         path: PathBuf,
-        /// Why not.
         source: io::Error,
     },
-    /// Another keeper runs there.
     #[error("another keeper has locked {path}", path = path.display())]
     Held {
-        /// The directory.
         path: PathBuf,
     },
-    /// What an earlier keeper wrote cannot be used.
     #[error("read the previous keeper's record")]
     Record(#[from] RecordError),
-    /// What an earlier keeper left running cannot be adopted.
     #[error("adopt the previous keeper's processes")]
     Adopt(#[source] io::Error),
-    /// No event can be waited for.
+    /// The runtime or a signal handler could not be set up.
     #[error("wait for events")]
     Events(#[source] io::Error),
 }
 
-/// Runs the keeper of the service whose directory is `dir`, until it is told to quit, gets SIGTERM, or has had nothing to do
-/// for a minute.
+/// Runs the keeper in `dir` until it is asked to quit, receives SIGTERM, or has been idle for a minute.
 ///
-/// Called first in a process of its own: it takes its own session, closes what it inherited, and reaps all children.
+/// Call this first, in a dedicated process: it starts a new session, closes inherited descriptors and reaps all children.
 pub fn run(dir: &Path) -> Result<(), KeeperError> {
     inheritance::detach().map_err(KeeperError::Detach)?;
     let unusable = |source| KeeperError::Directory { path: dir.to_owned(), source };
@@ -100,7 +94,7 @@ pub fn run(dir: &Path) -> Result<(), KeeperError> {
     runtime.block_on(keep(&dir, &lock))
 }
 
-/// Takes the directory for this process alone.
+/// Takes the exclusive lock on the directory.
 fn hold(dir: &Path) -> Result<File, KeeperError> {
     let path = dir.join(socket::LOCK);
     let unusable = |source| KeeperError::Directory { path: path.clone(), source };
@@ -110,7 +104,7 @@ fn hold(dir: &Path) -> Result<File, KeeperError> {
     loop {
         match file.try_lock() {
             Ok(()) => return Ok(file),
-            // One that listens stays; one that does not is on its way out, or its child is on its way to exec.
+            // If the lock holder is not listening, it is an exiting keeper or a child that is about to exec.
             Err(fs::TryLockError::WouldBlock) if Instant::now() < until && !listens(dir) => {
                 std::thread::sleep(Duration::from_millis(20));
             }
@@ -124,7 +118,7 @@ fn listens(dir: &Path) -> bool {
     Reach::new(dir).and_then(|reach| UnixStream::connect(reach.path())).is_ok()
 }
 
-/// The one loop. Everything that can happen passes here, one at a time.
+/// The event loop. Handles one event at a time.
 async fn keep(dir: &Path, lock: &File) -> Result<(), KeeperError> {
     inheritance::hear_what_was_ignored().map_err(KeeperError::Detach)?;
     let mut children = signal(SignalKind::child()).map_err(KeeperError::Events)?;
@@ -141,7 +135,7 @@ async fn keep(dir: &Path, lock: &File) -> Result<(), KeeperError> {
     while !keeper.is_done() {
         tokio::select! {
             _ = terminated.recv() => {
-                // What a service has said is known to the next keeper; what was asked is asked again there.
+                // Record pending notifications for the next keeper. Pending requests are dropped; clients retry them.
                 while let Ok(event) = happened.try_recv() {
                     if matches!(event, Event::Said { .. }) {
                         keeper.handle(event).await;
@@ -151,7 +145,7 @@ async fn keep(dir: &Path, lock: &File) -> Result<(), KeeperError> {
                 break;
             }
             _ = children.recv() => {
-                // Some of them may have spoken before they ended.
+                // Handle notifications first, because they may come from the exited children.
                 while let Ok(event) = happened.try_recv() {
                     keeper.handle(event).await;
                 }
@@ -175,7 +169,7 @@ async fn keep(dir: &Path, lock: &File) -> Result<(), KeeperError> {
     }
     door.close();
     attending.abort();
-    // Closes the watch and the queue, so that those who wait for a change, or were not heard yet, are let go.
+    // Close both channels to release clients that are long-polling or have a queued request.
     drop(keeper);
     drop(happened);
     clients.gone_within(FAREWELL).await;
@@ -183,7 +177,7 @@ async fn keep(dir: &Path, lock: &File) -> Result<(), KeeperError> {
     Ok(())
 }
 
-/// A file that tells when it can be read.
+/// Registers a file descriptor with the runtime.
 #[expect(
     deprecated,
     reason = "its successor is unsafe for the sake of other types; an OwnedFd keeps to what it asks"

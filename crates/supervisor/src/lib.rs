@@ -1,46 +1,46 @@
 //! Runs `bin/serve` and `bin/migrate` so that they outlive the agent.
 //!
-//! [`keeper::run`] is a process of its own, one for each instance of a service; [`KeeperClient`] is the agent's end of
-//! it. If the agent is killed, with its whole process group, the service keeps its pid. If the keeper is killed, the
-//! next one adopts the service by pid, start time and boot id. Every request carries a fence, and a keeper refuses one
-//! that is older than the newest on disk.
+//! [`keeper::run`] runs as a separate process for each instance of a service, and the agent talks to it through
+//! [`KeeperClient`]. The service keeps running if the agent's whole process group is killed. If the keeper is killed,
+//! the next one adopts the service by pid, start time and boot id. Starts and stops carry a fence, and a keeper rejects
+//! a fence that is older than the newest on disk.
 //!
-//! The [`responder`] is the other process that outlives the agent: it answers a load balancer's health checks.
+//! The [`responder`] also outlives the agent. It answers a load balancer's health checks.
 //!
-//! Each of an operator's [`runs`] has a keeper of its own, which starts its program in the same way.
+//! Each operator command (see [`runs`]) has its own keeper, which starts the program in the same way.
 //!
-//! The [`guard`] outlives the agent too: it changes the host's system, and goes back if that fails.
+//! The [`guard`] outlives the agent too. It activates a system release, and rolls it back on failure.
 //!
-//! Absent from the keeper on purpose: health, deadlines, and whether to try again.
+//! Out of scope for the keeper: health checks, rollout deadlines and retry policy.
 //!
 //! # Under systemd
 //!
-//! The agent's unit must say `KillMode=process`. By default systemd kills the whole control group when the agent stops,
+//! The agent's unit must set `KillMode=process`. By default systemd kills the whole control group when the agent stops,
 //! and with it every keeper and service. The units in `packaging/systemd` also give services cgroups of their own.
 //!
 //! # Why a keeper
 //!
-//! - **Not a systemd unit for each service**: systemd records no start before it happens, and knows no fences, so a
+//! - **Not a systemd unit for each service**: systemd neither persists a start in advance nor supports fences, so a
 //!   migration could run twice.
 //! - **Not a double fork**: the exit code would be lost, and restarts would stop with the agent.
-//! - **Not gRPC**: it would take megabytes in a process that every service has.
-//! - **No pipes for output**: a writer blocks or breaks when its reader dies. Programs write to files, which the agent
-//!   reads. Forwarding to journald would be a second copy with other limits, without the places from which a reader
-//!   goes on.
+//! - **Not gRPC**: it would add megabytes of memory for every service.
+//! - **No pipes for output**: a writer blocks or fails when its reader dies. Programs write to files, which the agent
+//!   reads. Forwarding to journald would create a second copy with different limits, and without the offsets that
+//!   readers resume from.
 //!
 //! # Limits
 //!
-//! - No `pre_exec`, as it is `unsafe`. So the keeper takes on limits and cgroup itself while it starts a program, and
-//!   supplementary groups are dropped.
-//! - Processes that left both the service's process group and its process tree are found only where the service has a
-//!   cgroup, once a keeper has died.
+//! - `pre_exec` is not used, because it is `unsafe`. Instead, the keeper applies the limits and the cgroup to itself
+//!   while it spawns a program. Supplementary groups are dropped.
+//! - After a keeper dies, processes that left both the service's process group and its process tree can be found only
+//!   through a cgroup.
 //!
 //! # Changing the protocol
 //!
-//! Agents are upgraded while keepers run on, so an agent must always be able to ask an older keeper what it sees, and
-//! tell it to stop. Raise the protocol's version only when an older keeper would misread one of these, and then speak
-//! both versions. Anything else that an older keeper would misunderstand becomes a request of its own, which it refuses
-//! as unknown: `StartInManner` is one. A keeper from another program file is replaced at the next start of its service.
+//! Keepers keep running across agent upgrades, so `Observe` and `Stop` must work with every older keeper. Bump the
+//! protocol version only if an older keeper would misread one of these, and then support both versions. For any other
+//! incompatible change, add a new request such as `StartInManner`, which older keepers reject as unknown. A keeper with
+//! an outdated executable is replaced at the next start of its service.
 
 pub mod account;
 pub mod cgroup;

@@ -1,8 +1,8 @@
-//! What a program may use, as the kernel's resource limits.
+//! Applies resource limits (rlimits) to a program.
 //!
-//! A child has the limits of its parent from its first instruction, so the keeper takes them on while it starts a program, and lays
-//! them aside afterwards. Lowering a hard limit cannot be undone without `CAP_SYS_RESOURCE`; without it the keeper changes only
-//! its soft limits, and lowers the hard ones of the child once that runs.
+//! A child inherits its parent's limits, so the keeper applies them to itself during the spawn, and restores its own
+//! afterwards. Lowering a hard limit is irreversible without `CAP_SYS_RESOURCE`. In that case the keeper changes only
+//! its soft limits, and lowers the child's hard limits after the spawn.
 
 use std::io;
 
@@ -14,22 +14,22 @@ use rustix::{
 
 use crate::account;
 
-/// Limits that a child is born with, by their names in the configuration.
+/// The limits that a child must inherit, with their configuration keys.
 fn inherited(limits: &Limits) -> impl Iterator<Item = (&'static str, Resource, u64)> {
     [("open_files", Resource::Nofile, limits.open_files), ("core_bytes", Resource::Core, limits.core_bytes)]
         .into_iter()
         .filter_map(|(name, resource, value)| Some((name, resource, value?)))
 }
 
-/// Limits on what a child does later, so that they may be set when it runs.
+/// The limit that can be set after the child has started.
 fn later(limits: &Limits) -> Option<(Resource, u64)> {
     Some((Resource::Nproc, limits.processes?))
 }
 
-/// What keeps these limits from being set for a program of `account`, in words; none where nothing does.
+/// Returns the reason why these limits cannot be set for `account`, if any.
 #[must_use]
 pub fn obstacle(limits: &Limits, account: Option<&Account>) -> Option<String> {
-    // Nobody gets past this one, whatever the privileges.
+    // Even root cannot exceed `fs.nr_open`.
     let most = std::fs::read_to_string("/proc/sys/fs/nr_open").ok();
     let most = most.and_then(|most| most.trim().parse::<u64>().ok());
     if let Some((files, most)) = limits.open_files.zip(most).filter(|(files, most)| most < files) {
@@ -52,19 +52,19 @@ pub fn obstacle(limits: &Limits, account: Option<&Account>) -> Option<String> {
     too_much.chain(anothers).next()
 }
 
-/// Whether this process may raise hard limits, and set those of others.
+/// Whether this process may raise hard limits, and set the limits of other users' processes.
 fn may_raise() -> bool {
     capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::SYS_RESOURCE))
 }
 
-/// Limits that this process has taken on for a child; laid aside when dropped.
+/// Restores this process's previous limits when dropped.
 #[derive(Debug, Default)]
 pub(crate) struct Borne {
     before: Vec<(Resource, Rlimit)>,
 }
 
 impl Borne {
-    /// Takes on what a child is to be born with.
+    /// Applies the inherited limits to this process.
     pub(crate) fn take_on(limits: &Limits) -> io::Result<Self> {
         let mut borne = Self::default();
         for (_, resource, value) in inherited(limits) {
@@ -87,7 +87,7 @@ impl Drop for Borne {
     }
 }
 
-/// Sets what is left to be set once the child runs. Its processes are counted where it has a cgroup, and need no limit here.
+/// Sets the remaining limits on a running child. `RLIMIT_NPROC` is skipped if a cgroup already limits its processes.
 pub(crate) fn seal(limits: &Limits, child: u32, counted: bool) -> io::Result<()> {
     let child = Pid::from_raw(child.cast_signed());
     if let Some((resource, value)) = later(limits).filter(|_| !counted) {
@@ -98,7 +98,7 @@ pub(crate) fn seal(limits: &Limits, child: u32, counted: bool) -> io::Result<()>
     }
     for (_, resource, value) in inherited(limits) {
         match prlimit(child, resource, Rlimit { current: Some(value), maximum: Some(value) }) {
-            // Another user's process keeps the hard limit that it was born with.
+            // Another user's process keeps its inherited hard limit.
             Err(rustix::io::Errno::PERM) => {}
             done => drop(done?),
         }

@@ -1,7 +1,7 @@
-//! What programs write: one bounded file per fence and attempt, which the program itself appends to.
+//! Program logs: one size-limited file per fence and attempt, to which the program appends directly.
 //!
-//! Promise: no pipe, so a writer never blocks on the keeper and never breaks with it. A byte keeps its offset when what
-//! stands before it is cut. Between two looks at its size a file may grow past its limit by what is written in that time.
+//! Guarantees: there is no pipe, so a slow or dead keeper never affects a writer. Trimming preserves byte offsets. A
+//! file can exceed its limit only by the amount written between two polls.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
@@ -30,15 +30,14 @@ pub use self::{
     times::TimeRange,
 };
 
-/// Files kept of each kind, the newest.
+/// The number of log files to keep for each [`Writer`].
 const FILES_LIMIT: usize = 8;
-/// Longest tail that is read, in bytes.
 const TAIL_LIMIT_BYTES: usize = 1 << 20;
 
 /// Name of the keeper's own log in its directory.
 pub(crate) const OWN: &str = "keeper.log";
 
-/// Whose output.
+/// The program that writes a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Writer {
     /// `bin/serve`.
@@ -48,7 +47,6 @@ pub enum Writer {
 }
 
 impl Writer {
-    /// Both.
     pub const ALL: [Self; 2] = [Self::Service, Self::Migration];
 
     fn prefix(self) -> &'static str {
@@ -58,7 +56,6 @@ impl Writer {
         }
     }
 
-    /// The one beside it.
     pub(crate) fn other(self) -> Self {
         match self {
             Self::Service => Self::Migration,
@@ -70,21 +67,20 @@ impl Writer {
 /// One run of a program, whose output is one file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attempt {
-    /// Its number: it grows from run to run, over services and migrations alike.
+    /// Increases with each run. Services and migrations share the counter.
     pub number: u64,
-    /// What ran.
     pub writer: Writer,
-    /// The grant that it was started under.
+    /// The fence of the grant that started the run.
     pub fence: Fence,
-    /// What it ran. None in files of keepers that did not write it down.
+    /// `None` in logs from older keepers, which did not record the release.
     pub release: Option<ReleaseId>,
-    /// It is the old release, brought back under the grant that had started a new one.
+    /// Whether this run is a revert to the old release, under the grant that started the new one.
     pub restored: bool,
     /// `backup` or `contract`, if that ran in place of a migration.
     pub task: Option<String>,
 }
 
-/// What is written down beside a file.
+/// Metadata stored in a JSON file next to the log.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Label {
     release: ReleaseId,
@@ -94,7 +90,7 @@ struct Label {
     task: Option<String>,
 }
 
-/// A file, as its name tells.
+/// A log file, with the fields parsed from its name.
 #[derive(Debug, Clone)]
 struct LogFile {
     writer: Writer,
@@ -121,7 +117,7 @@ impl LogFile {
         self.path.with_extension("json")
     }
 
-    /// What is written down beside it; nothing, when that is missing or torn.
+    /// Reads the metadata. Returns `None` if it is missing or corrupt.
     fn label(&self) -> Option<Label> {
         serde_json::from_slice(&fs::read(self.label_path()).ok()?).ok()
     }
@@ -139,12 +135,11 @@ impl LogFile {
     }
 }
 
-/// Where a keeper's logs are.
 fn below(keeper: &Path) -> PathBuf {
     keeper.join("logs")
 }
 
-/// The files in a directory of logs, the oldest first; none, when there is no directory yet.
+/// Lists the log files, oldest first. A missing directory counts as empty.
 fn files(dir: &Path) -> io::Result<Vec<LogFile>> {
     let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,
@@ -159,7 +154,7 @@ fn files(dir: &Path) -> io::Result<Vec<LogFile>> {
     Ok(found)
 }
 
-/// The directory of logs, as the keeper has it.
+/// The keeper's handle to its log directory.
 #[derive(Debug)]
 pub(crate) struct Logs {
     dir: PathBuf,
@@ -176,12 +171,12 @@ impl Logs {
         &self.dir
     }
 
-    /// The number of the newest attempt that there is a file of. Whoever numbers attempts goes on after it.
+    /// The highest attempt number that has a log file, or 0.
     pub(crate) fn newest(&self) -> io::Result<u64> {
         Ok(files(&self.dir)?.last().map_or(0, |file| file.number))
     }
 
-    /// A new file to append to. Attempts are numbered in order over all fences and both writers.
+    /// Creates a log file in append mode. `number` must increase across all fences and both writers.
     pub(crate) fn create(
         &self,
         writer: Writer,
@@ -193,7 +188,7 @@ impl Logs {
         let restored = writer == Writer::Service && self.is_restored(fence, release)?;
         let path = self.dir.join(format!("{}-{fence}-{number:010}.log", writer.prefix()));
         let file = LogFile { writer, fence, number, path };
-        // The label first: whoever finds the file finds what it is of.
+        // Write the label first, so that a reader never finds a log without one.
         let label = Label { release: release.clone(), restored, task: task.map(str::to_owned) };
         let mut beside =
             OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(file.label_path())?;
@@ -204,32 +199,32 @@ impl Logs {
         Ok(open)
     }
 
-    /// The file of a program's newest run.
+    /// Opens the log of the program's latest run.
     pub(crate) fn open_newest(&self, writer: Writer) -> Option<File> {
         File::open(self.newest_path(writer)?).ok()
     }
 
-    /// The path of that file.
+    /// The path of the log of the program's latest run.
     pub(crate) fn newest_path(&self, writer: Writer) -> Option<PathBuf> {
         Some(files(&self.dir).ok()?.into_iter().rfind(|file| file.writer == writer)?.path)
     }
 
-    /// Whether the release is another one than the first that was started under this fence: then the host went back to it.
+    /// Whether `release` differs from the first one started under `fence`, which means that the host has reverted.
     fn is_restored(&self, fence: Fence, release: &ReleaseId) -> io::Result<bool> {
         let files = files(&self.dir)?;
         let same = files.iter().rev().find(|file| file.writer == Writer::Service && file.fence == fence);
-        // The last one knows of those before it, also when their files are gone.
+        // The latest label is enough, so this works after older logs have been pruned.
         Ok(same.and_then(LogFile::label).is_some_and(|last| last.restored != (last.release != *release)))
     }
 
-    /// Keeps room on the disk for what the newest run of a program is about to write, where `limit_bytes` of it are kept.
+    /// Preallocates disk space for the program's latest log.
     pub(crate) fn keep_room(&self, writer: Writer, limit_bytes: u64) -> io::Result<()> {
         let files = files(&self.dir)?;
         let newest = files.iter().rfind(|file| file.writer == writer);
         newest.map_or(Ok(()), |file| room::keep(&file.path, limit_bytes))
     }
 
-    /// The run before has ended, and needs none any more.
+    /// Releases the space that was preallocated for the previous run.
     fn give_up_room(&self, writer: Writer) -> io::Result<()> {
         let files = files(&self.dir)?;
         let newest = files.iter().rfind(|file| file.writer == writer);
@@ -260,7 +255,7 @@ impl Logs {
         let mut bytes = Vec::new();
         let files = files(&self.dir)?;
         for file in files.iter().rev().filter(|file| (file.writer, file.fence) == (writer, fence)) {
-            // One byte more than wanted tells whether what is wanted begins a line.
+            // Read one extra byte to see whether the tail starts at a line boundary.
             let mut earlier = end_of(&file.path, limit + 1 - bytes.len())?;
             earlier.append(&mut bytes);
             bytes = earlier;
@@ -271,13 +266,13 @@ impl Logs {
         Ok(text(&bytes, limit))
     }
 
-    /// Brings every file down to `limit_bytes` or less. Returns how many bytes there are now.
+    /// Trims every file to at most `limit_bytes`. Returns their total size.
     pub(crate) fn bound(&self, limit_bytes: u64) -> io::Result<u64> {
         files(&self.dir)?.iter().map(|file| bound(&file.path, limit_bytes)).sum()
     }
 }
 
-/// At most the last `limit` bytes of a file; what was cut off its front is not among them.
+/// Reads up to `limit` bytes from the end of a file, excluding its trimmed part.
 fn end_of(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
     let file = File::open(path)?;
     let length = file.metadata()?.len();
@@ -287,7 +282,7 @@ fn end_of(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// What is longer than `limit` begins at its first whole line, if it holds one.
+/// Decodes a tail. If it exceeds `limit`, the result starts at the first complete line, if there is one.
 fn text(bytes: &[u8], limit: usize) -> String {
     let from = if bytes.len() <= limit {
         0

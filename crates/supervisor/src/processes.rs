@@ -1,4 +1,4 @@
-//! Processes as `/proc` tells them: who they are, who belongs to whom, and signals that cannot hit a stranger.
+//! Inspects processes through `/proc`, and signals them without races against pid reuse.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,18 +10,18 @@ use std::{
 use rustix::process::{Pid, PidfdFlags, Signal};
 use serde::{Deserialize, Serialize};
 
-/// Most generations between a process and the service that it belongs to.
+/// The maximum number of ancestors to check when matching a process to a service.
 const ANCESTORS_LIMIT: usize = 64;
-/// Most looks at the keeper's children in one search for its descendants.
+/// The maximum number of passes over the keeper's children in [`descendants`].
 const PASSES_LIMIT: usize = 4;
 
-/// A process beyond doubt within one boot: a pid is used again, a pid with its start time is not.
+/// Identifies a process within one boot. The start time guards against pid reuse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Identity {
     pub(crate) pid: u32,
-    /// The session it was started in: its keeper's.
+    /// The session of the keeper that started the process.
     pub(crate) session: u32,
-    /// When it started, in clock ticks since boot.
+    /// The start time, in clock ticks since boot.
     pub(crate) started: u64,
 }
 
@@ -41,10 +41,9 @@ impl Stat {
     }
 }
 
-/// What a test wants the boot's id to be: no test can boot its machine. Not in a release build.
+/// The variable with which tests override the boot id to simulate a reboot. Ignored in release builds.
 pub(crate) const PRETENDED_BOOT: &str = "DEPLOYINATOR_BOOT_ID";
 
-/// This boot's id.
 pub(crate) fn boot_id() -> io::Result<String> {
     if let Some(pretended) = std::env::var(PRETENDED_BOOT).ok().filter(|_| cfg!(debug_assertions)) {
         return Ok(pretended);
@@ -52,7 +51,7 @@ pub(crate) fn boot_id() -> io::Result<String> {
     Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
 }
 
-/// The process with this pid; none when there is none, or when it is dead and only waits to be reaped.
+/// Reads `/proc/PID/stat`. Returns `None` if the process does not exist or is a zombie.
 pub(crate) fn stat(pid: u32) -> io::Result<Option<Stat>> {
     // One read gives all the fields that are used.
     let mut line = [0; 1024];
@@ -64,18 +63,19 @@ pub(crate) fn stat(pid: u32) -> io::Result<Option<Stat>> {
     }
 }
 
-/// The process, dead or alive, with whether it is dead. Its name may hold anything, so what counts is after the last `)`.
+/// Parses a stat line, and also returns whether the process is dead. The name is arbitrary, so fields start after the
+/// last `)`.
 fn parse(pid: u32, line: &str) -> Option<(Stat, bool)> {
     let (_, rest) = line.rsplit_once(')')?;
     let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
     let number = |at: usize| fields.get(at)?.parse::<u64>().ok();
     let small = |at: usize| number(at).and_then(|n| u32::try_from(n).ok());
     let stat = Stat { pid, parent: small(1)?, group: small(2)?, session: small(3)?, started: number(19)? };
-    // `Z` is the state of the first thread, which may end before the others.
+    // `Z` describes only the main thread, which may exit before the others.
     Some((stat, matches!(*fields.first()?, "Z" | "X" | "x") && number(17)? <= 1))
 }
 
-/// Reads the identity of a process that was just started and not yet reaped, so that it is known even if it died at once.
+/// Reads the identity of a process. Also works for a child that has exited but has not been reaped.
 pub(crate) fn identify(pid: u32) -> io::Result<Identity> {
     let line = fs::read(format!("/proc/{pid}/stat"))?;
     match parse(pid, &String::from_utf8_lossy(&line)) {
@@ -84,7 +84,7 @@ pub(crate) fn identify(pid: u32) -> io::Result<Identity> {
     }
 }
 
-/// All living processes.
+/// All live processes.
 pub(crate) fn all() -> io::Result<Vec<Stat>> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc")? {
@@ -94,8 +94,8 @@ pub(crate) fn all() -> io::Result<Vec<Stat>> {
     Ok(found)
 }
 
-/// All living descendants of this process, which must be a subreaper that reaps nothing meanwhile. The cost grows with their number,
-/// not with the host's processes. Where the kernel does not list children, or orphans keep coming, all living processes.
+/// All live descendants of this process, which must be a subreaper and must not reap concurrently. This avoids scanning
+/// the whole host. Falls back to [`all`] if the kernel does not list children, or if new orphans keep appearing.
 ///
 /// The kernel's list can skip a child while its sibling is reaped. Without a cgroup, such a child outside the group misses the stop signal.
 pub(crate) fn descendants() -> io::Result<Vec<Stat>> {
@@ -104,7 +104,7 @@ pub(crate) fn descendants() -> io::Result<Vec<Stat>> {
     }
     let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
     for _ in 0..PASSES_LIMIT {
-        // Again and again: the children of a process that ends meanwhile fall to this one.
+        // Repeat, because the children of a process that exits during the scan are reparented to this one.
         let mut next = children(std::process::id())?;
         next.retain(|pid| !seen.contains(pid));
         if next.is_empty() {
@@ -120,7 +120,7 @@ pub(crate) fn descendants() -> io::Result<Vec<Stat>> {
     all()
 }
 
-/// The children of all threads of a process, dead ones too.
+/// The children of all threads of a process, including zombies.
 fn children(pid: u32) -> io::Result<Vec<u32>> {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).and_then(Iterator::collect::<io::Result<Vec<_>>>);
     let mut found = Vec::new();
@@ -131,16 +131,16 @@ fn children(pid: u32) -> io::Result<Vec<u32>> {
     Ok(found)
 }
 
-/// What was read of a process or thread; none when that is gone.
+/// Maps the errors for an exited process or thread to `None`.
 fn unless_gone<T>(read: io::Result<T>) -> io::Result<Option<T>> {
     match read {
-        // ESRCH: it died between open and read.
+        // ESRCH: the process exited between `open` and `read`.
         Err(e) if e.kind() == io::ErrorKind::NotFound || e.raw_os_error() == Some(3) => Ok(None),
         read => read.map(Some),
     }
 }
 
-/// Whether exactly this process lives.
+/// Whether a process with this pid and start time is alive.
 pub(crate) fn is_alive(identity: Identity) -> io::Result<bool> {
     Ok(stat(identity.pid)?.is_some_and(|stat| stat.started == identity.started))
 }
@@ -153,15 +153,15 @@ pub(crate) fn ticks() -> u64 {
     whole + now.tv_nsec.cast_unsigned() * per_second / 1_000_000_000
 }
 
-/// A process that was started as the head of its own group, and what tells its offspring.
+/// A process group leader, with the environment that identifies its orphans.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Head<'a> {
     pub(crate) identity: Identity,
     pub(crate) environment: &'a BTreeMap<String, String>,
 }
 
-/// All living processes that belong to `head`: its group, the descendants of that, and orphans that fell to the
-/// keeper. When `other` runs beside it, an orphan belongs to the one whose environment it carries, or to neither.
+/// All live processes of `head`: its process group, orphans reparented to the keeper, and their descendants. If `other`
+/// is also running, orphans are matched by their environment, and may belong to neither.
 pub(crate) fn members(everyone: &[Stat], head: Head<'_>, other: Option<Head<'_>>, keeper: u32) -> Vec<Stat> {
     let mut own = group(everyone, head.identity);
     let theirs = other.map(|other| {
@@ -186,7 +186,7 @@ fn group(everyone: &[Stat], head: Identity) -> BTreeSet<u32> {
     everyone.iter().filter(|stat| is_in_group(stat, head)).map(|stat| stat.pid).collect()
 }
 
-/// A group id is a pid and may be used again, so session and start time must fit.
+/// Group ids can be reused, so the session and the start time are checked too.
 fn is_in_group(stat: &Stat, head: Identity) -> bool {
     stat.group == head.pid && stat.session == head.session && stat.started >= head.started
 }
@@ -206,7 +206,7 @@ fn descend(everyone: &[Stat], found: &mut BTreeSet<u32>) {
     }
 }
 
-/// Whether the process belongs to `head` as in [`members`]. It may be dead by now, if it was not yet reaped.
+/// Whether the process belongs to `head`, as defined by [`members`]. Also works for zombies.
 pub(crate) fn belongs(pid: u32, head: Head<'_>, other: Option<Head<'_>>, keeper: u32) -> bool {
     let mut pid = pid;
     for _ in 0..ANCESTORS_LIMIT {
@@ -226,7 +226,7 @@ pub(crate) fn belongs(pid: u32, head: Head<'_>, other: Option<Head<'_>>, keeper:
     false
 }
 
-/// Whether an orphan carries `head`'s environment, and not a larger one of `other`'s.
+/// Whether an orphan has `head`'s environment. If it also has `other`'s, the larger environment wins.
 fn comes_from(pid: u32, head: Head<'_>, other: Head<'_>) -> bool {
     let Ok(bytes) = fs::read(format!("/proc/{pid}/environ")) else { return false };
     let carried: BTreeSet<&[u8]> = bytes.split(|&byte| byte == 0).collect();
@@ -236,8 +236,8 @@ fn comes_from(pid: u32, head: Head<'_>, other: Head<'_>) -> bool {
     carries(head) && (!carries(other) || head.environment.len() > other.environment.len())
 }
 
-/// A process that `session` started as head of a group since `since`, other than `known`. This is how a keeper finds what
-/// its predecessor started when that one died before it could write the pid down.
+/// Finds a group leader in `session`, other than `known`, that started at or after `since`. This recovers a process
+/// whose keeper died before recording its pid.
 pub(crate) fn find_started(
     everyone: &[Stat],
     session: u32,
@@ -254,7 +254,7 @@ pub(crate) fn find_started(
     everyone.iter().find(fits).map(Stat::identity)
 }
 
-/// Signals exactly this process; that it is gone is no error.
+/// Signals the process, unless it has exited or its pid has been reused.
 pub(crate) fn signal(identity: Identity, what: Signal) -> io::Result<()> {
     let Some(pid) = Pid::from_raw(identity.pid.cast_signed()) else { return Ok(()) };
     let fd = match rustix::process::pidfd_open(pid, PidfdFlags::empty()) {
@@ -262,7 +262,7 @@ pub(crate) fn signal(identity: Identity, what: Signal) -> io::Result<()> {
         Err(rustix::io::Errno::SRCH) => return Ok(()),
         Err(e) => return Err(e.into()),
     };
-    // Looked at after the pidfd was opened: what it holds now cannot become another process.
+    // Check after opening the pidfd, to avoid a race with pid reuse.
     if !is_alive(identity)? {
         return Ok(());
     }
@@ -272,7 +272,7 @@ pub(crate) fn signal(identity: Identity, what: Signal) -> io::Result<()> {
     }
 }
 
-/// Signals all of `members` once: those in `head`'s group together, so that none can fork away from it, others singly.
+/// Signals each member once. `head`'s process group is signalled as a whole, so that a concurrent fork cannot escape.
 pub(crate) fn signal_all(members: &[Stat], head: Identity, what: Signal) -> io::Result<()> {
     let in_group = |stat: &Stat| stat.group == head.pid && stat.session == head.session;
     if let Some(group) = Pid::from_raw(head.pid.cast_signed()).filter(|_| members.iter().any(in_group)) {
@@ -309,7 +309,7 @@ mod tests {
     fn descendants_are_found_in_any_session_and_below_any_thread_and_nobody_else() {
         use std::process::{Command, Stdio};
 
-        // Both end with their input.
+        // Both processes exit when stdin is closed.
         let mut shell = Command::new("sh");
         shell
             .args(["-c", "setsid sh -c 'echo $$; exec cat'; :"])
@@ -330,9 +330,9 @@ mod tests {
         let stat = |pid, group, session, started| Stat { pid, parent: 1, group, session, started };
         let service = stat(200, 200, 100, 15);
         let everyone = [
-            stat(100, 100, 100, 12), // the keeper's own session, by another head
-            stat(150, 150, 100, 9),  // started before
-            stat(151, 151, 101, 15), // of another session
+            stat(100, 100, 100, 12), // the session leader
+            stat(150, 150, 100, 9),  // started too early
+            stat(151, 151, 101, 15), // in another session
             service,
             stat(201, 200, 100, 16), // its child
         ];
@@ -351,7 +351,7 @@ mod tests {
             stat(201, 200, 200, 100), // its child
             stat(202, 201, 202, 202), // its grandchild, in a session of its own
             stat(203, 100, 203, 203), // an orphan
-            stat(300, 1, 200, 300),   // a stranger whose group has the same number
+            stat(300, 1, 200, 300),   // an unrelated process with a reused group id
         ];
         let head = Head { identity: everyone[1].identity(), environment: &environment };
         let pids: Vec<u32> = members(&everyone, head, None, 100).iter().map(|m| m.pid).collect();

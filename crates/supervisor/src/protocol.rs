@@ -1,7 +1,7 @@
-//! What client and keeper say to each other: one JSON object a line over a Unix socket, one request a connection.
+//! The keeper's protocol: newline-delimited JSON over a Unix socket, with one request per connection.
 //!
-//! The client sends [`Hello`], then a [`Request`]; the keeper answers [`Welcome`], then a [`Reply`]. An agent is upgraded
-//! while its keeper runs on, so a keeper that does not speak the client's version refuses it before it reads the request.
+//! The client sends [`Hello`] and a [`Request`]; the keeper responds with [`Welcome`] and a [`Reply`]. Keepers outlive
+//! agent upgrades, so a keeper rejects an unsupported version before it reads the request.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -9,21 +9,21 @@ use model::{Fence, ReleaseId};
 use ports::supervisor::{Launch, Observation};
 use serde::{Deserialize, Serialize};
 
-/// The version spoken here. Raised when an older peer would misread a message that it must be able to read: whatever its age, a keeper
-/// is to be asked what it sees, and told to stop. What an older one must not take for something else is a request of its own.
+/// Bump this only if an older keeper would misread `Observe` or `Stop`, which must always work. For other incompatible
+/// changes, add a new request.
 pub(crate) const VERSION: u32 = 1;
 
-/// Longest line, in bytes. An environment fits; nothing makes a peer take more memory.
+/// Bounds a peer's memory use, and is large enough for an environment.
 pub(crate) const LINE_LIMIT_BYTES: u64 = 4 << 20;
 
-/// The client's first line. A keeper reads `version` alone before it reads the rest.
+/// The client's first line. The keeper checks `version` before it parses the rest.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Hello {
     pub(crate) version: u32,
     pub(crate) log_limit_bytes: u64,
 }
 
-/// What every version of [`Hello`] holds.
+/// The fields common to all versions of [`Hello`].
 #[derive(Debug, Deserialize)]
 pub(crate) struct AnyHello {
     pub(crate) version: u32,
@@ -33,18 +33,17 @@ pub(crate) struct AnyHello {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Welcome {
-    /// Go on.
+    /// The version is supported.
     Ready { version: u32, pid: u32, program: PathBuf },
     /// The keeper does not speak the client's version.
     Refused { offered: u32, spoken: u32 },
 }
 
-/// What is asked of the keeper.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Request {
     Observe,
-    /// Answered when the count of changes is above `seen`, or after `wait`.
+    /// Returns when the change counter exceeds `seen`, or after `wait`.
     Changed {
         seen: u64,
         wait: Duration,
@@ -58,14 +57,14 @@ pub(crate) enum Request {
         fence: Fence,
         grace: Duration,
     },
-    /// Close the held socket. An older keeper refuses it, and closes the socket when it has been unused for long.
+    /// Close the held socket. An older keeper rejects this, and closes the socket after its idle timeout.
     CloseSocket,
-    /// As `Start`, but it runs even if that cannot be recorded, and is restarted when it exits.
+    /// Like `Start`, but the service starts even if the record cannot be written, and is restarted when it exits.
     Rescue(Box<Launch>),
     Migrate(Box<Launch>),
-    /// As `Start`, in a manner that a keeper must know of. One that does not knows nothing of this request either.
+    /// `Start` with exec options. It is a separate request so that an older keeper rejects it instead of ignoring them.
     StartInManner(Box<Launch>),
-    /// As `Migrate`, likewise.
+    /// `Migrate` with exec options; see `StartInManner`.
     MigrateInManner(Box<Launch>),
     StopMigration {
         fence: Fence,
@@ -76,7 +75,7 @@ pub(crate) enum Request {
         migration: bool,
         limit: usize,
     },
-    /// Exit if nothing runs, so that a newer keeper can take the place.
+    /// Exit if idle, so that a newer keeper can take over.
     Retire,
     /// Stop the service and the migration, whatever the fence, and exit.
     Quit {
@@ -84,13 +83,12 @@ pub(crate) enum Request {
     },
 }
 
-/// The keeper's answer.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Reply {
     Observed(Box<Observation>),
     Tail(String),
-    /// The keeper exits now.
+    /// The keeper is exiting.
     Leaving,
     Stale {
         offered: Fence,
@@ -112,17 +110,17 @@ pub(crate) enum Reply {
     },
 }
 
-/// What a keeper attempted that says that it does not know a request.
+/// The value of `attempted` in the fault for an unknown request.
 pub(crate) const UNDERSTAND: &str = "understand the request";
 
 impl Request {
-    /// To start `bin/serve`, so that no keeper takes it for less than it is.
+    /// The request that starts `bin/serve`, chosen so that an older keeper cannot silently ignore exec options.
     pub(crate) fn start(launch: &Launch) -> Self {
         let launch = Box::new(launch.clone());
         if launch.manner.is_plain() { Self::Start(launch) } else { Self::StartInManner(launch) }
     }
 
-    /// To start `bin/migrate`, likewise.
+    /// Like [`Self::start`], for `bin/migrate`.
     pub(crate) fn migrate(launch: &Launch) -> Self {
         let launch = Box::new(launch.clone());
         if launch.manner.is_plain() { Self::Migrate(launch) } else { Self::MigrateInManner(launch) }
@@ -130,12 +128,12 @@ impl Request {
 }
 
 impl Reply {
-    /// Whether the keeper does not know what it was asked for.
+    /// Whether the keeper rejected the request as unknown.
     pub(crate) fn is_unknown(&self) -> bool {
         matches!(self, Self::Fault { permanent: true, attempted, .. } if attempted == UNDERSTAND)
     }
 
-    /// What a refusal says, on one line.
+    /// A one-line error message.
     pub(crate) fn words(&self) -> String {
         match self {
             Self::Exec { program, problem, .. } => format!("{}: {problem}", program.display()),
@@ -144,7 +142,7 @@ impl Reply {
         }
     }
 
-    /// A fault that may pass.
+    /// A transient fault.
     pub(crate) fn fault(attempted: impl Into<String>, source: &dyn std::error::Error) -> Self {
         Self::Fault {
             permanent: false,

@@ -1,6 +1,6 @@
-//! What the keeper must not forget: one small file, written whole before every act.
+//! The keeper's persistent state: one small file, rewritten before each action.
 //!
-//! Promise: the file is the old or the new one, never a mixture; one that is torn or altered is refused, never guessed at.
+//! Guarantees: writes are atomic, and a truncated or corrupt file is rejected.
 
 use std::{
     fs, io,
@@ -13,81 +13,78 @@ use serde::{Deserialize, Serialize};
 
 use crate::processes::Identity;
 
-/// The format without manners.
+/// The format version of a record without exec options.
 const PLAIN: u32 = 1;
-/// The format of a record with a manner that a keeper must know of. One that does not would start the service again in another one.
+/// The format version of a record with exec options. Older keepers must reject it, or they would restart the service
+/// without them.
 const VERSION: u32 = 2;
 /// The first word of the file.
 const MAGIC: &str = "deployinator-keeper";
-/// Migrations that are remembered, the oldest forgotten first.
+/// The number of most recent migrations to keep.
 const MIGRATIONS_LIMIT: usize = 32;
 
-/// All that the keeper knows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// The boot in which pids mean something.
+    /// The boot id for which the recorded pids are valid.
     pub(crate) boot: String,
-    /// Counts changes.
+    /// Incremented on each change.
     pub(crate) change: u64,
-    /// Counts started programs; numbers their logs.
+    /// The number of starts so far, used to number log files.
     pub(crate) attempts: u64,
     /// Newest fence of the service.
     pub(crate) fence: Option<Fence>,
     /// Newest fence of the migrations.
     pub(crate) migration_fence: Option<Fence>,
     pub(crate) service: Option<Service>,
-    /// One per release, the last one last.
+    /// One per release, oldest first.
     pub(crate) migrations: Vec<Run>,
 }
 
-/// A program and how far it got.
+/// A launch and its progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Run {
     pub(crate) launch: Launch,
     pub(crate) stage: Stage,
 }
 
-/// How far a program got.
+/// The lifecycle stage of a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Stage {
-    /// About to exec. The keeper's session and the time tell a later keeper whether it did.
+    /// About to exec. The next keeper uses the session and the time to find the process, if it was started.
     Begun { session: u32, ticks: u64 },
-    /// It runs.
     Running(Identity),
-    /// It ended.
     Ended(Exit),
 }
 
-/// The service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Service {
     pub(crate) run: Run,
-    /// Whether it is started again when it ends unasked.
+    /// Whether to restart the service after an unexpected exit.
     pub(crate) keep: bool,
     pub(crate) restarts: u32,
-    /// What it has said of itself since it was started last.
+    /// The state reported through `sd_notify` since the last start.
     #[serde(default)]
     pub(crate) said: Said,
-    /// What else there is to say of its last end.
+    /// Details about the last exit.
     #[serde(default)]
     pub(crate) note: Option<String>,
-    /// Who is told to stop. Here and not in the launch's manner, so that a keeper of an earlier build can go on from this record: it tells
-    /// all of them, as it always did.
+    /// Stored outside the exec options, so that an older keeper can still load the record. Such a keeper signals all
+    /// processes.
     #[serde(default)]
     pub(crate) kill_mode: KillMode,
 }
 
-/// What a service has said of itself.
+/// The state that a service has reported through `sd_notify`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Said {
-    /// It is ready. Where its word is not asked for, it is ready as it runs.
+    /// Always true for a service that does not use `sd_notify`.
     pub(crate) ready: bool,
-    /// Its status, in its own words.
+    /// The latest `STATUS` text.
     pub(crate) status: Option<String>,
-    /// The name of the socket that it was given to say so.
+    /// The name of the notify socket.
     pub(crate) socket: Option<String>,
-    /// It may have spoken while nobody listened.
+    /// Messages may have been lost while no keeper was running.
     #[serde(default)]
     pub(crate) unheard: bool,
 }
@@ -98,7 +95,7 @@ impl Default for Said {
     }
 }
 
-/// The pid of the service's process, if the record in a keeper's directory names one that lives. No keeper is started for it.
+/// Returns the pid of the service recorded in `dir`, if it is alive. Does not start a keeper.
 #[must_use]
 pub fn running_service(dir: &Path) -> Option<u32> {
     let record = RecordFile::new(dir).load().ok()??;
@@ -108,31 +105,25 @@ pub fn running_service(dir: &Path) -> Option<u32> {
     is_alive.then_some(identity.pid)
 }
 
-/// Why there is no usable record.
+/// An error from loading or saving the record.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
-    /// It could not be read or written.
     #[error("{attempted} {path}", path = path.display())]
     Io {
-        /// Read or write.
+        /// "read" or "write".
         attempted: &'static str,
-        /// The file.
         path: PathBuf,
-        /// Why not.
         source: io::Error,
     },
-    /// It is not what a keeper wrote. What runs cannot be known from it, so nothing is done.
+    /// The record is corrupt. The keeper refuses to start, because it cannot tell which processes are running.
     #[error("{path}: {problem}; stop any running processes of the service, then remove the file", path = path.display())]
     Damaged {
-        /// The file.
         path: PathBuf,
-        /// What is wrong with it.
         problem: String,
     },
 }
 
 impl Record {
-    /// Nothing happened yet.
     pub(crate) fn new(boot: String) -> Self {
         Self {
             boot,
@@ -150,7 +141,7 @@ impl Record {
         service.chain(&self.migrations).all(|run| run.launch.manner.is_plain())
     }
 
-    /// Adds a migration as the last one, in place of an earlier one of its release.
+    /// Appends a migration, replacing any earlier one of the same release.
     pub(crate) fn push_migration(&mut self, run: Run) {
         self.migrations.retain(|old| old.launch.release != run.launch.release);
         self.migrations.push(run);
@@ -158,14 +149,13 @@ impl Record {
         self.migrations.drain(..excess);
     }
 
-    /// Drops the environments of migrations that ended: secrets are kept no longer than they are of use.
+    /// Clears the environments of finished migrations, so that secrets are not stored longer than needed.
     pub(crate) fn forget_environments(&mut self) {
         let ended = self.migrations.iter_mut().filter(|run| matches!(run.stage, Stage::Ended(_)));
         ended.for_each(|run| run.launch.environment.clear());
     }
 }
 
-/// The file.
 #[derive(Debug)]
 pub(crate) struct RecordFile {
     dir: PathBuf,
@@ -180,7 +170,7 @@ impl RecordFile {
         self.dir.join("record")
     }
 
-    /// Reads the record; none when nothing was ever written.
+    /// Reads the record. Returns `None` if the file does not exist.
     pub(crate) fn load(&self) -> Result<Option<Record>, RecordError> {
         let text = match fs::read(self.path()) {
             Ok(text) => text,
@@ -190,7 +180,7 @@ impl RecordFile {
         parse(&text).map(Some).map_err(|problem| RecordError::Damaged { path: self.path(), problem })
     }
 
-    /// Writes the record; durable when this returns.
+    /// Writes the record atomically and durably.
     pub(crate) fn save(&self, record: &Record) -> Result<(), RecordError> {
         self.write(record).map_err(|source| RecordError::Io { attempted: "write", path: self.path(), source })
     }
@@ -218,7 +208,7 @@ fn parse(text: &[u8]) -> Result<Record, String> {
     serde_json::from_str(body).map_err(|e| format!("cannot be parsed: {e}"))
 }
 
-/// FNV-1a: it finds a torn or flipped byte, which is all that is asked of it.
+/// FNV-1a, which is sufficient to detect accidental corruption.
 pub(crate) fn checksum(bytes: &[u8]) -> u64 {
     bytes
         .iter()

@@ -40,9 +40,7 @@ pub enum Mode {
 /// The size of a terminal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Window {
-    /// Its height.
     pub rows: u16,
-    /// Its width.
     pub columns: u16,
 }
 
@@ -51,37 +49,34 @@ pub struct Window {
 pub struct Request {
     /// The program to start.
     pub launch: Launch,
-    /// Its standard streams.
     pub mode: Mode,
-    /// The most output to keep of a detached run.
+    /// The log size limit of a detached run.
     pub log_limit_bytes: u64,
     /// The default limit of open files, if the agent has raised its own.
     pub open_files: Option<u64>,
 }
 
-/// The description of a run.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct About {
-    /// The release that it uses.
+    /// The release that the command runs in.
     pub release: ReleaseId,
     /// The program and its arguments, as typed.
     pub command: Vec<String>,
     /// The authenticated caller.
     pub by: String,
-    /// Its start, in milliseconds since 1970.
+    /// The start time, in Unix milliseconds.
     pub began_ms: u64,
-    /// Whether it is independent of its caller.
+    /// Whether the command keeps running after its caller disconnects.
     pub detached: bool,
 }
 
 /// A run's current state.
 #[derive(Debug, Clone)]
 pub struct Status {
-    /// Its description.
     pub about: About,
-    /// `None` while it runs.
+    /// `None` while the command is running.
     pub exit: Option<Exit>,
-    /// An operator or a lost connection interrupted it.
+    /// An operator or a lost connection interrupted the command.
     pub stopped: bool,
 }
 
@@ -141,13 +136,13 @@ impl Run {
         Self { dir }
     }
 
-    /// The name of its directory.
+    /// The name of the run's directory.
     #[must_use]
     pub fn id(&self) -> String {
         self.dir.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }
 
-    /// Reads its state. The exit is unknown if the keeper died first, or the host rebooted.
+    /// Reads the run's status. The exit is unknown if the keeper died first, or the host rebooted.
     pub fn status(&self) -> io::Result<Status> {
         let mut record = self.load()?;
         if record.exit.is_none() && !record.is_alive(record.keeper)? {
@@ -191,7 +186,7 @@ impl Run {
         Ok((offset, chunk))
     }
 
-    /// Deletes its record and output.
+    /// Deletes the run's record and output.
     pub fn remove(&self) -> io::Result<()> {
         fs::remove_dir_all(&self.dir)
     }

@@ -1,7 +1,7 @@
-//! The keeper's socket, whatever the length of its directory's path.
+//! Addresses a Unix socket in a directory whose path may be of any length.
 //!
-//! A Unix socket's path ends at 107 bytes; a state directory may be longer. Then it is reached through the open directory,
-//! as `/proc/self/fd/N/keeper.sock`, which cannot work only where `/proc` is not mounted; and there no keeper works.
+//! A socket path is limited to 107 bytes, but a state directory may be longer. In that case the socket is reached
+//! through the open directory, as `/proc/self/fd/N/keeper.sock`. The keeper requires `/proc` anyway.
 
 use std::{
     fs::File,
@@ -12,19 +12,19 @@ use std::{
 
 /// Name of the socket in the keeper's directory.
 pub(crate) const NAME: &str = "keeper.sock";
-/// Name of the file beside it that the keeper holds locked.
+/// Name of the lock file in the keeper's directory.
 pub(crate) const LOCK: &str = "lock";
-/// Longest path that the kernel takes, in bytes.
+/// The kernel's limit on the length of a socket path.
 pub(crate) const PATH_LIMIT_BYTES: usize = 107;
 
-/// A path that fits. It may stand on an open directory, so it is used before the value is dropped.
+/// A socket path within the length limit. It may refer to an open directory, so it is valid only while this value lives.
 pub(crate) struct Reach {
     path: PathBuf,
     _dir: Option<File>,
 }
 
 impl Reach {
-    /// How to reach the keeper's socket in `dir`.
+    /// The path of the keeper's socket in `dir`.
     pub(crate) fn new(dir: &Path) -> io::Result<Self> {
         Self::named(dir, NAME)
     }

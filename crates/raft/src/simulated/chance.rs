@@ -1,5 +1,4 @@
-//! Random numbers that follow from a seed. All users of one source draw in the order of the run, which is the same each
-//! time.
+//! A seeded random number generator. Tasks run in a deterministic order, so they can share one generator.
 
 use std::{
     ops::RangeInclusive,
@@ -9,7 +8,7 @@ use std::{
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
-/// A stream of numbers. Clones share it.
+/// Clones share the generator's state.
 #[derive(Clone)]
 pub(super) struct Chance(Arc<Mutex<StdRng>>);
 
@@ -22,7 +21,7 @@ impl Chance {
         self.0.lock().unwrap().random_range(range)
     }
 
-    /// Whether it comes, so many times of a hundred.
+    /// Returns true with a probability of `number` percent.
     pub(super) fn percent(&self, number: u64) -> bool {
         self.number(0..=99) < number
     }
@@ -35,7 +34,7 @@ impl Chance {
         items[usize::try_from(self.number(0..=items.len() as u64 - 1)).unwrap()].clone()
     }
 
-    /// So many of the items, or all.
+    /// Picks `count` random items, or all of them if there are fewer.
     pub(super) fn some<T: Clone>(&self, items: &[T], count: usize) -> Vec<T> {
         let mut left = items.to_vec();
         while count < left.len() {

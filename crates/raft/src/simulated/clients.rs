@@ -1,4 +1,4 @@
-//! Clients. Each sends one request after the other, to the node that it believes to lead.
+//! Simulated clients. Each sends requests sequentially, usually to a node that claims to be the leader.
 
 use tokio::time::{Instant, sleep};
 
@@ -9,7 +9,7 @@ use super::{
 };
 use crate::ProposeError;
 
-/// Asks until it is time to end.
+/// Sends random requests until the deadline.
 pub(super) async fn client(world: World, until: Instant) {
     while Instant::now() < until {
         sleep(world.chance.millis(5..=150)).await;
@@ -29,7 +29,7 @@ fn anybody(world: &World) -> Option<Up> {
     (!up.is_empty()).then(|| world.chance.pick(&up))
 }
 
-/// Appends a number of its own. It never asks again: whoever does must be known by the machine, and here none is.
+/// Appends a unique number. Never retries, because the state machine does not deduplicate.
 pub(super) async fn append(world: &World, up: &Up) -> bool {
     let (asked, within) = (world.step(), world.chance.millis(100..=3000));
     let number = asked;
@@ -61,7 +61,7 @@ pub(super) async fn append(world: &World, up: &Up) -> bool {
     acknowledged
 }
 
-/// Reads all, of a leader that has confirmed that it is one.
+/// Performs a linearizable read: confirms leadership, then reads the list.
 async fn read(world: &World, up: &Up) {
     let (asked, within) = (world.step(), world.chance.millis(100..=2000));
     if up.answers(up.node.confirm_leader(within)).await == Some(true) {

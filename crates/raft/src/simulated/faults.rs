@@ -1,4 +1,4 @@
-//! What goes wrong in a run.
+//! Fault injection.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,10 +11,10 @@ use tokio::time::{Instant, sleep};
 use super::world::{FAST, Up, World, address, names};
 use crate::{NodeId, runtime::Runtime};
 
-/// Milliseconds that a flush takes on a disk that is not well.
+/// The range of flush latencies of a slow disk, in milliseconds.
 const SLOW: (u64, u64) = (200, 1500);
 
-/// Makes trouble until it is time to end.
+/// Injects random faults until the deadline.
 pub(super) async fn trouble(world: World, until: Instant) {
     while Instant::now() < until {
         sleep(world.chance.millis(50..=1200)).await;
@@ -40,7 +40,7 @@ pub(super) async fn trouble(world: World, until: Instant) {
     }
 }
 
-/// No message passes between two parts of the hosts.
+/// Partitions the hosts into two groups.
 fn split(world: &World) {
     let all = names();
     let here: BTreeSet<NodeId> = world.chance.some(&all, world.chance.pick(&[1, 2, 2])).into_iter().collect();
@@ -50,7 +50,7 @@ fn split(world: &World) {
     world.net.cut(links.filter(|(one, other)| here.contains(one) != here.contains(other)));
 }
 
-/// One host hears nobody, or nobody hears it.
+/// Cuts either all inbound or all outbound links of one host.
 fn one_way(world: &World) {
     let (all, deaf) = (names(), world.chance.percent(50));
     let one = whom(world);
@@ -59,7 +59,7 @@ fn one_way(world: &World) {
     world.net.cut(others.map(|other| if deaf { (other, one.clone()) } else { (one.clone(), other) }));
 }
 
-/// Somebody, the leader more often than others.
+/// Picks a random node, with a bias towards the leader.
 fn whom(world: &World) -> NodeId {
     let leader = world.some_leader().filter(|_| world.chance.percent(60)).map(|up| up.name);
     leader.unwrap_or_else(|| world.chance.pick(&names()))
@@ -69,7 +69,7 @@ fn crash(world: &World) {
     crash_one(world, &whom(world), world.chance.percent(70));
 }
 
-/// Ends a node, and starts it again: at once, as a supervisor would, or after a while.
+/// Crashes a node, and restarts it either promptly, as a supervisor would, or after a longer delay.
 fn crash_one(world: &World, name: &NodeId, loses_power: bool) {
     world.crash(name, loses_power);
     let after = if world.chance.percent(60) { 5..=200 } else { 400..=5000 };
@@ -90,7 +90,7 @@ fn slow_disk(world: &World) {
     }));
 }
 
-/// The others may have what it sent them, and it has forgotten.
+/// Cuts the leader's power during a slow flush, so that it loses entries that it may have replicated.
 fn leader_lost_amid_its_flush(world: &World) {
     let Some(leader) = world.some_leader() else { return };
     let (name, world, after) = (leader.name, world.clone(), world.chance.millis(50..=600));
@@ -103,7 +103,7 @@ fn leader_lost_amid_its_flush(world: &World) {
     }));
 }
 
-/// Three to five others vote from now on.
+/// Switches to a random set of three to five voters.
 fn change_voters(world: &World) {
     let Some(leader) = world.some_leader() else { return };
     let voters = world.chance.some(&names(), world.chance.pick(&[3, 3, 4, 5]));
@@ -126,7 +126,7 @@ fn said(changed: Option<bool>) -> &'static str {
     }
 }
 
-/// Has these vote, and nobody else.
+/// Adds any missing members, and makes `voters` the set of voters.
 pub(super) async fn vote(leader: &Up, voters: &[NodeId], remove: bool) -> bool {
     let (node, within) = (&leader.node, Duration::from_secs(4));
     let known: BTreeMap<_, _> = node.status().borrow().members();
@@ -139,7 +139,7 @@ pub(super) async fn vote(leader: &Up, voters: &[NodeId], remove: bool) -> bool {
     if changed && remove {
         let learners = node.status().borrow().learners.clone();
         for learner in learners.into_keys() {
-            // A learner more or less makes no difference to anybody else.
+            // Best effort: a leftover learner is harmless.
             let _ = node.remove_learner(learner, within).await;
         }
     }

@@ -1,12 +1,12 @@
-//! Checks what clients saw: could one machine that does one thing at a time have answered so?
+//! Checks that the clients' history is linearizable.
 //!
-//! A list that only grows makes this exact and cheap. The place of an append is its place in the only possible order,
-//! and a reading of the first n commands stands right behind the n-th. What remains is to compare that order with the
-//! clients' clocks: a call that was answered before another one began must stand before it.
+//! With an append-only list, the check is exact and cheap. The list gives the order of appends, and a read of n entries
+//! comes right after the n-th append. It remains to check real-time order: a call that returned before another started
+//! must come first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One call of a client. Times count what clients did.
+/// A client call. Its start and end are logical timestamps.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Call {
     pub(super) asked: u64,
@@ -14,20 +14,19 @@ pub(super) struct Call {
     pub(super) seen: Seen,
 }
 
-/// How a call ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Seen {
-    /// The number was appended, as the so many-th.
+    /// The number was appended at this 1-based position.
     Appended { number: u64, place: usize },
-    /// It may have been appended, or may be still.
+    /// The append may have taken effect, or may do so later.
     Open { number: u64 },
-    /// It was not taken, and must never be.
+    /// The append was rejected, and must never take effect.
     Refused { number: u64 },
-    /// So many commands were there, of which this was the last.
+    /// A read returned a list with this length and last element.
     Read { length: usize, last: Option<u64> },
 }
 
-/// Checks a run's calls against the list as it is in the end.
+/// Checks a run's calls against the final list.
 pub(super) fn check(calls: &[Call], list: &[u64]) -> Result<(), String> {
     let places: BTreeMap<u64, usize> = list.iter().zip(1..).map(|(number, place)| (*number, place)).collect();
     if places.len() != list.len() {
@@ -44,7 +43,7 @@ pub(super) fn check(calls: &[Call], list: &[u64]) -> Result<(), String> {
     in_time(&ordered)
 }
 
-/// Where in the one order a call stands: appends at twice their place, readings right behind.
+/// A call's rank in the linearization: `2n` for the n-th append, and `2n + 1` for a read of n entries.
 fn stands(call: &Call, list: &[u64], places: &BTreeMap<u64, usize>) -> Result<Option<usize>, String> {
     match call.seen {
         Seen::Appended { number, place } => match places.get(&number) {
@@ -66,11 +65,11 @@ fn stands(call: &Call, list: &[u64], places: &BTreeMap<u64, usize>) -> Result<Op
     }
 }
 
-/// Whether nobody stands behind one who asked after he was answered.
+/// Checks that no call is ordered before one that returned before it started.
 fn in_time(ordered: &[(&Call, usize)]) -> Result<(), String> {
     let mut asked: Vec<_> = ordered.iter().collect();
     asked.sort_by_key(|(call, _)| call.asked);
-    // Those who do not know their end bind nobody.
+    // Calls with an unknown outcome do not constrain later calls.
     let mut answered: Vec<_> =
         ordered.iter().filter(|(call, _)| !matches!(call.seen, Seen::Open { .. })).collect();
     answered.sort_by_key(|(call, _)| call.answered);
@@ -110,11 +109,11 @@ mod tests {
             call(1, 9, appended(7, 2)),
             call(2, 3, appended(5, 1)),
             call(4, 5, read(1, 5)),
-            // While 7 is under way, it may be there already.
+            // An append in flight may already be visible.
             call(6, 8, read(2, 7)),
             call(10, 11, Seen::Open { number: 6 }),
             call(10, 12, Seen::Refused { number: 4 }),
-            // What was left open takes effect whenever it likes.
+            // An append with an unknown outcome may take effect at any later time.
             call(20, 21, read(2, 7)),
             call(22, 23, read(3, 6)),
             call(0, 1, Seen::Read { length: 0, last: None }),
@@ -132,21 +131,21 @@ mod tests {
             (vec![call(1, 2, read(1, 6))], vec![5], "nobody else"),
             (vec![call(1, 2, read(2, 6))], vec![5], "nobody else"),
             (vec![call(1, 2, Seen::Read { length: 1, last: None })], vec![5], "nobody else"),
-            // A reading that misses what was acknowledged before it began.
+            // A stale read.
             (
                 vec![call(1, 2, appended(5, 1)), call(3, 4, Seen::Read { length: 0, last: None })],
                 vec![5],
                 "not lin",
             ),
-            // A reading that takes back what another one had shown.
+            // A read that returns less than an earlier read.
             (
                 vec![call(1, 9, appended(6, 2)), call(2, 3, read(2, 6)), call(4, 5, read(1, 5))],
                 vec![5, 6],
                 "not lin",
             ),
-            // Two appends in the other order.
+            // Two reordered appends.
             (vec![call(1, 2, appended(6, 2)), call(3, 4, appended(5, 1))], vec![5, 6], "not lin"),
-            // It took effect before it was asked for.
+            // An append that is visible before it was requested.
             (vec![call(1, 2, read(1, 5)), call(3, 4, Seen::Open { number: 5 })], vec![5], "not lin"),
         ] {
             let found = check(&calls, &list);

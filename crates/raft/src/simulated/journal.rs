@@ -1,5 +1,5 @@
-//! The machine that is replicated here: a list that only grows. Each reply contains the command's place in the list, so
-//! the order in which commands took effect is known, and need not be searched for.
+//! The simulation's state machine: an append-only list. Each reply contains the command's position, so the checker does
+//! not have to search for an order.
 
 use std::{cell::RefCell, collections::BTreeMap};
 
@@ -8,14 +8,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::Machine;
 
-/// All that was appended, in order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Journal {
     pub(super) entries: Vec<u64>,
     pub(super) newest: Revision,
 }
 
-/// Appends a number that no other command of the run has.
+/// Appends a number that is unique within the run.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Append(pub(super) u64);
 
@@ -37,7 +36,7 @@ impl Machine for Journal {
     }
 }
 
-/// What all nodes of a run applied together. A run is one thread.
+/// The commands applied by any node. Thread-local, because each run uses one thread.
 #[derive(Default)]
 struct Applied {
     commands: BTreeMap<Revision, u64>,
@@ -48,17 +47,17 @@ thread_local! {
     static APPLIED: RefCell<Applied> = RefCell::default();
 }
 
-/// Begins a run.
+/// Resets the state for a new run.
 pub(super) fn begin() {
     APPLIED.take();
 }
 
-/// The first promise of consensus that was broken in this run.
+/// The first invariant violation of this run.
 pub(super) fn broken() -> Option<String> {
     APPLIED.with_borrow(|applied| applied.broken.clone())
 }
 
-/// Takes note of a promise that was broken, unless another one was before.
+/// Records an invariant violation. Only the first one is kept.
 pub(super) fn break_promise(what: String) {
     APPLIED.with_borrow_mut(|applied| {
         applied.broken.get_or_insert(what);

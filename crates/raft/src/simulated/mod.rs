@@ -1,22 +1,23 @@
-//! Consensus as it ships, under a simulated network, disk and clock: openraft, our log store, voter changes and peer
-//! traffic, in one thread and in paused time, which passes only when every task waits.
+//! Runs the production consensus code on a simulated network, disk and clock. This covers openraft, the log store,
+//! voter changes and peer messages. A run uses one thread and tokio's paused clock.
 //!
-//! Promise: a run is a function of its seed. One that fails prints its seed, what happened, and the command that
-//! repeats it.
+//! Guarantees: a run is determined by its seed. A failing run prints the seed, a trace and the command to reproduce it.
 //!
-//! Only two things are replaced, each behind a seam with one shipped user: `net` carries messages behind `carry`, and
-//! `store::disk` is a disk in memory. So gRPC, TLS, files and the thread that flushes are not tested here, but in
-//! `tests/`. A crash takes effect at one moment: the disk is turned off, and what was not flushed is lost.
+//! Only the transport (`net`) and the disk (`store::disk`) are replaced. gRPC, real files and the flush thread are
+//! covered by `tests/` instead, and TLS is not used. A crash is instantaneous, and a power loss discards unflushed
+//! writes.
 //!
-//! What a run checks: an entry of the log is the same command on every node. An acknowledged command is in the list,
-//! once, and a refused one is not. What all clients saw is linearizable. When the faults end, the group works, and
-//! every node starts again.
+//! Each run checks that:
 //!
-//! Code in this crate must read no clock but tokio's and start no thread in a run; otherwise
+//! - all nodes apply the same command at each log index;
+//! - an acknowledged command is applied exactly once, and a rejected one never;
+//! - the clients' history is linearizable;
+//! - once the faults stop, every node restarts and the group makes progress.
+//!
+//! During a run, this crate must use only tokio's clock and must not start threads; otherwise
 //! `a_run_is_a_function_of_its_seed` fails.
 //!
-//! The replicated machine is a list and not the fleet machine, because that one forgives duplicates, which have to be
-//! seen here.
+//! The state machine is a list, because the fleet machine is idempotent and would hide duplicate commands.
 
 mod chance;
 mod clients;
@@ -40,16 +41,14 @@ use self::{
 };
 use crate::{Role, runtime::Runtime};
 
-/// How many seeds are played unless asked for otherwise.
+/// The default number of seeds.
 const SEEDS: u64 = 30;
-/// For so long things go wrong in a run.
+/// The duration of the fault injection phase.
 const TROUBLE: Duration = Duration::from_secs(25);
-/// So long a group that is well again may take to work again.
+/// The time that the group has to recover after the faults stop.
 const RECOVERY: Duration = Duration::from_secs(60);
-/// Callers in a run.
 const CLIENTS: usize = 3;
 
-/// What a run was.
 #[derive(Debug, PartialEq, Eq)]
 struct Played {
     calls: Vec<Call>,
@@ -58,7 +57,7 @@ struct Played {
     end: Result<(), String>,
 }
 
-/// Plays one seed.
+/// Runs the simulation with one seed.
 fn play(seed: u64) -> Played {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_time().start_paused(true).build().unwrap();
@@ -93,9 +92,9 @@ async fn run(world: &World) -> Result<(), String> {
     }
 }
 
-/// Ends all trouble, waits until the group works and its voters agree, and returns their list.
+/// Clears all faults, waits until the group commits again and its voters converge, and returns the final list.
 async fn settle(world: &World) -> Result<Vec<u64>, String> {
-    // What was begun (a start, a slow disk) ends first.
+    // Let pending restarts and disk slowdowns finish.
     sleep(Duration::from_secs(6)).await;
     world.tell("from now on all is well");
     world.net.heal();
@@ -116,7 +115,7 @@ async fn settle(world: &World) -> Result<Vec<u64>, String> {
         let Some(leader) = leaders.into_iter().max_by_key(|up| up.node.status().borrow().term) else {
             continue;
         };
-        // A change of voters that a leader's loss cut in half is completed by asking again.
+        // Complete a voter change that a leader failure interrupted.
         let now = leader.node.status().borrow().clone();
         let voters: Vec<_> = now.quorums.last().into_iter().flatten().cloned().collect();
         if now.changing && !faults::vote(&leader, &voters, false).await {
@@ -129,7 +128,7 @@ async fn settle(world: &World) -> Result<Vec<u64>, String> {
     agree(world, &leader, deadline).await
 }
 
-/// Waits until all voters have applied what the leader has.
+/// Waits until all voters have caught up with the leader's state.
 async fn agree(world: &World, leader: &Up, deadline: Instant) -> Result<Vec<u64>, String> {
     let state = leader.node.state().borrow().clone();
     let voters = leader.node.status().borrow().voters.clone();
@@ -173,7 +172,7 @@ fn number(name: &str) -> Option<u64> {
     env::var(name).ok().map(|value| value.parse().unwrap_or_else(|_| panic!("{name} is no number: {value}")))
 }
 
-/// `DEPLOYINATOR_SEED` plays one seed alone, and `DEPLOYINATOR_SEEDS` more than the usual ones.
+/// `DEPLOYINATOR_SEED` runs a single seed, and `DEPLOYINATOR_SEEDS` sets the number of seeds.
 #[test]
 fn what_is_acknowledged_stays_in_order_whatever_happens_to_network_disks_and_nodes() {
     if env::var_os("RUST_LOG").is_some() {

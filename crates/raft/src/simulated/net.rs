@@ -1,5 +1,5 @@
-//! The network between the nodes of a run. Messages are late, out of order or lost; a cut link holds them back, and may
-//! deliver them when their sender has stopped waiting for the answer.
+//! A simulated network that delays, reorders and drops messages. A cut link may hold a message, and deliver it after
+//! the sender has timed out.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,24 +28,23 @@ use crate::{
     runtime::Runtime,
 };
 
-/// One life of a node, from its start to its crash.
+/// Incremented each time a node starts.
 pub(super) type Life = u64;
 
-/// Where a node is called, in which life of it.
+/// A running node's epoch and peer service.
 type Door = (Life, Arc<PeerService<Journal>>);
 
-/// From whom to whom.
+/// A sender and a receiver.
 type Link = (NodeId, NodeId);
 
-/// The network. Clones share it.
+/// A shared handle to the network.
 #[derive(Clone)]
 pub(super) struct Net {
     chance: Chance,
     doors: Arc<Mutex<BTreeMap<NodeId, Door>>>,
     cut: watch::Sender<BTreeSet<Link>>,
-    /// So many messages of a hundred are lost.
+    /// The percentage of messages to drop.
     loss: Arc<Mutex<u64>>,
-    /// How many of each kind were answered.
     answered: Arc<Mutex<BTreeMap<String, u64>>>,
 }
 
@@ -55,17 +54,17 @@ impl Net {
         Self { chance, doors: Arc::default(), cut, loss: Arc::default(), answered: Arc::default() }
     }
 
-    /// How many messages of each kind were answered.
+    /// The number of handled messages, by kind.
     pub(super) fn answered(&self) -> BTreeMap<String, u64> {
         self.answered.lock().unwrap().clone()
     }
 
-    /// A node lives, and can be called.
+    /// Makes a started node reachable.
     pub(super) fn open(&self, node: &NodeId, life: Life, peer: PeerService<Journal>) {
         self.doors.lock().unwrap().insert(node.clone(), (life, Arc::new(peer)));
     }
 
-    /// A node crashed: nothing that it says from now on is heard.
+    /// Disconnects a crashed node. Its later messages are dropped.
     pub(super) fn shut(&self, node: &NodeId) {
         self.doors.lock().unwrap().remove(node);
     }
@@ -86,7 +85,7 @@ impl Net {
         *self.loss.lock().unwrap() = percent;
     }
 
-    /// How `node` reaches the others in this life.
+    /// The transport for `node` in the given epoch.
     pub(super) fn line(&self, node: NodeId, life: Life) -> Line {
         Line { net: self.clone(), from: node, life }
     }
@@ -99,7 +98,7 @@ impl Net {
         self.door(node).is_some_and(|(now, _)| now == life)
     }
 
-    /// One way of a message. It may never end.
+    /// Simulates one-way delivery. Never returns if the message is dropped.
     async fn pass(&self, link: Link) {
         let late = if self.chance.percent(3) { 50..=400 } else { 1..=8 };
         let (delay, is_lost) = (self.chance.millis(late), self.chance.percent(*self.loss.lock().unwrap()));
@@ -107,13 +106,13 @@ impl Net {
             pending::<()>().await;
         }
         sleep(delay).await;
-        // What was held back arrives when the way is open again.
+        // Hold the message until the link is restored.
         let mut cut = self.cut.subscribe();
         let opened = cut.wait_until(|cut| !cut.contains(&link)).await;
         assert!(opened.is_ok(), "the network outlives its messages");
     }
 
-    /// There and back, whether or not anybody waits for it.
+    /// Delivers a request and its response, even if the caller has timed out.
     async fn exchange(self, from: NodeId, to: NodeId, request: PeerRequest) -> Result<PeerResponse, Status> {
         let gone = || Status::unavailable("nobody is there");
         let (life, peer) = self.door(&to).ok_or_else(gone)?;
@@ -123,7 +122,7 @@ impl Net {
         }
         let kind = request.kind.clone();
         let answer = peer.exchange(Request::new(request)).await;
-        // What a node did after its crash, it did not do.
+        // Discard a response that was produced after the node crashed.
         if !self.lives(&to, life) {
             return Err(gone());
         }
@@ -133,7 +132,7 @@ impl Net {
     }
 }
 
-/// How one node reaches the others.
+/// One node's transport on the simulated network.
 pub(super) struct Line {
     net: Net,
     from: NodeId,
@@ -154,7 +153,7 @@ impl Carry for Line {
         let (net, from, to) = (self.net.clone(), self.from.clone(), to.clone());
         let (sender, answer) = oneshot::channel();
         drop(Runtime::spawn(async move {
-            // Whoever asked may have given up.
+            // The caller may have timed out.
             let _ = sender.send(net.exchange(from, to, request).await);
         }));
         let refused = match answer.await {
@@ -162,7 +161,7 @@ impl Carry for Line {
             Ok(Err(status)) => status,
             Err(_) => Status::unavailable("the run has ended"),
         };
-        // As long as it takes to learn that nobody is there.
+        // Simulate the latency of a refused connection.
         sleep(Duration::from_millis(1)).await;
         Err(NotCarried::Failed(Box::new(refused)))
     }

@@ -1,4 +1,4 @@
-//! Tokio as openraft sees it in a run: every random choice follows from a seed.
+//! A deterministic async runtime for openraft.
 
 use std::{cell::Cell, time::Duration};
 
@@ -12,12 +12,12 @@ use super::watch::InOrder;
 
 type Inner = DeterministicRng<TokioRuntime>;
 
-/// Tokio, with chance from a seed and channels that wake in order.
+/// Tokio, with a seeded RNG and watch channels that wake receivers in order.
 #[derive(Debug)]
 pub(crate) struct Seeded(Inner);
 
 impl Seeded {
-    /// Runs `future`, and whatever it spawns, with chance from this seed.
+    /// Runs `future` and the tasks that it spawns with an RNG seeded from `seed`.
     pub(crate) fn scope<F: Future>(seed: u64, future: F) -> TaskLocalFuture<Cell<u64>, F> {
         Inner::scope(seed, future)
     }

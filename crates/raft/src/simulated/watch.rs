@@ -1,5 +1,4 @@
-//! A watch channel that wakes its readers in the order in which they came. Tokio's draws that order from a random
-//! source that cannot be seeded.
+//! A watch channel that wakes receivers in FIFO order. Tokio's channel randomizes the order, and cannot be seeded.
 
 use std::{
     future::poll_fn,
@@ -12,7 +11,7 @@ use openraft::{
     rt::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender},
 };
 
-/// What openraft makes its channels of in a run.
+/// The [`Watch`] implementation for simulations.
 pub(crate) struct InOrder;
 
 struct Shared<T> {
@@ -27,10 +26,8 @@ struct Ends {
     waiting: Vec<Waker>,
 }
 
-/// The end that tells.
 pub(crate) struct Sender<T>(Arc<Shared<T>>);
 
-/// An end that is told.
 pub(crate) struct Receiver<T> {
     shared: Arc<Shared<T>>,
     seen: u64,

@@ -1,4 +1,4 @@
-//! Five hosts, some of which form a group, and what can be done to them.
+//! Five simulated hosts, with operations to start, crash and slow them down.
 
 use std::{
     collections::BTreeMap,
@@ -26,10 +26,10 @@ use crate::{
     store::{Disk, Store},
 };
 
-/// All hosts there are. The group begins with the first three.
+/// The first three hosts are the initial voters.
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 
-/// What a run is about. Clones share it.
+/// A shared handle to the simulation's state.
 #[derive(Clone)]
 pub(super) struct World {
     pub(super) chance: Chance,
@@ -39,7 +39,7 @@ pub(super) struct World {
     began: Instant,
 }
 
-/// What happened.
+/// The history, trace and event counts of a run.
 #[derive(Default)]
 struct Record {
     steps: u64,
@@ -50,13 +50,12 @@ struct Record {
 
 struct Host {
     disk: Disk,
-    /// How long a flush takes, at least and at most, in milliseconds.
+    /// The minimum and maximum flush latency.
     flush_ms: Arc<Mutex<(u64, u64)>>,
     life: Life,
     up: Option<Up>,
 }
 
-/// A node that runs.
 #[derive(Clone)]
 pub(super) struct Up {
     pub(super) name: NodeId,
@@ -65,7 +64,7 @@ pub(super) struct Up {
 }
 
 impl Up {
-    /// What a client gets of a call to this node: nothing, once it has crashed.
+    /// Awaits a call to this node. Returns `None` if the node crashes first.
     pub(super) async fn answers<T>(&self, call: impl Future<Output = T>) -> Option<T> {
         let mut crashed = self.crashed.subscribe();
         tokio::select! {
@@ -84,7 +83,7 @@ pub(super) fn names() -> Vec<NodeId> {
     NAMES.iter().map(|name| name.parse().unwrap()).collect()
 }
 
-/// Where a host is. Nobody connects there: the network goes by names.
+/// A placeholder address. The simulated network routes by node id.
 pub(super) fn address(name: &NodeId) -> SocketAddr {
     let number = NAMES.iter().position(|known| *known == name.as_str()).unwrap();
     SocketAddr::from(([127, 0, 0, 1], 1 + u16::try_from(number).unwrap()))
@@ -100,7 +99,7 @@ impl World {
         Self { chance, net, hosts, record, began: Instant::now() }
     }
 
-    /// Starts a host's node on what its disk holds, unless it runs.
+    /// Starts a host's node from its disk, unless it is already running.
     pub(super) async fn start(&self, name: &NodeId) {
         let (disk, flush_ms, life) = {
             let mut hosts = self.hosts.lock().unwrap();
@@ -133,7 +132,7 @@ impl World {
         }
     }
 
-    /// Ends a node at once. What was not flushed is lost with the power; a killed process leaves it to the system.
+    /// Crashes a node. A power loss discards unflushed writes; a kill keeps them.
     pub(super) fn crash(&self, name: &NodeId, loses_power: bool) {
         let up = {
             let mut hosts = self.hosts.lock().unwrap();
@@ -151,17 +150,17 @@ impl World {
         drop(Runtime::spawn(async move { up.node.halt().await }));
     }
 
-    /// Makes a disk slow, or fast again.
+    /// Sets the range of a disk's flush latency.
     pub(super) fn flushes_take(&self, name: &NodeId, millis: (u64, u64)) {
         *self.hosts.lock().unwrap()[name].flush_ms.lock().unwrap() = millis;
     }
 
-    /// The nodes that run.
+    /// The running nodes.
     pub(super) fn up(&self) -> Vec<Up> {
         self.hosts.lock().unwrap().values().filter_map(|host| host.up.clone()).collect()
     }
 
-    /// One that believes that it leads, or any.
+    /// A random node that claims to be the leader, or any running node if there is none.
     pub(super) fn some_leader(&self) -> Option<Up> {
         let up = self.up();
         let leaders: Vec<Up> = up.iter().filter(|up| up.leads()).cloned().collect();
@@ -169,7 +168,7 @@ impl World {
         (!of.is_empty()).then(|| self.chance.pick(&of))
     }
 
-    /// Nobody told this node to stop.
+    /// Records a violation if the node has stopped unexpectedly.
     pub(super) fn check_runs(&self, up: &Up) {
         let status = up.node.status().borrow().clone();
         if status.role == Role::Stopped {
@@ -177,7 +176,7 @@ impl World {
         }
     }
 
-    /// Counts what clients do: whatever is counted later happened later.
+    /// Advances the logical clock, and returns its value.
     pub(super) fn step(&self) -> u64 {
         let mut record = self.record.lock().unwrap();
         record.steps += 1;
@@ -192,7 +191,7 @@ impl World {
         self.record.lock().unwrap().calls.clone()
     }
 
-    /// Takes a note for whoever looks at a failure.
+    /// Adds a line to the trace that is printed on failure.
     pub(super) fn tell(&self, what: impl AsRef<str>) {
         let line = format!("{:>6} ms  {}", self.began.elapsed().as_millis(), what.as_ref());
         self.record.lock().unwrap().trace.push(line);
@@ -202,7 +201,7 @@ impl World {
         self.record.lock().unwrap().trace.clone()
     }
 
-    /// Counts that something was met.
+    /// Counts an event for the coverage check.
     pub(super) fn meet(&self, what: &str) {
         *self.record.lock().unwrap().met.entry(what.to_owned()).or_default() += 1;
     }
@@ -212,7 +211,7 @@ impl World {
     }
 }
 
-/// Milliseconds that a flush takes on a disk that is well.
+/// The range of flush latencies of a healthy disk, in milliseconds.
 pub(super) const FAST: (u64, u64) = (0, 6);
 
 fn options(name: &NodeId) -> Options {
@@ -224,7 +223,7 @@ fn options(name: &NodeId) -> Options {
         snapshot: Duration::from_secs(5),
         ..Timers::default()
     };
-    // Often, so that many runs meet a snapshot that is sent.
+    // Compact often, so that many runs include a snapshot transfer.
     options.compaction = Compaction { every: 25, keep: 5 };
     options
 }

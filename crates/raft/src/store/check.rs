@@ -1,4 +1,4 @@
-//! Reads all that the file holds, once, before anything is built on it.
+//! Validates the whole store when it is opened.
 
 use std::io;
 
@@ -11,7 +11,7 @@ use crate::{
     types::{Entry, LogId, Vote},
 };
 
-/// Every value can be read, and the log has no hole between what was purged and its end.
+/// Checks that every value can be decoded, and that the log has no gaps after the purge mark.
 pub(super) fn check<M: Machine>(store: &Store) -> Result<(), OpenError> {
     let path = || store.path().to_owned();
     let unreadable = |what: String| {

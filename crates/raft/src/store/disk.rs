@@ -1,4 +1,4 @@
-//! A disk in memory, for tests: its flushes can be held back, and it knows what of it survives a loss of power.
+//! An in-memory disk for tests, which can block flushes and simulate a power loss.
 
 use std::{
     io,
@@ -13,7 +13,6 @@ use tokio::{sync::mpsc, time::sleep};
 use super::{Inner, LOG, META, SNAPSHOT, Store, check, flush};
 use crate::{Machine, OpenError, runtime::Runtime};
 
-/// A disk whose flushes can be held back, and that knows what of it survives.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Disk {
     state: Arc<(Mutex<State>, Condvar)>,
@@ -21,15 +20,15 @@ pub(crate) struct Disk {
 
 #[derive(Debug, Default)]
 struct State {
-    /// What programs read.
+    /// The content visible to reads.
     written: Vec<u8>,
-    /// What a loss of power leaves.
+    /// The content that survives a power loss.
     durable: Vec<u8>,
-    /// Where the two differ.
+    /// The ranges in which `written` and `durable` may differ.
     unflushed: Vec<std::ops::Range<usize>>,
     held: bool,
     off: bool,
-    /// Flushes that wait to be let go.
+    /// The number of blocked flushes.
     waiting: usize,
 }
 
@@ -39,17 +38,17 @@ impl Disk {
         Self { state: Arc::new((Mutex::new(state), Condvar::new())) }
     }
 
-    /// What is left when the machine loses its power.
+    /// A copy with only the flushed writes.
     pub(crate) fn after_power_loss(&self) -> Self {
         Self::of(self.state.0.lock().unwrap().durable.clone())
     }
 
-    /// What is left when the process is killed.
+    /// A copy with all writes.
     pub(crate) fn after_kill(&self) -> Self {
         Self::of(self.state.0.lock().unwrap().written.clone())
     }
 
-    /// Nothing becomes durable here any more.
+    /// Makes all later flushes fail.
     pub(crate) fn turn_off(&self) {
         self.state.0.lock().unwrap().off = true;
     }
@@ -59,7 +58,7 @@ impl Disk {
         self.state.1.notify_all();
     }
 
-    /// Waits until a flush is held back.
+    /// Waits until a flush is blocked.
     pub(super) fn until_held_back(&self) {
         let state = self.state.0.lock().unwrap();
         let waited =
@@ -83,7 +82,7 @@ impl StorageBackend for Disk {
         let (mut state, len) = (self.state.0.lock().unwrap(), usize::try_from(len).unwrap());
         let before = state.written.len();
         state.written.resize(len, 0);
-        // Should it grow again before the next flush, what was there is gone.
+        // Mark the truncated range as dirty, in case the file grows again before the next flush.
         state.unflushed.push(len.min(before)..before);
         Ok(())
     }
@@ -117,7 +116,7 @@ impl StorageBackend for Disk {
 }
 
 impl Store {
-    /// A store on a disk in memory, empty or as a node left it, whose flushes take as long as `pause` says in the runtime's time.
+    /// Opens a store on an in-memory disk. `pause` returns the latency of each flush, in simulated time.
     pub(crate) fn simulated<M: Machine>(
         disk: &Disk,
         pause: impl Fn() -> Duration + Send + 'static,
@@ -136,7 +135,7 @@ impl Store {
         Ok(store)
     }
 
-    /// Makes the tables of an empty file.
+    /// Creates any missing tables.
     pub(super) fn tables(&self) -> io::Result<()> {
         self.write(|transaction| {
             transaction.open_table(META)?;
@@ -147,7 +146,7 @@ impl Store {
     }
 }
 
-/// Flushes as the thread of [`flush::start`] does, in a task.
+/// Like [`flush::start`], but uses a task instead of a thread.
 fn flushes(store: Weak<Inner>, pause: impl Fn() -> Duration + Send + 'static) -> flush::Flushes {
     let (sender, mut waiting) = mpsc::unbounded_channel::<flush::Done>();
     drop(Runtime::spawn(async move {

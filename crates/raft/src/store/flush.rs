@@ -1,8 +1,8 @@
-//! Makes appended entries durable, on a thread of its own. While the disk works, the entries are already on their way
-//! to the peers, and one flush serves all entries that waited when it began.
+//! Flushes appended entries on a dedicated thread, in parallel with replication. One flush covers all entries that were
+//! pending when it started.
 //!
-//! Promise: an entry is reported as durable only after a flush has ended that began after the entry was appended. Every
-//! waiting caller gets an answer, also when the store is closed.
+//! Guarantees: an entry is reported as durable only by a flush that started after it was appended. Every callback is
+//! invoked, even if the store is closed.
 //!
 //! Appending, committing and reading do not wait for a flush, unless the disk is far behind. A vote, a truncation, a purge and a snapshot do.
 
@@ -14,13 +14,13 @@ use std::{
 
 use super::{Inner, Store};
 
-/// Told how the flush went. Never called twice.
+/// A callback that receives the result of a flush.
 pub(super) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// Takes those who wait for a flush.
+/// Queues a callback for the next flush.
 pub(super) type Flushes = Box<dyn Fn(Done) + Send + Sync>;
 
-/// Starts the thread. It ends when all handles of the store are gone.
+/// Starts the flush thread, which exits when the last handle to the store is dropped.
 pub(super) fn start(store: Weak<Inner>) -> io::Result<Flushes> {
     let (sender, waiting) = mpsc::channel();
     thread::Builder::new().name("raft-flush".to_owned()).spawn(move || run(&store, &waiting))?;
@@ -37,7 +37,7 @@ fn run(store: &Weak<Inner>, waiting: &mpsc::Receiver<Done>) {
         let batch: Vec<Done> = std::iter::once(first).chain(waiting.try_iter()).collect();
         let flushed = match store.upgrade() {
             Some(inner) => Store { inner }.sync(),
-            // The last handle was dropped, and with it whoever waited.
+            // The store was dropped, so no caller is waiting.
             None => return,
         };
         for done in batch {

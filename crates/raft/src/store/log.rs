@@ -1,4 +1,4 @@
-//! openraft's view of the store: entries, vote, commit and purge marks.
+//! Implements openraft's log storage: entries, the vote, and the commit and purge marks.
 
 use std::{fmt::Debug, io, ops::RangeBounds};
 
@@ -16,13 +16,13 @@ use crate::{
     types::{Entry, LogId, Types, Vote},
 };
 
-/// Entries for one message stop here, in bytes; a single entry may be larger.
+/// The size limit of the entries in one message. A single entry may exceed it.
 const BATCH_LIMIT_BYTES: usize = 4 << 20;
-/// With so many entries waiting for the disk, appending waits too: a leader whose disk hangs is then replaced.
+/// Appends block once this many entries are unflushed, so that a leader with a hung disk gets replaced.
 pub(super) const PENDING_LIMIT: usize = 256;
 
 impl Store {
-    /// The last entry's id: of the log, or of what was purged.
+    /// The id of the last log entry, or the purge mark if the log is empty.
     pub(crate) fn last<M: Machine>(&self) -> io::Result<Option<LogId<M>>> {
         let last = self.with(|database| {
             if let Some((_, bytes)) = self.pending().entries.back() {
@@ -43,7 +43,7 @@ impl Store {
         limit_bytes: usize,
     ) -> io::Result<Vec<Entry<M>>> {
         let raw = self.with(|database| {
-            // Both of the same moment: an entry may be in both, and is never in neither.
+            // Capture both under the lock, so that a concurrent flush cannot hide an entry. An entry may appear in both.
             let (transaction, tail) = {
                 let pending = self.pending();
                 (database.begin_read()?, pending.within(&range))
@@ -128,7 +128,7 @@ impl<M: Machine> RaftLogStorage<Types<M>> for Store {
         if PENDING_LIMIT <= self.pending().entries.len() {
             self.sync()?;
         }
-        // Readable at once, so that the peers get it while the disk works; durable when `flushed` is told.
+        // Entries are readable immediately, so replication overlaps the flush. They are durable once `flushed` is called.
         self.with(|_| {
             self.pending().entries.extend(encoded);
             Ok(())
@@ -139,7 +139,7 @@ impl<M: Machine> RaftLogStorage<Types<M>> for Store {
 
     async fn truncate_after(&mut self, last: Option<LogId<M>>) -> io::Result<()> {
         let first_gone = last.map_or(0, |last| last.index() + 1);
-        // First, so that no reader finds an entry pending that is gone from the file.
+        // Flush first, so that readers cannot find truncated entries in the pending buffer.
         self.sync()?;
         self.write(|transaction| {
             transaction.open_table(LOG)?.retain_in(first_gone.., |_, _| false)?;

@@ -1,7 +1,8 @@
-//! The durable half of a node: one redb file that holds its log, its vote and its snapshot.
+//! A node's persistent storage: one redb file with the log, the vote and the snapshot.
 //!
-//! Promise: what was acknowledged is on disk, and a file that cannot be trusted is refused when it is opened.
-//! Absent on purpose: repair. Raft's other copies are the repair.
+//! Guarantees: acknowledged writes are on disk, and a corrupt file is rejected when it is opened.
+//!
+//! Out of scope: repair. Lost data is recovered from the other replicas.
 
 mod check;
 #[cfg(test)]
@@ -31,16 +32,16 @@ pub(crate) use disk::Disk;
 pub use open::OpenError;
 pub(crate) use snapshot::StoredSnapshot;
 
-/// Version of what the tables hold. An older program refuses a newer one.
+/// The storage format version. Older releases reject a newer version.
 const FORMAT: u32 = 1;
 /// Name of the file in the node's directory.
 const FILE_NAME: &str = "raft.redb";
 
 /// Log entries by index, each as JSON.
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
-/// Single values by the names below, each as JSON.
+/// JSON values, stored under the keys below.
 const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
-/// The newest snapshot: its description and its state, as JSON.
+/// The latest snapshot's metadata and state, as JSON.
 const SNAPSHOT: TableDefinition<&str, &[u8]> = TableDefinition::new("snapshot");
 
 const KEY_FORMAT: &str = "format";
@@ -52,7 +53,7 @@ const KEY_PURGED: &str = "purged";
 const KEY_SNAPSHOT_META: &str = "meta";
 const KEY_SNAPSHOT_STATE: &str = "state";
 
-/// A handle to the file. Clones share it.
+/// A shared handle to the file.
 #[derive(Clone)]
 pub(crate) struct Store {
     inner: Arc<Inner>,
@@ -60,12 +61,11 @@ pub(crate) struct Store {
 
 struct Inner {
     path: PathBuf,
-    /// `None` once closed, so that the file's lock is gone although openraft's tasks still hold handles.
+    /// `None` once closed, which releases the file lock even while openraft's tasks hold handles.
     database: RwLock<Option<Database>>,
     pending: Mutex<Pending>,
-    /// Held from copying what is pending until it is forgotten.
+    /// Serializes writers, from copying `pending` until the written entries are removed from it.
     writer: Mutex<()>,
-    /// Those who wait for a flush.
     flushes: flush::Flushes,
 }
 
@@ -74,7 +74,7 @@ impl Store {
         Self::flushed_by(path, database, flush::start)
     }
 
-    /// A store whose flushes `start` takes care of.
+    /// Creates a store with a custom flusher.
     fn flushed_by(
         path: PathBuf,
         database: Database,
@@ -96,10 +96,10 @@ impl Store {
         &self.inner.path
     }
 
-    /// Releases the file and its lock. Whatever comes later fails.
+    /// Closes the file and releases its lock. Later operations fail.
     pub(crate) fn close(&self) {
         let has_mark = self.pending().committed.is_some();
-        // Nothing that is pending was promised to anybody.
+        // Errors can be ignored, because pending writes have not been acknowledged.
         let _ = if has_mark { self.write(|_| Ok(())) } else { self.sync() };
         drop(self.inner.database.write().unwrap_or_else(|poisoned| poisoned.into_inner()).take());
     }
@@ -116,18 +116,18 @@ impl Store {
         }
     }
 
-    /// Has `done` told once all that was written until now is durable.
+    /// Calls `done` once all entries appended so far are durable.
     fn flush(&self, done: flush::Done) {
         (self.inner.flushes)(done);
     }
 
-    /// Makes all entries durable that were appended before.
+    /// Flushes all pending entries synchronously.
     fn sync(&self) -> io::Result<()> {
         let is_durable = self.with(|_| Ok(self.pending().entries.is_empty()))?;
         if is_durable { Ok(()) } else { self.write(|_| Ok(())) }
     }
 
-    /// redb says what happened, and not to which file.
+    /// Adds the file's path, which redb's errors lack.
     fn of_this_file(&self, error: &redb::Error) -> io::Error {
         let path = self.path().display();
         match error {
@@ -140,14 +140,14 @@ impl Store {
         self.with(|database| act(&database.begin_read()?))
     }
 
-    /// Writes what is pending, and then what `act` does. All of it is durable on return.
+    /// Writes the pending data and runs `act`, in one durable transaction.
     fn write<T>(&self, act: impl FnOnce(&WriteTransaction) -> Result<T, redb::Error>) -> io::Result<T> {
         let steps = |database: &Database| {
             let _turn = self.inner.writer.lock().unwrap_or_else(PoisonError::into_inner);
             let mut transaction = database.begin_write()?;
             transaction.set_durability(Durability::Immediate)?;
-            // Otherwise damage to the last commit passes for one that was torn, and after a crash the one before it is shown:
-            // a vote that was promised would be forgotten.
+            // Without this, redb mistakes corruption of the last commit for a torn write and rolls it back after a
+            // crash, which could lose a granted vote.
             transaction.set_two_phase_commit(true);
             let pending = self.pending().clone();
             pending.write(&transaction)?;

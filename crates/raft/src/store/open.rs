@@ -1,4 +1,4 @@
-//! Opens the file, or says why not and what to do about it.
+//! Creates, opens and validates the store's file.
 
 use std::{
     cell::Cell,
@@ -15,110 +15,86 @@ use redb::{Database, DatabaseError, ReadableDatabase as _, StorageError};
 use super::{FILE_NAME, FORMAT, KEY_CLUSTER, KEY_FORMAT, KEY_NODE, LOG, META, SNAPSHOT, Store, check};
 use crate::{Machine, NodeId};
 
-/// Memory for pages of the file. Only the end of the log is read often.
+/// The size of the page cache. Only the end of the log is read often.
 const CACHE_LIMIT_BYTES: usize = 1 << 20;
 
-/// Why a node's file was not opened. Nothing in it was changed.
+/// An error from opening a node. The file is left unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The directory or the file cannot be made, read or written.
+    /// The directory or the file cannot be created, read or written.
     #[error("open {} for reading and writing: make it writable for this user, on a disk with free space", path.display())]
     Unusable {
-        /// The directory or the file.
         path: PathBuf,
-        /// What the system said.
         source: io::Error,
     },
     /// Another process has the file open.
     #[error("open {}: another process has it open; stop that one first", path.display())]
     Locked {
-        /// The file.
         path: PathBuf,
     },
     /// The file was written by a later release.
     #[error("open {}: it has format {found}, this release supports up to {supported}; run the release that wrote it, or a newer one", path.display())]
     NewerFormat {
-        /// The file.
         path: PathBuf,
-        /// The format that the file names.
         found: u32,
-        /// The newest format that is known here.
         supported: u32,
     },
     /// The file belongs to another node: a cloned disk, or a directory that was moved.
     #[error("open {}: it belongs to node {found}, this is node {expected}; give each node a directory of its own", path.display())]
     OtherNode {
-        /// The file.
         path: PathBuf,
-        /// The node that the file names.
         found: NodeId,
-        /// The node that was to be opened.
         expected: NodeId,
     },
     /// The file belongs to another cluster.
     #[error("open {}: it belongs to cluster {found}, this is cluster {expected}; use that cluster's id, or an empty directory and a new node id", path.display())]
     OtherCluster {
-        /// The file.
         path: PathBuf,
-        /// The cluster that the file names.
         found: ClusterId,
-        /// The cluster that was to be opened.
         expected: ClusterId,
     },
-    /// The file is torn, damaged, or not one of ours.
+    /// The file is truncated, corrupt, or not a Raft store.
     #[error("open {}: it is damaged ({problem}); this node cannot be recovered, and its host rejoins under a new node id", path.display())]
     Damaged {
-        /// The file.
         path: PathBuf,
-        /// What is wrong with it.
         problem: String,
     },
-    /// There was a file before, and now there is none.
+    /// The node's file has disappeared.
     #[error("open {}: it is missing; this node cannot be recovered, and its host rejoins under a new node id", path.display())]
     Gone {
-        /// The file.
         path: PathBuf,
     },
-    /// The file is whole, but holds something that this release cannot read.
+    /// The file is intact, but contains a value that this release cannot decode.
     #[error("open {}: {what} cannot be read by this release; run the release that wrote it, or a newer one", path.display())]
     Unreadable {
-        /// The file.
         path: PathBuf,
-        /// Which part of it.
+        /// The value that cannot be decoded.
         what: String,
-        /// Why it cannot be read.
         source: io::Error,
     },
-    /// The file is whole, but its state goes by rules that this release does not know.
+    /// The file is intact, but its state requires a newer release.
     #[error("open {}: {why}", path.display())]
     Outgrown {
-        /// The file.
         path: PathBuf,
-        /// What is not known, and what to do about it.
         why: String,
     },
     /// The timers contradict each other.
     #[error("start node {node}: its timers contradict each other ({problem})")]
     Timers {
-        /// The node.
         node: NodeId,
-        /// What is wrong with them.
         problem: String,
     },
-    /// The file was opened, but consensus did not start on it.
+    /// The file was opened, but openraft failed to start.
     #[error("start node {node} from {}: {problem}", path.display())]
     Start {
-        /// The node.
         node: NodeId,
-        /// The file.
         path: PathBuf,
-        /// What went wrong.
         problem: String,
     },
 }
 
 impl Store {
-    /// Whether there is a file in `dir` to be opened.
+    /// Fails if `dir` has no store file.
     pub(crate) fn is_there(dir: &Path) -> Result<(), OpenError> {
         let path = dir.join(FILE_NAME);
         match path.try_exists() {
@@ -128,7 +104,7 @@ impl Store {
         }
     }
 
-    /// Opens the file in `dir`, makes it where there is none, and checks all that it holds.
+    /// Opens or creates the file in `dir`, and validates it.
     pub(crate) fn open<M: Machine>(
         dir: &Path,
         node: &NodeId,
@@ -147,7 +123,7 @@ impl Store {
         Self::load::<M>(&path, || builder().open(&path), node, cluster)
     }
 
-    /// Checks all that the file at `path` holds, once `opened` has opened it.
+    /// Opens the database with `opened`, and validates it.
     pub(super) fn load<M: Machine>(
         path: &Path,
         opened: impl FnOnce() -> Result<Database, DatabaseError>,
@@ -159,7 +135,7 @@ impl Store {
         identity.check(path, node, cluster)?;
         let damaged =
             |problem: &str| OpenError::Damaged { path: path.to_owned(), problem: problem.to_owned() };
-        // After a crash redb checks all that it holds by itself; after a clean stop it trusts the file, we do not.
+        // redb verifies checksums only after a crash. Verify them after a clean shutdown too.
         if !guarded(path, || database.check_integrity())? {
             return Err(damaged("its checksums do not match"));
         }
@@ -171,14 +147,14 @@ impl Store {
     }
 }
 
-/// redb would take up to a gibibyte of memory for a file that is read once.
+/// Limits redb's cache, which defaults to 1 GiB.
 pub(super) fn builder() -> redb::Builder {
     let mut builder = Database::builder();
     builder.set_cache_size(CACHE_LIMIT_BYTES);
     builder
 }
 
-/// Makes the file under another name first, so that a crash in between leaves none rather than half of one.
+/// Creates the file under a temporary name and renames it, so that a crash cannot leave a partial file.
 fn create(dir: &Path, path: &Path, node: &NodeId, cluster: &ClusterId) -> Result<(), OpenError> {
     let draft = dir.join(format!("{FILE_NAME}.new"));
     let steps = || -> io::Result<()> {
@@ -195,7 +171,7 @@ fn create(dir: &Path, path: &Path, node: &NodeId, cluster: &ClusterId) -> Result
     steps().map_err(|source| OpenError::Unusable { path: path.to_owned(), source })
 }
 
-/// Names whose file it is, and makes the tables.
+/// Creates the tables, and writes the format version, node id and cluster id.
 pub(super) fn fill(database: &Database, node: &NodeId, cluster: &ClusterId) -> io::Result<()> {
     let (node, cluster, format) =
         (serde_json::to_vec(node)?, serde_json::to_vec(cluster)?, serde_json::to_vec(&FORMAT)?);
@@ -215,7 +191,7 @@ pub(super) fn fill(database: &Database, node: &NodeId, cluster: &ClusterId) -> i
     steps().map_err(io::Error::other)
 }
 
-/// Whose file it is. `None` where the file does not say.
+/// The raw identity fields of a file. Missing fields are `None`.
 struct Identity {
     format: Option<Vec<u8>>,
     node: Option<Vec<u8>>,
@@ -263,8 +239,8 @@ fn field<T: serde::de::DeserializeOwned>(
     serde_json::from_slice(&bytes).map_err(|error| damaged(format!("its {key} is not readable: {error}")))
 }
 
-/// Runs one step of redb's, and says in our words why it failed. A file damaged in a way that redb does not
-/// foresee can make it panic, which is caught: nothing of the handle is used afterwards.
+/// Runs a redb operation, and converts its error. redb can panic on a corrupt file; catching the panic is safe, because
+/// the handle is not used afterwards.
 fn guarded<T>(path: &Path, step: impl FnOnce() -> Result<T, DatabaseError>) -> Result<T, OpenError> {
     let path = path.to_owned();
     let Some(result) = caught(step) else {
@@ -283,11 +259,11 @@ fn guarded<T>(path: &Path, step: impl FnOnce() -> Result<T, DatabaseError>) -> R
 }
 
 thread_local! {
-    /// A step of redb's runs on this thread whose panic is an answer.
+    /// Set while this thread runs an operation whose panic is reported as an error.
     static EXPECTED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs a step; nothing when it panicked. What we say of it is enough: nobody is shown a backtrace.
+/// Runs `step`, and returns `None` if it panics. Suppresses the panic message, because the caller reports an error.
 fn caught<T>(step: impl FnOnce() -> T) -> Option<T> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {

@@ -1,4 +1,4 @@
-//! What was appended and is not in the file yet. Peers and the machine read it from here while the disk works.
+//! Buffers appended entries until they are flushed, so that they can already be replicated and applied.
 
 use std::{collections::VecDeque, ops::RangeBounds};
 
@@ -7,10 +7,10 @@ use redb::WriteTransaction;
 
 use super::{KEY_COMMITTED, LOG, META};
 
-/// Goes into the file with the next transaction, whatever that is for: the file never has a later write without an earlier one.
+/// Unflushed data. Every transaction includes it, so writes reach the file in order.
 #[derive(Clone, Default)]
 pub(super) struct Pending {
-    /// The end of the log, by index.
+    /// The tail of the log, with indexes.
     pub(super) entries: VecDeque<(u64, Bytes)>,
     /// The commit mark, if it is newer than the file's.
     pub(super) committed: Option<Bytes>,
@@ -32,7 +32,7 @@ impl Pending {
         Ok(())
     }
 
-    /// Forgets what an earlier copy has written. What came since stays.
+    /// Removes the data in `written`, an earlier clone that is now on disk. Newer data stays.
     pub(super) fn forget(&mut self, written: &Self) {
         self.entries.drain(..written.entries.len());
         self.committed.take_if(|mark| Some(&*mark) == written.committed.as_ref());

@@ -1,4 +1,4 @@
-//! The newest snapshot: what the log was compacted into.
+//! Stores the latest snapshot.
 
 use std::io;
 
@@ -14,7 +14,7 @@ use crate::{
     types::{LogId, SnapshotMeta, Vote},
 };
 
-/// A snapshot as stored and sent: what it covers, and the machine's state as JSON.
+/// A snapshot's metadata, and the machine's state as JSON.
 pub(crate) struct StoredSnapshot<M: Machine> {
     pub(crate) meta: SnapshotMeta<M>,
     pub(crate) state: Bytes,
@@ -31,7 +31,7 @@ impl Store {
         raw.map(|(meta, state)| Ok(StoredSnapshot { meta: decode(&meta)?, state })).transpose()
     }
 
-    /// Fills an empty file with a state, as if all up to `last` had been compacted into it.
+    /// Initializes an empty store with a snapshot, as if the log had been compacted up to `last`.
     pub(crate) fn begin_with<M: Machine>(
         &self,
         snapshot: &StoredSnapshot<M>,
@@ -52,8 +52,8 @@ impl Store {
         })
     }
 
-    /// Keeps `snapshot`, unless the stored one covers as much: a build that ends after a newer snapshot was
-    /// installed must not take back what the log was purged up to.
+    /// Saves `snapshot` unless the stored one is newer. A slow build must not overwrite a snapshot installed in the
+    /// meantime, because the log may have been purged up to that one.
     pub(crate) fn save_snapshot<M: Machine>(&self, snapshot: &StoredSnapshot<M>) -> io::Result<()> {
         let meta = encode(snapshot.meta.clone())?;
         self.write(|transaction| {

@@ -1,4 +1,4 @@
-//! openraft's own suite, files that must be refused, and what the stored bytes look like.
+//! openraft's storage suite, the rejection of invalid files, and the on-disk format.
 
 use std::{fmt::Debug, fs, path::Path};
 
@@ -26,7 +26,7 @@ use crate::{
     types::{Entry, LogId, Proposal, SnapshotMeta, Types, Vote},
 };
 
-/// A page of redb's, in bytes. The first one holds its header.
+/// redb's page size. The first page holds the header.
 const PAGE_BYTES: usize = 4096;
 
 fn node() -> NodeId {
@@ -169,7 +169,7 @@ async fn a_torn_copy_is_refused() {
     }
 }
 
-/// Damage is found when the file is opened, or it hit nothing that matters.
+/// Corruption must either be detected on open or leave the entries intact.
 #[tokio::test]
 async fn a_flipped_byte_is_refused_or_harmless() {
     let whole = filled().await;
@@ -218,7 +218,7 @@ async fn a_late_snapshot_does_not_replace_a_newer_one() {
     assert_eq!(kept.meta.last_log_id, Some(log_id(160)));
 }
 
-/// Kills a store after it has promised a vote, and damages one page after the other that this has written.
+/// Copies the open file after a vote, as a kill would leave it, and corrupts each page that the vote changed in turn.
 #[tokio::test]
 async fn a_vote_is_not_forgotten_when_the_last_flush_is_damaged() {
     let dir = filled().await;

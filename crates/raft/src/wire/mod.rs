@@ -16,12 +16,12 @@ use crate::{
 /// Version of the envelope.
 pub(crate) const VERSION: u32 = 1;
 
-/// The state of a snapshot travels in parts of this size, in bytes, and what is left of it with the snapshot itself.
+/// The size of each [`SnapshotPart`]. The remainder is sent with [`InstallSnapshot`].
 pub(crate) const PART_BYTES: usize = 4 << 20;
 
-/// One kind of message, with the answer that belongs to it.
+/// A request type and its response type.
 pub(crate) trait Message: Serialize + DeserializeOwned {
-    /// Its name in the envelope.
+    /// The value of the envelope's `kind`.
     const KIND: &'static str;
     type Answer: Serialize + DeserializeOwned;
 }
@@ -54,7 +54,7 @@ pub(crate) struct RequestVote {
     leadership_transfer: bool,
 }
 
-/// Asks whether a vote would be granted. On the wire a vote request, told apart by its kind.
+/// Asks whether a vote would be granted. Encoded like a vote request, but with a different kind.
 #[derive(Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct PreVote(pub(crate) RequestVote);
@@ -80,14 +80,14 @@ pub(crate) enum TransferRefused {
     LogNotFlushed { expected: Option<LogId>, actual: Option<LogId> },
 }
 
-/// Announces a snapshot, whose state travels beside it.
+/// The final message of a snapshot. The envelope's `state` holds the remaining data.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct InstallSnapshot {
     pub(crate) vote: Vote,
     pub(crate) meta: SnapshotMeta,
-    /// How much of the state was sent before, in parts; the rest is beside this message.
+    /// The number of bytes already sent in parts.
     pub(crate) before_bytes: u64,
-    /// How long the whole state is.
+    /// The total size of the state.
     pub(crate) state_bytes: u64,
     /// The checksum of the whole state.
     pub(crate) state_checksum: String,
@@ -99,23 +99,23 @@ pub(crate) struct SnapshotAnswer {
     pub(crate) vote: Vote,
 }
 
-/// One part of the state of a snapshot, which travels beside it.
+/// One part of a snapshot. The envelope's `state` holds the data.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SnapshotPart {
-    /// The sender's, as the snapshot itself has it.
+    /// The sender's vote, the same as in [`InstallSnapshot`].
     pub(crate) vote: Vote,
     /// The last entry that the snapshot covers.
     pub(crate) upto: Option<LogId>,
-    /// Where in the state the part begins. The first one makes the receiver forget what it held.
+    /// The part's offset in the state. Offset 0 discards any previous transfer.
     pub(crate) offset_bytes: u64,
-    /// How long the whole state is.
+    /// The total size of the state.
     pub(crate) state_bytes: u64,
 }
 
-/// The answer to a part.
+/// The response to a [`SnapshotPart`].
 #[derive(Serialize, Deserialize)]
 pub(crate) struct PartTaken {
-    /// How much of this state the receiver holds now. Anything but the end of the part sends the sender back to the beginning.
+    /// The number of bytes that the receiver has buffered. If it differs from the number sent, the transfer restarts.
     pub(crate) held_bytes: u64,
     /// The receiver's vote, if it is newer than the sender's: the sender is deposed.
     #[serde(default)]

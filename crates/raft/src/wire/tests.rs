@@ -1,4 +1,4 @@
-//! Every message and answer against the golden file.
+//! Checks every request and response against the golden file.
 
 use std::fmt::Debug;
 
@@ -16,7 +16,7 @@ use crate::{
 
 type Raft = Types<Tally>;
 
-/// `message` is written as `golden`. Returns `golden`, parsed.
+/// Asserts that `message` serializes to `golden`, and returns the parsed value.
 fn written<W: Serialize + DeserializeOwned>(golden: &str, message: &W) -> W {
     assert_eq!(serde_json::to_string(message).unwrap(), golden);
     let parsed = serde_json::from_str(golden).unwrap();
@@ -24,7 +24,7 @@ fn written<W: Serialize + DeserializeOwned>(golden: &str, message: &W) -> W {
     parsed
 }
 
-/// openraft's `value` is sent as `golden`, and `golden` is received as `value`.
+/// Asserts that openraft's `value` converts to `golden` and back.
 fn converted<W, T>(golden: &str, value: T)
 where
     W: Serialize + DeserializeOwned + From<T> + Into<T>,

@@ -19,9 +19,8 @@ use tonic::transport::{Server, server::TcpIncoming};
 
 pub use wires::Wires;
 
-/// How long a condition may take to come true on a busy machine.
+/// The timeout for conditions, long enough for a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
-/// How long one call may take.
 pub const WITHIN: Duration = Duration::from_secs(5);
 
 /// A machine that adds up numbers and keeps notes.
@@ -62,7 +61,7 @@ pub fn ids<const N: usize>(names: [&str; N]) -> BTreeSet<NodeId> {
     names.into_iter().map(id).collect()
 }
 
-/// Waits until what `watched` shows is as wanted.
+/// Waits until the watched value satisfies `wanted`.
 pub async fn until<T: Clone>(mut watched: watch::Receiver<T>, what: &str, wanted: impl Fn(&T) -> bool) -> T {
     match tokio::time::timeout(PATIENCE, watched.wait_for(wanted)).await {
         Ok(Ok(value)) => value.clone(),
@@ -88,10 +87,10 @@ pub struct Group {
 }
 
 impl Group {
-    /// No nodes yet.
+    /// Creates an empty group.
     pub fn new() -> Self {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
-        // A second group in one process finds it set already.
+        // Fails harmlessly if another test has already installed the subscriber.
         drop(tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).try_init());
         let timers = Timers {
             heartbeat: Duration::from_millis(100),
@@ -109,7 +108,7 @@ impl Group {
         }
     }
 
-    /// Started and formed out of the named nodes.
+    /// Starts the named nodes, and bootstraps them as a group.
     pub async fn formed<const N: usize>(names: [&str; N]) -> Self {
         let mut group = Self::new();
         group.form(names).await;
@@ -140,7 +139,7 @@ impl Group {
         options
     }
 
-    /// Starts a node, or starts it again, on an address of its own.
+    /// Starts or restarts a node on a new port.
     pub async fn start(&mut self, name: &str) {
         let options = self.options(name);
         self.start_with(options).await;
@@ -159,7 +158,7 @@ impl Group {
         self.hosts.insert(name, Host { node, address, server });
     }
 
-    /// Ends a node as a crash would: nobody is told.
+    /// Stops a node without notifying its peers, as a crash would.
     pub async fn kill(&mut self, name: &NodeId) {
         let host = self.hosts.remove(name).unwrap();
         self.wires.remove(name);
@@ -167,7 +166,7 @@ impl Group {
         host.node.halt().await;
     }
 
-    /// The leader, confirmed by a quorum, of the nodes that are not cut off.
+    /// Waits for a leader that is not partitioned and is confirmed by a quorum.
     pub async fn leader(&self) -> NodeId {
         let deadline = Instant::now() + PATIENCE;
         let mut ticks = tokio::time::interval(Duration::from_millis(10));
@@ -183,7 +182,7 @@ impl Group {
         panic!("no leader within {PATIENCE:?}");
     }
 
-    /// Has an order committed by whoever leads.
+    /// Commits a command through the current leader.
     pub async fn commit(&self, order: Order) -> Revision {
         let deadline = Instant::now() + PATIENCE;
         while Instant::now() < deadline {

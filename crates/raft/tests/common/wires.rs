@@ -1,4 +1,4 @@
-//! Connections that can be cut: they stay open and carry nothing, as in a real partition.
+//! TCP proxies that simulate partitions: connections stay open, but no data passes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,14 +24,14 @@ pub struct Wires {
 }
 
 impl Wires {
-    /// Says where the server of `node` is now.
+    /// Sets the address of `node`'s server.
     pub fn place(&self, node: &NodeId, address: SocketAddr) {
         self.servers.send_modify(|servers| {
             servers.insert(node.clone(), address);
         });
     }
 
-    /// Says that the server of `node` is gone, which ends the connections to it.
+    /// Unregisters `node`'s server, which closes the connections to it.
     pub fn remove(&self, node: &NodeId) {
         self.servers.send_modify(|servers| {
             servers.remove(node);
@@ -51,7 +51,7 @@ impl Wires {
         self.cut.borrow().contains(node)
     }
 
-    /// Holds back all that is said to a node, which is still heard.
+    /// Blocks traffic to a node, but not from it.
     pub fn deafen(&self, node: &NodeId) {
         self.deaf.send_modify(|deaf| assert!(deaf.insert(node.clone()), "{node} was deaf already"));
     }
@@ -60,7 +60,7 @@ impl Wires {
         self.deaf.send_modify(|deaf| assert!(deaf.remove(node), "{node} was not deaf"));
     }
 
-    /// Reaches others from `from`, through a proxy.
+    /// A dialer that routes the connections of `from` through proxies.
     pub fn dial(&self, from: NodeId) -> Dial {
         let wires = self.clone();
         Arc::new(move |to, _, waits| {
@@ -93,7 +93,7 @@ impl Wires {
         }
         let (near_read, near_write) = near.into_split();
         let (far_read, far_write) = far.into_split();
-        // The first side to end ends both, so that a dead server is noticed.
+        // Close both directions when either ends, so that clients detect a dead server.
         let mut servers = self.servers.subscribe();
         tokio::select! {
             _ = servers.wait_for(|servers| servers.get(&ends[1]) != Some(&address)) => {}
@@ -126,7 +126,7 @@ impl Wires {
         assert!(waited.is_ok(), "the wires outlive their proxies");
     }
 
-    /// Waits until what is said to this end is no longer held back.
+    /// Waits until traffic to `end` is unblocked.
     async fn hears(&self, end: &NodeId) {
         let mut deaf = self.deaf.subscribe();
         let waited = deaf.wait_for(|deaf| !deaf.contains(end)).await;

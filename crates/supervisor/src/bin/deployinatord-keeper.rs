@@ -1,13 +1,14 @@
 //! The keeper, the check responder and the guard as a small program: `deployinatord-keeper keeper|command|responder|guard --dir DIR`.
 //!
-//! It does what `deployinatord keeper` and `deployinatord responder` do, at a fraction of the size: several run on each host,
-//! and code that is not in the program takes no memory. Absent on purpose: help, and everything else that the agent can do.
+//! Equivalent to `deployinatord keeper` and `deployinatord responder`, but much smaller. This saves memory, because
+//! several of these processes run on each host.
+//!
+//! Out of scope: `--help`, and the agent's other subcommands.
 
 use std::{ffi::OsString, path::Path, process::ExitCode};
 
 use ports::fault::Chain;
 
-/// Exit code of wrong usage.
 const EXIT_USAGE: u8 = 64;
 
 fn main() -> ExitCode {

@@ -2,20 +2,20 @@
 
 use super::*;
 
-/// The cgroup of one program. It may be there or not.
+/// A handle to a program's cgroup, which may not exist yet.
 #[derive(Debug)]
 pub(crate) struct Group {
     dir: PathBuf,
 }
 
-/// This process is in a program's cgroup, to start it there.
+/// Moves this process back to its original cgroup when dropped.
 #[derive(Debug)]
 pub(crate) struct Visit {
     home: PathBuf,
 }
 
 impl Group {
-    /// The cgroup of what `writer` is, below `base`, of the keeper in `keeper`.
+    /// The cgroup below `base` for the service or migration of the keeper directory `keeper`.
     pub(crate) fn new(base: &Path, keeper: &Path, writer: Writer) -> Self {
         let program = match writer {
             Writer::Service => "serve",
@@ -24,7 +24,7 @@ impl Group {
         Self::named(base, keeper, program)
     }
 
-    /// The same for any kind of program.
+    /// Like [`Self::new`], with an arbitrary name suffix.
     pub(crate) fn named(base: &Path, keeper: &Path, program: &str) -> Self {
         use std::os::unix::ffi::OsStrExt;
         let name = keeper.file_name().unwrap_or_default().to_string_lossy();
@@ -32,11 +32,11 @@ impl Group {
         Self { dir: base.join(format!("{name}-{sum:016x}-{program}")) }
     }
 
-    /// Makes it anew, with these limits, and room for this process beside its program. What an earlier one had used is forgotten with it.
+    /// Recreates the cgroup, which resets its counters. The process limit is raised to make room for the keeper's threads.
     pub(crate) fn make(&self, limits: &Limits) -> Result<(), NoCgroups> {
         self.remove();
         match fs::create_dir(&self.dir) {
-            // Somebody is in it still, who should not be; the limits hold for all.
+            // Leftover processes prevented the removal. The limits apply to them too.
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
             made => made.map_err(trouble("create", &self.dir))?,
         }
@@ -44,9 +44,9 @@ impl Group {
         self.limit(&Limits { processes: limits.processes.map(|most| most + visitors), ..*limits })
     }
 
-    /// Sets what is asked for, and lifts what is not.
+    /// Applies the given limits, and resets the others to their defaults.
     pub(crate) fn limit(&self, limits: &Limits) -> Result<(), NoCgroups> {
-        // What it may not have in memory it is not to have in swap: that would slow down the whole host instead.
+        // Disable swap under a memory limit, or the program would swap and slow down the whole host.
         let _ = write(&self.dir.join("memory.swap.max"), limits.memory_bytes.map_or("max", |_| "0"));
         let set = [
             ("memory.max", limits.memory_bytes, "max"),
@@ -56,12 +56,12 @@ impl Group {
         for (name, value, otherwise) in set {
             let file = self.dir.join(name);
             let Some(value) = value else {
-                // Not there without its controller, and then there is nothing to lift.
+                // The file is missing if its controller is disabled; then there is nothing to reset.
                 let _ = write(&file, otherwise);
                 continue;
             };
             match write(&file, &value.to_string()) {
-                // Its user's processes are counted then.
+                // Without the pids controller, `RLIMIT_NPROC` is used instead.
                 Err(e) if e.kind() == io::ErrorKind::NotFound && name == "pids.max" => {}
                 written => written.map_err(trouble("write", &file))?,
             }
@@ -69,12 +69,11 @@ impl Group {
         Ok(())
     }
 
-    /// Whether it counts its processes.
     pub(crate) fn counts(&self) -> bool {
         self.dir.join("pids.max").exists()
     }
 
-    /// Enters it, until the visit is dropped. What is started meanwhile is in it from its first instruction.
+    /// Moves this process into the cgroup until the guard is dropped, so that new children start inside it.
     pub(crate) fn enter(&self) -> Result<Visit, NoCgroups> {
         let own = fs::read_to_string("/proc/self/cgroup")
             .map_err(trouble("read", Path::new("/proc/self/cgroup")))?;
@@ -87,7 +86,7 @@ impl Group {
         Ok(Visit { home })
     }
 
-    /// Who is in it, or below it.
+    /// The pids in this cgroup and its descendants.
     pub(crate) fn pids(&self) -> BTreeSet<u32> {
         fn gather(dir: &Path, found: &mut BTreeSet<u32>) {
             let Ok(text) = fs::read_to_string(dir.join("cgroup.procs")) else { return };
@@ -101,12 +100,12 @@ impl Group {
         found
     }
 
-    /// How many of its processes were killed because it was out of memory.
+    /// The number of processes that the OOM killer has killed.
     pub(crate) fn killed_for_memory(&self) -> u64 {
         self.memory_events("oom_kill ")
     }
 
-    /// Whether it was its own limit that it was out of memory by, and not the host's.
+    /// Whether the cgroup hit its own memory limit, as opposed to the host running out of memory.
     pub(crate) fn reached_its_memory(&self) -> bool {
         0 < self.memory_events("oom ")
     }
@@ -117,7 +116,7 @@ impl Group {
         count.and_then(|count| count.trim().parse().ok()).unwrap_or(0)
     }
 
-    /// Removes it with all that its program made below it, where nobody is in it.
+    /// Removes the cgroup and its descendants, except those that still contain processes.
     pub(crate) fn remove(&self) {
         fn remove(dir: &Path) {
             let below = fs::read_dir(dir).into_iter().flatten().flatten();
@@ -138,12 +137,12 @@ impl Drop for Visit {
     }
 }
 
-/// Moves this process.
+/// Moves this process into `cgroup`.
 fn join(cgroup: &Path) -> io::Result<()> {
     write(&cgroup.join("cgroup.procs"), "0")
 }
 
-/// Writes to a file that is there.
+/// Writes to an existing file.
 fn write(file: &Path, text: &str) -> io::Result<()> {
     use io::Write;
     fs::OpenOptions::new().write(true).open(file)?.write_all(text.as_bytes())

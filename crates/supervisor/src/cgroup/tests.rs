@@ -1,6 +1,6 @@
 use super::*;
 
-/// A tree of plain files that looks like one of cgroups.
+/// A fake cgroup hierarchy made of regular files.
 struct Tree(tempfile::TempDir);
 
 impl Tree {
@@ -104,7 +104,7 @@ fn a_limit_of_one_process_leaves_the_keeper_room_to_start_it() {
     let empty = || fs::write(&file, "").unwrap();
     empty();
     let limits = Limits { processes: Some(1), ..Limits::default() };
-    // A plain directory with a file in it stays, as a cgroup does that somebody is in.
+    // A non-empty directory cannot be removed, just like a populated cgroup.
     group.make(&limits).unwrap();
     let room: u64 = fs::read_to_string(&file).unwrap().parse().unwrap();
     assert!(2 <= room, "the keeper enters it, and its child is one more: {room}");

@@ -15,12 +15,11 @@ use crate::{
     socket::Reach,
 };
 
-/// Why there is no answer.
 #[derive(Debug)]
 pub(super) enum Refused {
-    /// The keeper went away, or was not there. Another try may find one.
+    /// The keeper exited or was not running. A retry may succeed.
     ForNow(io::Error),
-    /// No try will find one that answers.
+    /// A retry cannot succeed.
     Finally(io::Error),
 }
 
@@ -30,7 +29,7 @@ pub(super) async fn connect(dir: &Path) -> io::Result<UnixStream> {
     UnixStream::connect(reach.path()).await
 }
 
-/// Asks once. Returns which program the keeper runs, and its answer.
+/// Sends one request. Returns the path of the keeper's executable, and the reply.
 pub(super) async fn exchange(
     stream: UnixStream,
     request: &Request,

@@ -1,7 +1,6 @@
-//! When a keeper makes room for one of another program.
+//! Replaces a keeper that runs an outdated executable.
 //!
-//! Absent on purpose: versions. A keeper is told from another by the file that it runs, which an upgrade replaces at the same path as often
-//! as it brings another path, and which no build can forget to change.
+//! Executables are compared by inode. An upgrade may keep the path, and a build could forget to bump a version number.
 
 use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 
@@ -12,7 +11,7 @@ use super::{ANSWER_LIMIT, KeeperClient, call};
 use crate::protocol::{Reply, Request};
 
 impl KeeperClient {
-    /// Makes room for a newer keeper, if the one that runs is of another program and has nothing to do.
+    /// Retires the keeper if it is idle and runs a different executable.
     pub(super) async fn replace_keeper(&self) {
         let Some(wanted) = &self.options.program else { return };
         let Ok(stream) = call::connect(&self.options.dir).await else { return };
@@ -21,14 +20,14 @@ impl KeeperClient {
         if let Ok(Ok((told, _))) = timeout(ANSWER_LIMIT, observed).await
             && runs_another(pid, &told, wanted)
         {
-            // Refused when something runs: then the start is refused too, or is none.
+            // A busy keeper refuses to retire. A start of its running service is then rejected too, or is a no-op.
             if self.retire().await.is_ok() {
                 tracing::info!(old = %told.display(), new = %wanted.display(), "replaced the keeper");
             }
         }
     }
 
-    /// Asks for a start. A keeper that does not know the request makes room for one that may, whatever it runs, if it has nothing to do.
+    /// Sends a start request. If the keeper does not support it and is idle, replaces the keeper and retries.
     pub(super) async fn ask_to_start(
         &self,
         attempted: &str,
@@ -43,13 +42,13 @@ impl KeeperClient {
     }
 }
 
-/// Whether a keeper runs another program than the one that is wanted. Nobody makes room for one that is not there.
+/// Whether the process runs an executable other than `wanted`. Returns false if `wanted` does not exist.
 pub(crate) fn runs_another(pid: Option<i32>, told: &Path, wanted: &Path) -> bool {
     let Ok(wanted_file) = identity(wanted) else { return false };
-    // What runs keeps its inode, so that no later file can have the same one.
+    // A running executable pins its inode, so a newer file cannot reuse the number.
     match pid.map(|pid| identity(Path::new(&format!("/proc/{pid}/exe")))) {
         Some(Ok(running)) => running != wanted_file,
-        // Not ours to look at: its word is all there is.
+        // Without access to `/proc/PID/exe`, fall back to the path that the process reported.
         Some(Err(_)) | None => told != wanted,
     }
 }
@@ -59,7 +58,7 @@ fn identity(file: &Path) -> io::Result<(u64, u64)> {
     fs::metadata(file).map(|about| (about.dev(), about.ino()))
 }
 
-/// Who listens at the other end.
+/// The pid of the socket's peer.
 fn pid(stream: &UnixStream) -> Option<i32> {
     stream.peer_cred().ok()?.pid()
 }

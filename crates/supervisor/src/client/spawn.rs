@@ -1,4 +1,4 @@
-//! Starting a keeper that outlives its caller.
+//! Spawns a keeper that outlives the agent.
 
 use std::{
     ffi::OsString,
@@ -19,11 +19,11 @@ use tokio::{
 use super::{ANSWER_LIMIT, KeeperClient, TRY_AGAIN, call};
 use crate::{logs, processes::PRETENDED_BOOT};
 
-/// A keeper's log is begun anew by the client that finds it longer than this, in bytes.
+/// A larger keeper log is truncated before the next keeper starts.
 const OWN_LOG_LIMIT_BYTES: u64 = 1 << 20;
-/// Most of the keeper's last words that go into an error, in bytes.
+/// The maximum amount of keeper output to include in an error.
 const LAST_WORDS_BYTES: u64 = 2 << 10;
-/// What a keeper inherits of the environment; a service inherits nothing of it.
+/// The environment variables passed to a keeper. Services do not inherit them.
 const INHERITED: [&str; 4] = ["PATH", "RUST_LOG", "RUST_BACKTRACE", PRETENDED_BOOT];
 
 impl KeeperClient {
@@ -43,7 +43,7 @@ impl KeeperClient {
         let mut ended = None;
         loop {
             if let Ok(stream) = call::connect(dir).await {
-                // Waited for only so that it does not stay as a zombie when it ends before us.
+                // Reap the keeper if it exits before the agent does.
                 tokio::spawn(async move { child.wait().await });
                 return Ok(stream);
             }
@@ -57,7 +57,7 @@ impl KeeperClient {
                 let problem = format!("the keeper did not start within {ANSWER_LIMIT:?}");
                 return Err(io::Error::new(io::ErrorKind::TimedOut, problem));
             }
-            // Looked at before the next try to connect: another client's keeper may have been quicker.
+            // Try to connect once more after an exit: another client's keeper may have won the race.
             ended = child.try_wait()?;
             tokio::time::sleep(TRY_AGAIN).await;
         }
@@ -81,7 +81,7 @@ impl KeeperClient {
         Ok(child)
     }
 
-    /// It starts nothing before it has been asked to, so that this comes in time.
+    /// Setting the limit after the spawn is early enough, because the keeper waits for a start request.
     fn limit(&self, child: &Child) {
         let pid = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed()));
         let Some((pid, files)) = pid.zip(self.options.open_files) else { return };
@@ -116,7 +116,7 @@ fn own_log(dir: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// What the keeper said since its start, on one line.
+/// The keeper's output since it was spawned, as a one-line suffix for an error message.
 fn words(dir: &Path, said_before: u64) -> String {
     let read = || {
         let mut file = File::open(dir.join(logs::OWN))?;

@@ -117,7 +117,7 @@ impl<'a> Actions<'a> {
         }
         let restarted = match unit.get("LoadState") {
             "loaded" => {
-                // This resets the start limit. It fails if systemd has unloaded the unit, which then has no limit to reset.
+                // Reset the start limit. This fails harmlessly if systemd has unloaded the unit.
                 let _ = self.tools.run("systemctl", &["reset-failed", AGENT_UNIT]);
                 self.tools
                     .systemctl(&["restart", "--no-block", AGENT_UNIT])
@@ -191,7 +191,7 @@ fn send(pid: u32, signal: Signal) {
     }
 }
 
-/// Reboots without systemd. A file system that hangs only delays it.
+/// Reboots without systemd. The sync has a timeout, so a hung file system cannot prevent the reboot.
 fn force_reboot() -> io::Result<()> {
     let (done, synced) = mpsc::channel();
     log_failure(thread::Builder::new().spawn(move || {

@@ -15,7 +15,7 @@ const BOOT_DIRS: [&str; 4] = ["/nix/store", "/boot", "/boot/efi", "/efi"];
 /// An entry of a boot menu.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Entry {
-    /// The name by which the boot loader selects it.
+    /// The id that the boot loader uses to select the entry.
     id: String,
     /// The kernel parameter `init`, which identifies the system.
     init: Option<String>,
@@ -38,12 +38,12 @@ impl Entry {
 
 enum Loader {
     Grub,
-    /// With the mount point of its entries.
+    /// Holds the mount point of the boot partition.
     SystemdBoot(String),
 }
 
 impl Loader {
-    /// With any other boot loader, GRUB's menu is empty or out of date.
+    /// Falls back to GRUB. If the host uses a third boot loader, GRUB's menu is empty or stale.
     fn detect(tools: &Tools) -> io::Result<Self> {
         if systemd_boot::is_active() {
             return tools.run("bootctl", &["--print-boot-path"]).map(Self::SystemdBoot);
@@ -70,7 +70,7 @@ impl Loader {
 /// Checks that the boot loader can boot a system once, and then return to `old`.
 ///
 /// # Errors
-/// The reason why it cannot.
+/// A message that explains why a trial boot is not possible.
 pub fn check_trial_boot(old: &Path) -> Result<(), String> {
     check(old).map_err(|error| error.to_string())
 }
@@ -102,7 +102,7 @@ pub(super) fn arm(tools: &Tools, trial: &Trial) -> io::Result<ActionResult> {
     }
     let loader = Loader::detect(tools)?;
     let lacks_variables = matches!(loader, Loader::SystemdBoot(_)) && systemd_boot::check_writable().is_err();
-    // `check_trial_boot` refuses such a host, so it has set `system.unguarded_boot`.
+    // `check_trial_boot` rejects such a host, so `system.unguarded_boot` must be set.
     if lacks_variables || loader.entry(old)?.is_none() {
         log("the boot loader has no one-time entry, so the new system becomes the default for its trial");
         return set_default(tools, trial, new);
@@ -110,7 +110,7 @@ pub(super) fn arm(tools: &Tools, trial: &Trial) -> io::Result<ActionResult> {
     let entry = loader
         .entry(new)?
         .ok_or_else(|| io::Error::other(format!("the boot menu has no entry for {new}")))?;
-    // A boot loader that misses a file waits at its menu for ever.
+    // If a file is missing, the boot loader waits at its menu forever.
     if let Some(file) = entry.files.iter().find(|file| !loader.has_file(file)) {
         return Err(io::Error::other(format!("the boot entry of {new} needs {file}, which does not exist")));
     }
@@ -131,7 +131,7 @@ pub(super) fn set_default(tools: &Tools, trial: &Trial, system: &str) -> io::Res
     install(tools, trial, system)
 }
 
-/// Makes the next boot start `old`, also where the boot loader does not return to it by itself.
+/// Makes the next boot start `old`, even if the boot loader would not fall back to it automatically.
 pub(super) fn disarm(tools: &Tools, trial: &Trial, old: &str) -> io::Result<ActionResult> {
     if nixos::boot_default().as_deref() != Some(old) {
         return set_default(tools, trial, old);
@@ -151,9 +151,9 @@ fn install(tools: &Tools, trial: &Trial, default: &str) -> io::Result<ActionResu
     Ok(result)
 }
 
-/// Not `sync(2)`, which hangs on an unreachable network file system.
+/// Uses `syncfs(2)`, because `sync(2)` hangs on an unreachable network file system.
 pub(super) fn sync(dirs: &[&'static str]) -> io::Result<()> {
-    // A host has only some of them, and an unused automount may fail.
+    // Not every directory exists on every host, and an unused automount may fail.
     let mut dirs = dirs.iter().copied().filter_map(|path| Some((path, File::open(path).ok()?)));
     dirs.try_for_each(|(path, dir)| {
         rustix::fs::syncfs(dir).map_err(|error| cannot("flush", path)(error.into()))

@@ -1,4 +1,4 @@
-//! The record, the signal and the lock.
+//! The files that the guard and the agent share: the trial record, the signal file and the lock.
 
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
@@ -68,7 +68,7 @@ fn padded(trial: &Trial) -> io::Result<Vec<u8>> {
     Ok(content)
 }
 
-/// Answers the step on which the guard waits.
+/// Reports the result of the step that the guard is waiting for.
 ///
 /// # Errors
 /// The file cannot be written.
@@ -79,7 +79,7 @@ pub fn write_signal(dir: &Path, signal: &Signal) -> io::Result<()> {
         .or_else(|error| overwrite(&path, &content).map_err(|_| error))
 }
 
-/// An unreadable signal counts as none, so the step ends at its deadline.
+/// An unreadable signal is ignored, so the step times out.
 pub(super) fn read_signal(dir: &Path) -> Option<Signal> {
     serde_json::from_slice(&fs::read(dir.join(SIGNAL)).ok()?).ok()
 }
@@ -103,7 +103,7 @@ pub(super) fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> 
     atomicfile::replace(path, content, mode).map_err(cannot("write", path))
 }
 
-/// Writes into the blocks that a file already has.
+/// Overwrites a file in place, reusing its blocks.
 pub(super) fn overwrite(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).open(path)?;
     file.write_all(content)?;

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::processes;
 
-/// In memory, so that it is writable when the disk is full.
+/// On tmpfs, so it stays writable when the disk is full.
 const RUNTIME_DIR: &str = "/run/deployinator-guard";
 const UNIT_PREFIX: &str = "deployinator-switch-";
 const PROPERTIES: [&str; 5] = [
@@ -30,9 +30,9 @@ const PROPERTIES: [&str; 5] = [
     "TimeoutStopSec=5",
     "Environment=HOME=/root",
 ];
-/// The output that is searched for the causes of a failure.
+/// The amount of output to keep for diagnosing a failure.
 const KEPT_BYTES: usize = 4 << 20;
-/// The output in a [`Fault`].
+/// The amount of output to include in a [`Fault`].
 const TAIL_BYTES: usize = 4096;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -84,7 +84,7 @@ impl Job<'_> {
         files::remove(&path)?;
         let mut output =
             Output { file: File::create_new(&path).map_err(cannot("create", &path))?, kept: Vec::new() };
-        // A new name, because a process that cannot be killed keeps the last unit loaded.
+        // Use a unique name, because an unkillable process keeps the previous unit loaded.
         let unit = format!("{UNIT_PREFIX}{}.service", now().0);
         let exit = self.start(tools, &unit, &path).and_then(|()| self.wait(tools, &unit, &mut output));
         log_failure(stop_all(tools));

@@ -1,7 +1,7 @@
 //! The guard's main loop.
 //!
-//! The record is on disk before each action. If it cannot be written, the guard takes no further step towards the new system. It goes
-//! back from memory, and keeps trying to write.
+//! The record is persisted before each action. If the write fails, the guard rolls back using its in-memory state, and
+//! keeps retrying the write.
 
 use std::{io, path::Path, thread, time::Duration};
 
@@ -66,7 +66,7 @@ impl Record<'_> {
     fn advance(&mut self, facts: &Facts<'_>, result: Option<ActionResult>) {
         let before = self.guard.trial().clone();
         if !self.is_saved && before.stage == Stage::Confirming {
-            // The agent cannot confirm a step that it has not seen, so the time for it starts with the write.
+            // The agent cannot confirm a step that is not on disk, so the timeout starts when the write succeeds.
             let deadline = before.deadline.max(facts.now + before.plan.limits.confirm);
             self.guard = Guard::new(Trial { deadline, ..before.clone() });
         }
@@ -96,7 +96,7 @@ impl Record<'_> {
         log(format_args!("step {step}: {stage:?}"));
     }
 
-    /// Explains a missed confirmation. The old agent could not, because the journal may not survive the way back.
+    /// Attaches the agent's log to a missed confirmation. This cannot wait, because the journal may not survive the rollback.
     fn attach_agent_log(&mut self) {
         let mut trial = self.guard.trial().clone();
         if let Some((Stage::Confirming, Fault { blame: Blame::Release, output, .. })) = &mut trial.fault
@@ -122,7 +122,7 @@ fn abort(trial: Trial, facts: &Facts<'_>, fault: &Fault) -> Guard {
     }
 }
 
-/// None of these performs an action, which would change the machine that runs the tests.
+/// These tests never perform an action, because that would modify the test machine.
 #[cfg(test)]
 mod tests {
     use std::fs;

@@ -21,7 +21,7 @@ use super::{
 };
 
 const ACTIVATION_FAILED: i32 = 2;
-/// It replaces [`ACTIVATION_FAILED`] if both apply.
+/// Takes precedence over [`ACTIVATION_FAILED`].
 const UNITS_FAILED: i32 = 4;
 /// `EAGAIN`, from the lock.
 const BUSY: i32 = 11;
@@ -79,7 +79,7 @@ fn judge(finished: &Finished, is_unrelated: impl Fn(&str) -> bool) -> ActionResu
         _ if is_busy(finished) => ActionResult::Busy,
         Exit::Code(ACTIVATION_FAILED) => failed(SCRIPT_FAILURE),
         Exit::Code(INCOMPATIBLE_INIT) => failed("the system's init needs a reboot"),
-        // Not by line: the script's last output may lack its line break.
+        // Search the whole output, because the script's last line may lack a newline.
         Exit::Code(UNITS_FAILED) if finished.output.contains("Failed to run activate script") => {
             failed(SCRIPT_FAILURE)
         }

@@ -104,7 +104,7 @@ impl Tools {
     }
 }
 
-/// Unlike a pipe it never blocks the writer, and unlike a temporary file it needs no disk.
+/// An in-memory file for output. Unlike a pipe it never blocks the writer, and unlike a temporary file it needs no disk.
 fn memory_file() -> io::Result<File> {
     Ok(memfd_create("output", MemfdFlags::CLOEXEC)?.into())
 }

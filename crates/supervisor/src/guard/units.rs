@@ -20,7 +20,7 @@ const UNIT_DIR: &str = "/etc/systemd/system";
 const RESUME_TARGETS: [&str; 2] = ["sysinit.target", "emergency.target"];
 const PROGRAM: &str = "guard";
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
-/// Short, because reading the journal delays the way back.
+/// Short, because reading the journal delays the rollback.
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The unit runs in emergency mode, and during a shutdown, which it may have to force.
@@ -41,7 +41,7 @@ const START_LIMIT: [&str; 4] =
 /// Checks that a guard can change this host and restart this process.
 ///
 /// # Errors
-/// The reason why it cannot, with the way out.
+/// A message with the unmet requirement and how to fix it.
 pub fn check_host() -> Result<(), String> {
     if !rustix::process::geteuid().is_root() {
         return Err("system releases need root; run the agent as root, or remove [system]".into());
@@ -145,7 +145,7 @@ fn install_resume_unit(dir: &str) -> io::Result<()> {
     files::replace(&unit, resume_unit(dir).as_bytes(), atomicfile::PUBLIC)
 }
 
-/// It has no `StartLimitAction`: these hosts always boot the same system, so the reboots would never end.
+/// The unit has no `StartLimitAction`: these hosts always boot the same system, so it would cause a reboot loop.
 fn resume_unit(dir: &str) -> String {
     let plain = dir.replace('%', "%%");
     let quoted = plain.replace('\\', "\\\\").replace('"', "\\\"");

@@ -48,7 +48,7 @@ pub(super) fn stop_all(agent: Option<Pid>) -> io::Result<()> {
     signal_each(&processes::descendants()?, Signal::TERM);
     wait_until("a process", PROCESS_TIMEOUT, || {
         reap(None);
-        // It fails when no child is left.
+        // `wait` fails when no children are left.
         wait(WaitOptions::NOHANG).is_err()
     });
     Ok(())

@@ -1,4 +1,4 @@
-//! What the keeper does when it is asked.
+//! The keeper's request handlers.
 
 use std::{
     io,
@@ -21,11 +21,11 @@ use crate::{
     record::{Run, Said, Service, Stage},
 };
 
-/// Longest grace of a stop.
+/// The maximum grace period of a stop.
 const GRACE_LIMIT: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl Keeper {
-    /// Does what was asked, and answers; a stop is answered when all is gone.
+    /// Handles a request. The reply to a stop is deferred until all processes have exited.
     pub(super) async fn asked(&mut self, request: Request, reply: oneshot::Sender<Reply>) {
         let answer = match request {
             Request::Start(launch) | Request::StartInManner(launch) => self.start(*launch, false).await,
@@ -47,14 +47,14 @@ impl Keeper {
                 read.map(Reply::Tail).map_err(|e| Reply::fault(format!("read the log of {fence}"), &e))
             }
             Request::Retire => self.retire(),
-            // Answered where they were heard; here only for whoever asks this way.
+            // The connection task normally serves these itself.
             Request::Observe | Request::Changed { .. } => Ok(self.observed()),
         };
-        // A client that did not wait for its answer asks again.
+        // A client that has disconnected will retry.
         let _ = reply.send(answer.unwrap_or_else(|refusal| refusal));
     }
 
-    /// Starts the release that served before a reboot. It does nothing if the keeper knows of any process.
+    /// Starts the release that was serving before a reboot. Does nothing if the record already has a service.
     async fn rescue(&mut self, launch: Launch) -> Result<Reply, Reply> {
         if self.record.service.is_some() {
             return Ok(self.observed());
@@ -72,7 +72,7 @@ impl Keeper {
             .await
             .map_err(|e| Reply::fault("clear what an earlier process left", &e))?;
         self.service.calm();
-        // It is written with the run, before the program is started.
+        // The fence is persisted with the run, before the program starts.
         *self.newest(Writer::Service) = Some(launch.fence);
         let kill_mode = std::mem::take(&mut launch.manner.kill_mode);
         let run = Run { launch, stage: Stage::Begun { session: 0, ticks: 0 } };
@@ -86,7 +86,7 @@ impl Keeper {
         });
         let begun = self.begin(Writer::Service);
         if let Err(refusal) = &begun {
-            // What ended before is no more; what was to be started never was. A fault leaves things as they were.
+            // A failed exec leaves the service stopped. Any other fault restores the previous state.
             self.record.service = if matches!(refusal, Reply::Exec { .. }) { None } else { before };
             if self.record.service.as_ref().is_some_and(|service| service.keep) {
                 self.service.plan_restart(Instant::now());
@@ -111,7 +111,7 @@ impl Keeper {
         self.sweep(Writer::Migration)
             .await
             .map_err(|e| Reply::fault("clear what an earlier process left", &e))?;
-        // It is written with the run, before the program is started.
+        // The fence is persisted with the run, before the program starts.
         *self.newest(Writer::Migration) = Some(launch.fence);
         let before = self.record.migrations.clone();
         self.record.push_migration(Run { launch, stage: Stage::Begun { session: 0, ticks: 0 } });
@@ -153,7 +153,7 @@ impl Keeper {
         }
     }
 
-    /// On disk before the first signal, so that a keeper that dies in mid-stop is not followed by one that starts it again.
+    /// Persisted before the first signal, so that the next keeper does not restart the service if this one dies mid-stop.
     fn forbid_restart(&mut self, writer: Writer, fence: Fence) -> Result<(), Reply> {
         if writer == Writer::Service
             && let Some(service) = &mut self.record.service
@@ -164,7 +164,7 @@ impl Keeper {
         self.accept(writer, fence)
     }
 
-    /// Its own signal now, SIGKILL after `grace`. Asked again meanwhile, the shorter grace counts.
+    /// Sends the stop signal, and schedules SIGKILL after `grace`. If a stop is in progress, the earlier deadline wins.
     pub(super) async fn stop_now(
         &mut self,
         writer: Writer,
@@ -196,7 +196,7 @@ impl Keeper {
         answer(reply, self.observed());
     }
 
-    /// Sends its stop signal to the first process alone, if that lives and is to have it alone; otherwise to all that are left.
+    /// With `KillMode::Mixed`, signals only the main process while it is alive. Otherwise signals all remaining processes.
     pub(super) fn tell_to_stop(&self, writer: Writer) -> io::Result<()> {
         let signal = self.run(writer).map_or(Signal::TERM, |run| number(run.launch.manner.stop_signal));
         let lane = self.lane(writer);
@@ -206,7 +206,6 @@ impl Keeper {
         }
     }
 
-    /// Who is told to stop first.
     pub(super) fn kill_mode(&self, writer: Writer) -> KillMode {
         match (writer, &self.record.service) {
             (Writer::Service, Some(service)) => service.kill_mode,
@@ -237,7 +236,7 @@ impl Keeper {
         Ok(Reply::Leaving)
     }
 
-    /// The same launch that already runs; another one is a refusal.
+    /// Returns the current state if this launch is already running, or `Occupied` if a different one is.
     fn running(&self, writer: Writer, launch: &Launch) -> Result<Option<Reply>, Reply> {
         let Some(run) = self.run(writer).filter(|_| self.lane(writer).is_busy()) else { return Ok(None) };
         let same = (run.launch.fence, &run.launch.release) == (launch.fence, &launch.release);
@@ -273,7 +272,7 @@ impl Keeper {
         }
     }
 
-    /// Makes this fence the newest, and writes the record: nothing is touched before.
+    /// Persists `fence` as the newest one. Must be called before acting on the request.
     fn accept(&mut self, writer: Writer, fence: Fence) -> Result<(), Reply> {
         let before = self.newest(writer).replace(fence);
         self.save().map_err(|error| {
@@ -295,7 +294,7 @@ pub(crate) fn number(signal: StopSignal) -> Signal {
     }
 }
 
-/// A client that did not wait for its answer asks again.
+/// Ignores send errors: a client that has disconnected will retry.
 fn answer(reply: Option<oneshot::Sender<Reply>>, with: Reply) {
     if let Some(reply) = reply {
         let _ = reply.send(with);

@@ -50,7 +50,7 @@ async fn keep(dir: &Path) -> io::Result<()> {
     inheritance::hear_what_was_ignored()?;
     let run = Run::at(dir.to_owned());
     let request: Request = serde_json::from_slice(&fs::read(run.request_file())?)?;
-    // It has the service's variables.
+    // The request contains the service's environment, which may hold secrets.
     fs::remove_file(run.request_file())?;
     let mut events = Events::new(request.mode)?;
     let mut record = run.load()?;
@@ -143,7 +143,7 @@ impl Events {
             }
             let exit = reap(process);
             if request.mode == Mode::Detached {
-                // Tried again in the next round.
+                // A failure is retried in the next iteration.
                 let _ = logs::bound(&run.output_file(), request.log_limit_bytes);
             } else {
                 must_stop |= is_disconnected();

@@ -1,4 +1,4 @@
-//! Where clients are heard: one task a connection, one request each.
+//! Serves client connections, with one task and one request per connection.
 
 use std::{
     io,
@@ -21,12 +21,12 @@ use tokio::{
 use super::state::Event;
 use crate::protocol::{AnyHello, Hello, LINE_LIMIT_BYTES, Reply, Request, UNDERSTAND, VERSION, Welcome};
 
-/// Clients that are heard at once; others wait in the socket's queue.
+/// The maximum number of concurrent clients. Others wait in the listen backlog.
 const GUESTS_LIMIT: u32 = 64;
-/// How long a client may take to say what it wants.
+/// Timeout for reading each line from a client.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Counts the clients that are here.
+/// Counts connected clients.
 #[derive(Debug, Clone)]
 pub(super) struct ClientCount(Arc<Semaphore>);
 
@@ -37,12 +37,11 @@ impl Default for ClientCount {
 }
 
 impl ClientCount {
-    /// Whether any client is here.
     pub(super) fn any(&self) -> bool {
         self.0.available_permits() < GUESTS_LIMIT as usize
     }
 
-    /// Waits until all have their answer, `limit` at the most.
+    /// Waits up to `limit` for all connections to finish.
     pub(super) async fn gone_within(&self, limit: Duration) {
         if timeout(limit, self.0.acquire_many(GUESTS_LIMIT)).await.is_err() {
             tracing::warn!("a client did not read its reply");
@@ -50,7 +49,7 @@ impl ClientCount {
     }
 }
 
-/// What a connection needs of the keeper.
+/// A connection task's handle to the keeper.
 #[derive(Debug, Clone)]
 pub(super) struct Desk {
     events: mpsc::Sender<Event>,
@@ -87,7 +86,7 @@ impl Desk {
     }
 }
 
-/// Hears every client, until it is aborted.
+/// Accepts and serves clients until the task is aborted.
 pub(super) async fn attend_all(listener: UnixListener, desk: Desk, clients: ClientCount) {
     loop {
         let stream = match listener.accept().await {
@@ -123,7 +122,7 @@ async fn attend(desk: Desk, stream: UnixStream) -> io::Result<()> {
     say(&mut write, &welcome).await?;
     let request = timeout(PATIENCE, line(&mut read)).await??;
     let reply = match serde_json::from_slice(&request) {
-        // A client that goes away takes its wait with it, but not what it asked for: that is the keeper's by now.
+        // A disconnect cancels the wait for the reply, but the keeper still executes a queued request.
         Ok(request) => tokio::select! {
             reply = desk.answer(request) => reply,
             _ = read.read_u8() => return Ok(()),

@@ -1,7 +1,7 @@
-//! The keeper's socket as a file.
+//! Manages the file of the keeper's control socket.
 //!
-//! Promise: a keeper removes its own socket and no other's, also where its directory was deleted under it and another keeper has made it anew; and
-//! one whose socket was taken away by somebody else makes a new one, as long as the directory is its own.
+//! Guarantees: a keeper never removes another keeper's socket, even if the directory was deleted and recreated. It
+//! recreates its own socket if that is deleted, as long as it still holds the directory's lock.
 
 use std::{
     fs::{self, File, Metadata, Permissions},
@@ -14,13 +14,12 @@ use tokio::net::UnixListener;
 
 use crate::socket::{self, Reach};
 
-/// Device and inode. Nobody else gets them while the file is open.
+/// Device and inode. These are not reused while the file is open.
 type Identity = (u64, u64);
 
-/// Where clients come in.
 pub(super) struct Door {
     dir: PathBuf,
-    /// The lock that this keeper holds. While it is the one in the directory, no other keeper listens there.
+    /// The lock file that this keeper holds. While it is still in the directory, no other keeper listens there.
     lock: Identity,
     socket: Identity,
 }
@@ -37,7 +36,7 @@ impl Door {
         self.dir.join(socket::NAME)
     }
 
-    /// A new socket, if the old one's file is gone and the directory is still this keeper's.
+    /// Binds a new socket if the file was deleted and this keeper still owns the directory.
     pub(super) fn mend(&mut self) -> io::Result<Option<UnixListener>> {
         if found(&self.path()).is_some() || found(&self.dir.join(socket::LOCK)) != Some(self.lock) {
             return Ok(None);
@@ -47,7 +46,7 @@ impl Door {
         Ok(Some(listener))
     }
 
-    /// Removes the socket if it is this keeper's own. Asked while that still listens: afterwards another file may have its identity.
+    /// Removes the socket if this keeper created it. Call this before dropping the listener, or the inode could be reused.
     pub(super) fn close(&self) {
         if found(&self.path()) == Some(self.socket) {
             let _ = fs::remove_file(self.path());
@@ -67,7 +66,7 @@ fn listen(dir: &Path) -> io::Result<(UnixListener, Identity)> {
     Ok((listener, socket))
 }
 
-/// Which file has this path now.
+/// The identity of the file that is currently at `path`.
 fn found(path: &Path) -> Option<Identity> {
     fs::symlink_metadata(path).ok().map(|about| identity(&about))
 }

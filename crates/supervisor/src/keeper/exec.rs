@@ -29,7 +29,7 @@ use crate::{
     protocol::Reply,
 };
 
-/// A program's connections to the outside.
+/// A program's standard streams and notify socket.
 pub(super) struct Streams {
     pub(super) input: Input,
     pub(super) output: OwnedFd,
@@ -67,10 +67,10 @@ pub(super) fn start(
     }
     let pid = spawned.map_err(|source| not_started(launch, &attempted, &source))?;
     if let Err(error) = limits::seal(limits, pid, counted) {
-        // It may be gone already; then its end will be seen.
+        // The process may have exited already; the event loop will reap it.
         tracing::warn!(%error, pid, "failed to apply limits to a process");
     }
-    // It cannot have been reaped yet: that is this thread's work. So the pid is still its own.
+    // The pid cannot have been reused, because only this thread reaps children.
     processes::identify(pid).map_err(|e| {
         if let Some(pid) = Pid::from_raw(pid.cast_signed()) {
             let _ = rustix::process::kill_process_group(pid, Signal::KILL);
@@ -79,18 +79,18 @@ pub(super) fn start(
     })
 }
 
-/// Makes the program's cgroup and enters it, for the time that it takes to start the program.
+/// Creates the program's cgroup, and enters it until the guard is dropped.
 fn enter(group: &Group, limits: &Limits) -> Result<Visit, NoCgroups> {
     group.make(limits)?;
     group.enter()
 }
 
-/// Looks at all that a start needs of its surroundings, so that what is missing there is not taken for the release's fault.
-/// Returns the environment.
+/// Checks the host's prerequisites for a start, so that a host problem is not blamed on the release. Returns the
+/// program's environment.
 pub(super) fn prepare(launch: &Launch) -> Result<BTreeMap<String, String>, String> {
     if let Some(account) = &launch.manner.account {
         account::may_become(account).map_err(|e| Chain(&e).to_string())?;
-        // The shell that hands a socket over would only exit, as a bad release does.
+        // The wrapper shell that passes the socket would just exit, which looks like a bad release.
         if let Some(barrier) = launch.manner.socket.and_then(|_| account::barrier(account, &launch.program)) {
             return Err(barrier);
         }
@@ -107,7 +107,7 @@ pub(super) fn prepare(launch: &Launch) -> Result<BTreeMap<String, String>, Strin
     Ok(environment)
 }
 
-/// Why the program did not run. What keeps an account from reaching it is not the program's fault.
+/// Classifies a spawn error. An account's lack of permission is a fault of the host, not of the release.
 fn not_started(launch: &Launch, attempted: &str, source: &io::Error) -> Reply {
     let denied = source.kind() == io::ErrorKind::PermissionDenied;
     if let Some(account) = launch.manner.account.as_ref().filter(|_| denied)
@@ -129,14 +129,14 @@ fn not_started(launch: &Launch, attempted: &str, source: &io::Error) -> Reply {
     }
 }
 
-/// Processes, memory and files that are open; or an environment that is too long for the system.
+/// Whether the host is out of processes, memory or file descriptors, or the environment is too large.
 fn lacks_means(source: &io::Error) -> bool {
     use rustix::io::Errno;
     let short = [Errno::AGAIN, Errno::NOMEM, Errno::MFILE, Errno::NFILE, Errno::TOOBIG];
     source.raw_os_error().is_some_and(|error| short.contains(&Errno::from_raw_os_error(error)))
 }
 
-/// Execs the program in a group of its own; returns its pid. An error means that it did not run at all.
+/// Spawns the program in a new process group and returns its pid. On error, the program has not run.
 fn spawn(launch: &Launch, environment: &BTreeMap<String, String>, streams: Streams) -> io::Result<u32> {
     let Streams { input, output, errors, notify } = streams;
     let account = launch.manner.account.as_ref().filter(|account| !account::is_own(account));

@@ -1,4 +1,4 @@
-//! What the keeper makes of a service's word: whose it is, what is remembered, and who is told.
+//! Handles `sd_notify` messages: checks the sender, then records and publishes readiness and status.
 
 use std::{
     io,
@@ -16,15 +16,15 @@ use crate::{
     record::{Said, Stage},
 };
 
-/// Between two tries to take a name that is taken.
+/// The delay before retrying a failed bind of the notify socket.
 const LISTEN_AGAIN: Duration = Duration::from_secs(1);
-/// Shortest time between two statuses that are told, while the service is not ready.
+/// The minimum interval between published status updates while the service is not ready.
 const STATUS_PAUSE: Duration = Duration::from_secs(1);
-/// The same once it is: each one is written to the disk.
+/// The interval once the service is ready. Longer, because each update is written to disk.
 const READY_STATUS_PAUSE: Duration = Duration::from_secs(10);
 
 impl Keeper {
-    /// What a service that is about to start has said: nothing, and it has a socket where its word is asked for.
+    /// Returns the initial state for a starting service, and opens a notify socket if the service uses one.
     pub(super) fn before_a_word(&mut self, manner: &ExecOptions) -> io::Result<Said> {
         self.listen_again = None;
         self.tell_at = None;
@@ -32,14 +32,14 @@ impl Keeper {
             self.ears = None;
             return Ok(Said::default());
         }
-        // A new one each time: what was said on the last one was said by another process.
+        // Use a new socket for each start, so that messages from the previous process are discarded.
         let ears = NotifySocket::open(&self.dir, manner.account.as_ref(), &self.events)?;
         let socket = Some(ears.name.clone());
         self.ears = Some(ears);
         Ok(Said { ready: false, status: None, socket, unheard: false })
     }
 
-    /// Listens to a service that an earlier keeper has listened to. What it said in between nobody has heard.
+    /// Resumes listening to an adopted service. Messages sent while no keeper was running are lost.
     pub(super) fn listen_again_to(&mut self) {
         if let Some(service) = &mut self.record.service {
             service.said.unheard = !service.said.ready && service.said.socket.is_some();
@@ -47,7 +47,7 @@ impl Keeper {
         self.listen_on();
     }
 
-    /// Acts on all that was said until now, before those who said it are reaped: then nobody could tell whose they were.
+    /// Handles all queued messages. Must run before reaping, because a reaped sender can no longer be identified.
     pub(super) fn hear_out(&mut self) {
         let said = self.ears.as_ref().map(NotifySocket::waiting).unwrap_or_default();
         for (pid, word) in said {
@@ -55,7 +55,7 @@ impl Keeper {
         }
     }
 
-    /// Listens where an adopted service speaks to. Somebody else may have the name for now.
+    /// Binds an adopted service's notify socket, and schedules a retry if that fails.
     pub(super) fn listen_on(&mut self) {
         self.listen_again = None;
         let Some(service) = &self.record.service else { return };
@@ -74,7 +74,7 @@ impl Keeper {
         }
     }
 
-    /// Takes note of what a process said, if it is one of the service's.
+    /// Records a notification if its sender belongs to the service.
     pub(super) fn heard(&mut self, pid: u32, word: NotifyMessage) {
         if !self.service.alive || !self.is_of_service(pid) {
             tracing::debug!(pid, ?word, "somebody else said");
@@ -100,7 +100,7 @@ impl Keeper {
         }
     }
 
-    /// Tells the last of the statuses that came meanwhile.
+    /// Publishes the latest status after the rate limit's delay.
     pub(super) fn tell_status(&mut self) {
         self.tell_at = None;
         self.told = Instant::now();

@@ -1,6 +1,7 @@
-//! The listening socket that outlasts a service's processes: between two of them, clients wait in the kernel's queue.
+//! Holds a service's listening socket across restarts, so that clients wait in the backlog instead of being refused.
 //!
-//! It is in no record. When the keeper ends, the service keeps its own copy, and the next keeper listens anew at the next start.
+//! The socket is not part of the record. If the keeper exits, the service keeps its own descriptor, and the next keeper
+//! binds again at the next start.
 
 use std::{
     io,
@@ -13,12 +14,12 @@ use std::{
 
 use nix::sys::socket::{Backlog, listen};
 
-/// How long it is held while nothing runs. Clients of a host that stays out are better refused.
+/// How long the socket stays open without a process. After that, refusing clients is better than letting them wait.
 const UNUSED_LIMIT: Duration = Duration::from_secs(20);
-/// Hands standard input on as `sd_listen_fds` expects it. The pid is known only after the fork, where code of ours would be `unsafe`.
+/// Moves stdin to descriptor 3 for `sd_listen_fds`. A shell sets `LISTEN_PID`, because `pre_exec` would be `unsafe`.
 const HAND_OVER: &str = r#"export LISTEN_FDS=1 LISTEN_PID=$$; exec "$0" "$@" 3<&0 </dev/null"#;
 
-/// The socket of a service, if it is to have one.
+/// The service's listening socket, if one is configured.
 #[derive(Debug, Default)]
 pub(super) struct HeldSocket {
     listener: Option<(SocketAddr, TcpListener)>,
@@ -26,7 +27,7 @@ pub(super) struct HeldSocket {
 }
 
 impl HeldSocket {
-    /// A copy of the socket at `address`, for a process that is about to start. A socket at any other address is closed.
+    /// Duplicates the socket at `address` for a new process, binding it if needed. Closes a socket at any other address.
     pub(super) fn lend(&mut self, address: Option<SocketAddr>) -> io::Result<Option<OwnedFd>> {
         self.listener.take_if(|(held, _)| Some(*held) != address);
         let Some(address) = address else { return Ok(None) };
@@ -39,13 +40,13 @@ impl HeldSocket {
             Some(held) => held,
             none => none.insert((address, TcpListener::bind(address)?)),
         };
-        // Both belong to the socket and not to a copy, so the last process may have changed them.
+        // Duplicates share these settings, so the previous process may have changed them.
         listen(listener, Backlog::MAXALLOWABLE)?;
         listener.set_nonblocking(true)?;
         Ok(listener.try_clone()?.into())
     }
 
-    /// Closes it once no process has used it for long.
+    /// Closes the socket once it has been unused for [`UNUSED_LIMIT`].
     pub(super) fn expire(&mut self, is_used: bool, now: Instant) {
         if is_used || self.listener.is_none() {
             self.closes_at = None;
@@ -54,13 +55,13 @@ impl HeldSocket {
         }
     }
 
-    /// When [`Self::expire`] has something to do.
+    /// The time at which [`Self::expire`] must next be called.
     pub(super) fn due(&self) -> Option<Instant> {
         self.closes_at
     }
 }
 
-/// Runs `program` with the command's standard input as its file 3.
+/// A command that runs `program` with the command's stdin as file descriptor 3.
 pub(super) fn command(program: &Path) -> Command {
     let mut command = Command::new("/bin/sh");
     command.args(["-c", HAND_OVER]).arg(program);

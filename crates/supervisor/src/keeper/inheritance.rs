@@ -1,8 +1,9 @@
-//! What the keeper lays aside of what came with it.
+//! Resets the process state that the keeper inherits from the agent.
 //!
-//! Everything that it starts inherits from it in turn, and is to start as if init had started it, whoever started the agent, and from where. The
-//! standard library does its part at each start: it gives SIGPIPE back its default.
-//! Absent on purpose: resource limits and cgroups, which are the agent's where the configuration says nothing else.
+//! Services inherit from the keeper, and should start as if init had started them, however the agent was launched. The
+//! standard library resets SIGPIPE at each spawn.
+//!
+//! Out of scope: resource limits and cgroups, which default to the agent's.
 
 use std::{fs, io};
 
@@ -14,29 +15,29 @@ use rustix::{
 };
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Not to be listened to: SIGPIPE is ignored by every Rust program, and by none that it starts. The two others are the C library's own, which ignores them
-/// in whatever it starts.
+/// Ignored signals that get no handler. Rust ignores SIGPIPE, but resets it in children. 32 and 33 are reserved by
+/// libc, which ignores them in every process that it spawns.
 const PASSED_OVER: [i32; 3] = [13, 32, 33];
 
-/// Cuts every tie to the caller that can be cut before there is a runtime.
+/// Detaches from the parent process. Must run before the runtime starts.
 pub(super) fn detach() -> io::Result<()> {
     close_inherited()?;
     SigSet::empty().thread_set_mask()?;
-    // Refused to the head of a process group. Then a shell or a test started it, and it has a group of its own.
+    // `EPERM` means that the keeper already leads a process group, as when a shell or a test starts it.
     if let Err(e) = rustix::process::setsid()
         && e != rustix::io::Errno::PERM
     {
         return Err(e.into());
     }
     rustix::process::umask(Mode::from_raw_mode(0o022));
-    // What a service leaves behind when it dies falls to the keeper, and not to init, where nobody would find it.
+    // Reparent a service's orphans to the keeper instead of init, so that they can be found.
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
     become_ordinary();
     Ok(())
 }
 
-/// Gives up the advantages that an agent may have been given, such as never to be killed for memory: a service with them would harm its host.
-/// To give up a disadvantage takes privileges; without them it stays, as it does for every program of such a user.
+/// Resets the OOM score, nice value and CPU affinity: a service that inherited OOM immunity could harm the host.
+/// Raising a priority needs privileges, so an unprivileged keeper keeps a lowered one.
 fn become_ordinary() {
     let refused = |what: &str, error: &dyn std::fmt::Display| {
         tracing::warn!(%error, "services and migrations will inherit the agent's {what}");
@@ -47,17 +48,17 @@ fn become_ordinary() {
     if let Err(error) = setpriority_process(None, 0) {
         refused("nice value", &error);
     }
-    // Not simply all processors: some may have been set apart when the system was started.
+    // Copy init's affinity, because some CPUs may have been isolated at boot.
     let processors = sched_getaffinity(Some(Pid::INIT)).and_then(|all| sched_setaffinity(None, &all));
     if let Err(error) = processors {
         refused("CPU affinity", &error);
     }
 }
 
-/// Listens to the signals that were ignored when the keeper was started, as after `nohup`, and does nothing about them. To the keeper that is the
-/// same; but a program that is started goes on ignoring what was ignored, and has the default for what was listened to (execve(2)).
+/// Installs no-op handlers for signals that were ignored at startup, for example under `nohup`. `execve(2)` keeps
+/// ignored signals ignored, but resets handled ones to their default.
 ///
-/// SIGILL, SIGFPE and SIGSEGV cannot be listened to, and need not be: the kernel ends a program for its own fault even if it ignores them.
+/// SIGILL, SIGFPE and SIGSEGV cannot be handled here, but the kernel kills a faulting process even if it ignores them.
 pub(super) fn hear_what_was_ignored() -> io::Result<()> {
     for number in ignored(&fs::read_to_string("/proc/self/status")?) {
         if let Err(error) = signal(SignalKind::from_raw(number)) {
@@ -67,15 +68,14 @@ pub(super) fn hear_what_was_ignored() -> io::Result<()> {
     Ok(())
 }
 
-/// The numbers of the signals that a process with this `/proc/PID/status` ignores.
+/// Parses the ignored signals from the content of `/proc/PID/status`.
 fn ignored(status: &str) -> Vec<i32> {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
     (1..=64).filter(|number| mask >> (number - 1) & 1 == 1 && !PASSED_OVER.contains(number)).collect()
 }
 
-/// Closes every file but the standard ones that came from the caller. Our own are told by being closed on exec, so no other
-/// part of this process loses anything.
+/// Closes inherited descriptors other than stdio. Descriptors that this process opened have `O_CLOEXEC`, and stay open.
 fn close_inherited() -> io::Result<()> {
     const CLOSED_ON_EXEC: u32 = 0o2_000_000;
     for entry in fs::read_dir("/proc/self/fd")? {

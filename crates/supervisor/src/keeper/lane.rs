@@ -1,4 +1,4 @@
-//! What the keeper remembers of a program only while it runs itself. What must outlive the keeper is in the record.
+//! The in-memory state of a supervised program. State that must outlive the keeper is in the record.
 
 use std::{
     collections::BTreeMap,
@@ -11,44 +11,42 @@ use tokio::{sync::oneshot, task::JoinHandle};
 
 use crate::{logs::Recorder, processes::Identity, protocol::Reply};
 
-/// Pauses before a service that exited by itself is restarted.
+/// The backoff for restarting a service that exited unexpectedly.
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(100), max: Duration::from_secs(10) };
-/// A service that ran this long is not in a loop of crashes.
+/// Running for this long resets the backoff.
 const STEADY_AFTER: Duration = Duration::from_secs(30);
 
-/// The service or the migration, of which one process at most runs at a time.
+/// The state of the service or of the migration. Each has at most one main process.
 #[derive(Debug)]
 pub(super) struct ProcessSlot {
-    /// The last process, also when it ended: what is left of its group is found by it.
+    /// The latest main process. Kept after its exit, to find the rest of its process group.
     pub(super) identity: Option<Identity>,
-    /// Whether that process lives.
     pub(super) alive: bool,
-    /// The file that its output goes to.
+    /// The program's log file.
     pub(super) output: Option<std::fs::File>,
-    /// Records when that output is written.
+    /// Records timestamps for the log.
     pub(super) times: Option<Recorder>,
-    /// Whether it is our child. An adopted one's exit cannot be seen, only its end.
+    /// Whether the process is our child. The exit status of an adopted process is not available.
     pub(super) owned: bool,
-    /// Waits for an adopted process's end.
+    /// The task that waits for an adopted process to exit.
     pub(super) vigil: Option<JoinHandle<()>>,
-    /// What it was started with, files included, if this keeper started it.
+    /// The full environment, including environment files. `None` for an adopted process.
     pub(super) environment: Option<BTreeMap<String, String>>,
     pub(super) started: Instant,
     pub(super) stopping: Option<Stopping>,
-    /// When it is started again.
     pub(super) restart_at: Option<Instant>,
-    /// Restarts since it last ran for long.
+    /// The number of restarts since the backoff was last reset.
     quick_restarts: u32,
 }
 
-/// A stop under way.
+/// A stop in progress.
 #[derive(Debug)]
 pub(super) struct Stopping {
-    /// SIGKILL from then on.
+    /// The deadline after which SIGKILL is sent.
     pub(super) until: Instant,
-    /// How the head of the group ended, once it did.
+    /// The main process's exit status, once known.
     pub(super) exit: Exit,
-    /// Who asked.
+    /// The clients that are waiting for the stop.
     pub(super) waiting: Vec<oneshot::Sender<Reply>>,
 }
 
@@ -69,7 +67,7 @@ impl ProcessSlot {
         }
     }
 
-    /// A process runs from now on.
+    /// Records a started or adopted process.
     pub(super) fn up(&mut self, identity: Identity, vigil: Option<JoinHandle<()>>) {
         self.identity = Some(identity);
         self.alive = true;
@@ -79,17 +77,17 @@ impl ProcessSlot {
         self.restart_at = None;
     }
 
-    /// Whether anything of it may still be there.
+    /// Whether the program is running or stopping.
     pub(super) fn is_busy(&self) -> bool {
         self.alive || self.stopping.is_some()
     }
 
-    /// A stop begins: killed at `until`, answered when gone.
+    /// Starts tracking a stop. SIGKILL is due at `until`, and `reply` is sent once all processes have exited.
     pub(super) fn expect_end(&mut self, until: Instant, reply: Option<oneshot::Sender<Reply>>) {
         self.stopping = Some(Stopping { until, exit: Exit::Unknown, waiting: reply.into_iter().collect() });
     }
 
-    /// Plans the next start, later with each quick end.
+    /// Schedules a restart with exponential backoff.
     pub(super) fn plan_restart(&mut self, now: Instant) {
         if now.duration_since(self.started) >= STEADY_AFTER {
             self.quick_restarts = 0;
@@ -97,7 +95,7 @@ impl ProcessSlot {
         self.restart_at = Some(now + BACKOFF.next(&mut self.quick_restarts));
     }
 
-    /// Forgets restarts: a caller decides anew.
+    /// Cancels a scheduled restart and resets the backoff.
     pub(super) fn calm(&mut self) {
         self.restart_at = None;
         self.quick_restarts = 0;

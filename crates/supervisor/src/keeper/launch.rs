@@ -15,8 +15,8 @@ use crate::{
 };
 
 impl Keeper {
-    /// Starts what the lane's run says. Its record is on disk, as about to begin, before the program is; only a service that is kept running goes without.
-    /// When the program did not start, the caller puts the record right and publishes.
+    /// Starts the current run of `writer`. The run is first persisted as [`Stage::Begun`]; only a service with `keep`
+    /// starts if that write fails. On error, the caller must restore the record and publish it.
     pub(super) fn begin(&mut self, writer: Writer) -> Result<Identity, Reply> {
         let Some(launch) = self.run(writer).map(|run: &Run| run.launch.clone()) else {
             return Err(Reply::fault("start a program", &io::Error::other("no run was recorded")));
@@ -43,7 +43,7 @@ impl Keeper {
         }
         let stage = begun().map_err(|e| Reply::fault(&attempted, &e))?;
         self.set_stage(writer, stage);
-        // A service that is kept running has served before, and is better started unrecorded than left down. The record is written later.
+        // A service with `keep` has served before, so start it even if the write fails. The write is retried later.
         let may_go_unrecorded =
             writer == Writer::Service && self.record.service.as_ref().is_some_and(|it| it.keep);
         self.save()
@@ -79,7 +79,7 @@ impl Keeper {
     }
 }
 
-/// The mark by which a later keeper finds out whether the exec took place.
+/// The marker that lets the next keeper determine whether the exec happened.
 fn begun() -> io::Result<Stage> {
     let session = rustix::process::getsid(None)?.as_raw_nonzero().get().cast_unsigned();
     Ok(Stage::Begun { session, ticks: processes::ticks() })

@@ -1,9 +1,12 @@
-//! The socket on which services speak of themselves, in the words of `sd_notify`.
+//! The socket that receives a service's `sd_notify` messages.
 //!
-//! Promise: who sent a datagram is the kernel's word, not the sender's. The socket is a file in a folder that the agent has made for such files,
-//! where every account may reach them: many clients know of no other kind. Where there is no such folder, the service may not enter it, or the path
-//! would be too long, it has a name in the abstract namespace. Path and name are drawn for each start, so that nobody can take them before. While
-//! there is no keeper nobody listens: what is said then is lost, and the next keeper says that it may be so. Absent on purpose: whose word counts.
+//! The socket is a file in a directory that all accounts can reach, because many clients support only paths. An
+//! abstract socket is used if that directory is missing or inaccessible, or the path would be too long. Messages sent
+//! while no keeper is running are lost, and the next keeper reports that possibility.
+//!
+//! Guarantees: the sender's pid comes from the kernel. The name is random for each start, so it cannot be squatted.
+//!
+//! Out of scope: deciding which senders to trust.
 
 use std::{
     ffi::OsStr,
@@ -35,30 +38,30 @@ use tokio::{
 use super::state::Event;
 use crate::{account::barrier, socket::PATH_LIMIT_BYTES};
 
-/// The folder for such sockets, in the agent's state directory.
+/// The directory for notify sockets, inside the agent's state directory.
 pub const FOLDER: &str = "notify";
-/// Longest part of a name that says which service it is of, in bytes.
+/// The maximum length of the service name within an abstract socket name.
 const SERVICE_BYTES: usize = 32;
-/// Longest datagram that is read; what is longer is cut.
+/// Longer datagrams are truncated.
 const DATAGRAM_BYTES: usize = 4 << 10;
-/// Most datagrams that are taken at once; the kernel holds fewer.
+/// The maximum number of datagrams to drain at once. The kernel's queue is shorter.
 const WAITING: usize = 1024;
-/// Most files that the kernel lets through with one datagram.
+/// The kernel's limit on file descriptors per datagram (`SCM_MAX_FD`).
 const FILES: usize = 253;
 
-/// What a service says of itself in one datagram. What else it says is none of ours.
+/// The supported fields of a datagram. Other fields are ignored.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct NotifyMessage {
-    /// That it is ready, or that it stops.
+    /// True for `READY=1`, false for `STOPPING=1`.
     pub(super) ready: Option<bool>,
-    /// Its status, in one line.
+    /// The value of `STATUS`, without control characters.
     pub(super) status: Option<String>,
 }
 
-/// A socket that is read, until this is dropped.
+/// A bound notify socket and its reader task. Both are closed on drop.
 #[derive(Debug)]
 pub(super) struct NotifySocket {
-    /// Its path, which begins with `/`, or its name in the abstract namespace.
+    /// An absolute path, or a name in the abstract namespace.
     pub(super) name: String,
     socket: Arc<UnixDatagram>,
     task: JoinHandle<()>,
@@ -72,7 +75,7 @@ impl Drop for NotifySocket {
 }
 
 impl NotifySocket {
-    /// Takes a new name for the service in `dir`, which runs as `account`. Nobody can have taken it before.
+    /// Binds a socket with a random name for the service in `dir`, which runs as `account`.
     pub(super) fn open(
         dir: &Path,
         account: Option<&Account>,
@@ -82,7 +85,7 @@ impl NotifySocket {
         Self::named(path(dir, account, &drawn).unwrap_or_else(|| name(dir, &drawn)), events)
     }
 
-    /// Takes exactly this name.
+    /// Binds a socket with the given name.
     pub(super) fn named(name: String, events: &mpsc::Sender<Event>) -> io::Result<Self> {
         clear(&name);
         let socket = if is_path(&name) {
@@ -99,7 +102,7 @@ impl NotifySocket {
         Ok(Self { name, socket, task })
     }
 
-    /// All that was said and not heard yet, without waiting for more.
+    /// Returns all queued messages without blocking.
     pub(super) fn waiting(&self) -> Vec<(u32, NotifyMessage)> {
         let mut said = Vec::new();
         while said.len() < WAITING {
@@ -111,7 +114,7 @@ impl NotifySocket {
         said
     }
 
-    /// What `NOTIFY_SOCKET` says: `@` stands for the zero byte that an abstract name begins with.
+    /// The value for `NOTIFY_SOCKET`. `@` stands for the leading NUL of an abstract name.
     pub(super) fn address(&self) -> String {
         if is_path(&self.name) { self.name.clone() } else { format!("@{}", self.name) }
     }
@@ -121,16 +124,16 @@ fn is_path(name: &str) -> bool {
     name.starts_with('/')
 }
 
-/// Removes what is left of a socket that nobody listens on.
+/// Removes a stale socket file.
 pub(super) fn clear(name: &str) {
     if is_path(name) {
         let _ = fs::remove_file(name);
     }
 }
 
-/// A path for a socket of the keeper in `dir`, if there is a folder for it that `account` may enter, and it fits.
+/// Returns a socket path, if `account` can enter the notify directory and the path is short enough.
 fn path(dir: &Path, account: Option<&Account>, drawn: &str) -> Option<String> {
-    // A service may have the folder's name, and then a folder of its own that no other may enter.
+    // A service may itself be called `notify`; other accounts cannot enter its directory.
     let may_enter = |folder: &Path| account.is_none_or(|account| barrier(account, folder).is_none());
     let mut folders = dir.ancestors().skip(1).map(|above| above.join(FOLDER));
     let folder = folders.find(|folder| is_ours(folder) && may_enter(folder))?;
@@ -138,25 +141,24 @@ fn path(dir: &Path, account: Option<&Account>, drawn: &str) -> Option<String> {
     (path.len() <= PATH_LIMIT_BYTES).then_some(path)
 }
 
-/// Whether nobody else can put a file there.
+/// Whether only the current user can write to the directory.
 fn is_ours(folder: &Path) -> bool {
     let own = rustix::process::geteuid().as_raw();
     fs::symlink_metadata(folder)
         .is_ok_and(|about| about.is_dir() && about.uid() == own && about.mode() & 0o022 == 0)
 }
 
-/// A name for a socket of the keeper in `dir`.
+/// An abstract socket name for the keeper in `dir`.
 fn name(dir: &Path, drawn: &str) -> String {
     let service = dir.file_name().map(OsStr::to_string_lossy).unwrap_or_default();
     format!("deployinator/{}/{drawn}", cut(&service, SERVICE_BYTES))
 }
 
-/// What nobody can guess.
 fn drawn() -> io::Result<String> {
     Ok(std::fs::read_to_string("/proc/sys/kernel/random/uuid")?.trim().to_owned())
 }
 
-/// Passes on every word, one at a time: who waits until a word was heard, as `systemd-notify` does, waits until it was acted on.
+/// Forwards messages one at a time, so that `systemd-notify`'s barrier returns only after they have been handled.
 async fn hear(socket: Arc<UnixDatagram>, events: mpsc::Sender<Event>) {
     loop {
         let heard = match socket.async_io(Interest::READABLE, || receive(&socket)).await {
@@ -173,12 +175,12 @@ async fn hear(socket: Arc<UnixDatagram>, events: mpsc::Sender<Event>) {
         if events.send(Event::Said { pid, word, done }).await.is_err() {
             return;
         }
-        // Dropped without a word when the keeper ends.
+        // The sender is dropped when the message has been handled, or when the keeper exits.
         let _ = acted_on.await;
     }
 }
 
-/// One datagram: who sent it, and what it says.
+/// Receives one datagram, and returns the sender's pid and the message.
 fn receive(socket: &UnixDatagram) -> io::Result<Option<(u32, NotifyMessage)>> {
     let mut bytes = [0; DATAGRAM_BYTES];
     let mut space = nix::cmsg_space!(UnixCredentials, [RawFd; FILES]);
@@ -192,7 +194,7 @@ fn receive(socket: &UnixDatagram) -> io::Result<Option<(u32, NotifyMessage)>> {
             ControlMessageOwned::ScmCredentials(credentials) => {
                 sender = u32::try_from(credentials.pid()).ok();
             }
-            // Nothing is kept for a service. Who waits for the end of such a file gets it.
+            // There is no descriptor store. Closing the descriptors also releases a sender that waits on a barrier.
             ControlMessageOwned::ScmRights(files) => {
                 files.into_iter().for_each(|file| nix::unistd::close(file).unwrap_or_default());
             }
@@ -220,7 +222,7 @@ fn parse(bytes: &[u8]) -> NotifyMessage {
     word
 }
 
-/// At most the first `limit` bytes, in whole characters.
+/// Truncates `text` to at most `limit` bytes, at a character boundary.
 fn cut(text: &str, limit: usize) -> &str {
     &text[..text.floor_char_boundary(limit)]
 }

@@ -1,7 +1,7 @@
-//! Keeps what programs write within its limit, however fast they write, and records when they write.
+//! Enforces the log size limit, and records when output is written.
 //!
-//! Nobody stands between a program and its file, so it is looked at, and cut: the sooner, the faster it grows. A program that
-//! writes nothing wakes nobody; its next write does.
+//! Programs write directly to their log files, so the keeper polls and trims them. The faster a log grows, the more
+//! often it is polled. For an idle program, the keeper waits on inotify instead.
 
 use std::{
     fs::File,
@@ -23,24 +23,23 @@ use tokio::{
 use super::state::{Event, Keeper};
 use crate::logs::{self, Recorder, Writer};
 
-/// Shortest pause between two looks.
 const LEAST: Duration = Duration::from_millis(2);
-/// Longest pause between two looks while something is written.
+/// The maximum poll interval while a log is growing.
 const MOST: Duration = Duration::from_millis(250);
-/// Whoever wrote nothing for so long is quiet.
+/// A program that has not written for this long counts as idle.
 const QUIET_AFTER: Duration = Duration::from_millis(16);
-/// Between two looks while the next write wakes the keeper, in case it does not.
+/// The poll interval for an idle program, in case inotify misses a write.
 const WATCHED: Duration = Duration::from_secs(10);
-/// Between two looks at a quiet program whose next write wakes nobody.
+/// The poll interval for an idle program if inotify is unavailable.
 const UNWATCHED: Duration = Duration::from_millis(250);
-/// Looks until a program that goes on as it does has written this part of its limit.
+/// The number of polls in the time that a log takes to reach its limit at the current rate.
 const PART: u32 = 4;
-/// Time between two records of a growing log's length, and so the precision of its lines' times.
+/// The interval at which a growing log's length is sampled. It determines the precision of timestamps.
 const RECORD_INTERVAL: Duration = Duration::from_millis(20);
-/// Longest log of the keeper itself, in bytes.
+/// The size limit of the keeper's own log.
 const OWN_LOG_LIMIT_BYTES: u64 = 256 << 10;
 
-/// How fast it grows.
+/// Adapts the poll interval to the growth rate of the logs.
 #[derive(Debug)]
 pub(super) struct Growth {
     bytes: u64,
@@ -53,18 +52,18 @@ impl Growth {
         Self { bytes: 0, looked: now, pause: LEAST }
     }
 
-    /// Something is written after a time of quiet: nobody knows yet how fast. Returns when to look.
+    /// Resets to the shortest interval after an idle period, because the rate is unknown. Returns the time of the next poll.
     fn wake(&mut self, now: Instant) -> Instant {
         (self.looked, self.pause) = (now, LEAST);
         now + LEAST
     }
 
-    /// Whether anything was written, or cut, since the last look.
+    /// Whether the size has changed since the last poll.
     fn is_new(&self, bytes: u64) -> bool {
         bytes != self.bytes
     }
 
-    /// The pause before the next look; none when all is quiet.
+    /// Returns the delay until the next poll, or `None` if the logs are idle.
     fn next(&mut self, bytes: u64, limit_bytes: u64, now: Instant) -> Option<Duration> {
         let last = std::mem::replace(&mut self.bytes, bytes);
         let took = now.duration_since(std::mem::replace(&mut self.looked, now));
@@ -72,7 +71,7 @@ impl Growth {
             return None;
         }
         self.pause = match bytes.checked_sub(last) {
-            // It was cut: it reached its limit before it was looked at.
+            // The log reached its limit before this poll, and was trimmed.
             None => self.pause / 2,
             Some(0) => self.pause * 2,
             Some(grown) => {
@@ -85,7 +84,7 @@ impl Growth {
     }
 }
 
-/// Wakes the keeper once, at the next write to any file of a directory; and whenever its socket is removed.
+/// An inotify watcher that wakes the keeper on the next log write, and when the control socket is removed.
 #[derive(Debug)]
 pub(super) struct Alarm {
     notices: Arc<AsyncFd<OwnedFd>>,
@@ -100,7 +99,7 @@ impl Drop for Alarm {
 }
 
 impl Alarm {
-    /// An alarm that is not armed yet.
+    /// Creates a watcher that is not armed yet.
     pub(super) fn new(dir: &Path, events: &mpsc::Sender<Event>) -> io::Result<Self> {
         let notices = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
         let notices = Arc::new(super::watch_fd(notices, Interest::READABLE)?);
@@ -108,7 +107,7 @@ impl Alarm {
         Ok(Self { notices, dir: dir.to_owned(), task })
     }
 
-    /// `files` are watched too: they may have left the directory.
+    /// Adds one-shot watches for the directory and for `files`, which may have been moved out of it.
     fn arm<'f>(&self, files: impl Iterator<Item = &'f File>) -> io::Result<()> {
         for file in files {
             inotify::add_watch(
@@ -123,19 +122,19 @@ impl Alarm {
     }
 }
 
-/// A path that leads to an open file, whatever has become of its name.
+/// A path to an open file that stays valid if the file is renamed or deleted.
 fn path_of(file: &File) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
-/// What happens to a file that is removed, also while it is open.
+/// The events that report the removal of a file, even an open one.
 const REMOVED: WatchFlags = WatchFlags::ATTRIB.union(WatchFlags::MOVE_SELF);
 
 async fn listen(notices: Arc<AsyncFd<OwnedFd>>, events: mpsc::Sender<Event>) {
     while let Ok(mut ready) = notices.readable().await {
         let mut space = [MaybeUninit::uninit(); 4096];
         let mut reader = inotify::Reader::new(notices.get_ref(), &mut space);
-        // What they say is known: there was a write.
+        // Discard the events; only the wakeup matters.
         while reader.next().is_ok() {}
         ready.clear_ready();
         if events.send(Event::Wrote).await.is_err() {
@@ -145,7 +144,7 @@ async fn listen(notices: Arc<AsyncFd<OwnedFd>>, events: mpsc::Sender<Event>) {
 }
 
 impl Keeper {
-    /// Wakes up when this file is removed. Without an alarm that is seen at the next turn.
+    /// Wakes the keeper when `file` is removed. Without inotify, the next loop iteration detects the removal.
     pub(super) fn mind(&self, file: &Path) {
         let minded =
             self.alarm.as_ref().map(|alarm| inotify::add_watch(alarm.notices.get_ref(), file, REMOVED));
@@ -154,7 +153,7 @@ impl Keeper {
         }
     }
 
-    /// Something is written.
+    /// Resumes fast polling after an idle period.
     pub(super) fn wrote(&mut self) {
         self.logs_due = self.growth.wake(Instant::now());
         self.record_times();
@@ -169,7 +168,7 @@ impl Keeper {
         });
     }
 
-    /// Records the time of new output. This is much cheaper than a look, so it can be done more often.
+    /// Records the time of new output. This is much cheaper than a full poll, so it runs more often.
     pub(super) fn record_times(&mut self) {
         let limit = self.log_limit_bytes();
         for lane in [&mut self.service, &mut self.migration] {
@@ -178,15 +177,15 @@ impl Keeper {
         self.times_due = Some(Instant::now() + RECORD_INTERVAL);
     }
 
-    /// Cuts what is too long, and plans the next look.
+    /// Trims oversized logs, and schedules the next poll.
     pub(super) fn look_at_logs(&mut self) {
         let limit = self.log_limit_bytes();
-        // Before cutting and reserving, which both change a log's modification time.
+        // Record first, because trimming and preallocating both change a log's modification time.
         self.record_times();
         let bounded = self.logs.bound(limit).map(|bytes| bytes + self.bound_open_files(limit));
         let _ = logs::bound(&self.dir.join(logs::OWN), OWN_LOG_LIMIT_BYTES);
         if bounded.as_ref().is_ok_and(|bytes| self.growth.is_new(*bytes)) {
-            // Not when all is quiet: it would seem to be written to.
+            // Skip idle logs, because preallocating would look like a write.
             Writer::ALL
                 .into_iter()
                 .filter(|writer| self.lane(*writer).alive)
@@ -209,7 +208,7 @@ impl Keeper {
         self.logs_due = now + pause;
     }
 
-    /// Cuts the files that running programs write to, also if they were renamed or removed. Returns their bytes.
+    /// Trims the logs of running programs, even if they were renamed or deleted. Returns their total size.
     fn bound_open_files(&self, limit: u64) -> u64 {
         self.open_files().map(|file| logs::bound(&path_of(file), limit).unwrap_or_default()).sum()
     }
@@ -219,15 +218,15 @@ impl Keeper {
         lanes.filter(|lane| lane.alive).filter_map(|lane| lane.output.as_ref())
     }
 
-    /// Waits for the next write.
+    /// Arms the watcher, and returns the delay until the next poll.
     fn quiet(&mut self) -> Duration {
         let armed = self.alarm.as_ref().map(|alarm| alarm.arm(self.open_files()));
-        // The alarm misses a write between the last record and now.
+        // Catch any write that happened before the watcher was armed.
         self.record_times();
         self.times_due = None;
         match armed {
             Some(Ok(())) => WATCHED,
-            // The system has only so many watches.
+            // The system may have run out of inotify watches.
             Some(Err(_)) | None => UNWATCHED,
         }
     }
@@ -239,7 +238,7 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// Pauses in milliseconds, when it grows so many bytes in each millisecond and is never cut.
+    /// The poll intervals in milliseconds for a log that grows by `per_ms` bytes per millisecond and is never trimmed.
     fn pauses(per_ms: u64, limit_bytes: u64, looks: usize) -> Vec<Option<u128>> {
         let mut now = Instant::now();
         let mut growth = Growth::new(now);

@@ -1,4 +1,4 @@
-//! The keeper's state: what is on disk, what runs, and what it tells of both.
+//! The keeper's state: the record, the running processes, and the observation published to clients.
 
 use std::{
     collections::BTreeSet,
@@ -35,23 +35,21 @@ use crate::{
     record::{Record, RecordError, RecordFile, Run, Stage},
 };
 
-/// Log limit until a client says another one, in bytes.
+/// The log size limit until a client sets one.
 const LOG_LIMIT_BYTES: u64 = 8 << 20;
 
-/// What can happen, beside signals and time.
+/// An input to the event loop, other than a signal or a timer.
 #[derive(Debug)]
 pub(super) enum Event {
-    /// A client asked.
     Asked(Request, oneshot::Sender<Reply>),
-    /// A program wrote, after a time of quiet.
+    /// A program wrote output after being idle.
     Wrote,
-    /// An adopted process ended.
+    /// An adopted process exited.
     Ended(Writer, Identity),
-    /// A process spoke of the service; `done` is dropped once that was acted on.
+    /// An `sd_notify` message arrived. `done` is dropped once it has been handled.
     Said { pid: u32, word: NotifyMessage, done: oneshot::Sender<()> },
 }
 
-/// The keeper.
 #[derive(Debug)]
 pub(super) struct Keeper {
     pub(super) dir: PathBuf,
@@ -60,27 +58,27 @@ pub(super) struct Keeper {
     pub(super) service: ProcessSlot,
     pub(super) migration: ProcessSlot,
     pub(super) socket: HeldSocket,
-    /// Who waits for everything to be stopped.
+    /// The clients that are waiting for a `Quit` to finish.
     pub(super) quitting: Vec<oneshot::Sender<Reply>>,
     pub(super) leaving: bool,
-    /// The last write failed, and is tried again.
+    /// The last write of the record failed, and must be retried.
     pub(super) unsaved: bool,
-    /// Since when nothing ran and nobody was here.
+    /// The time of the last event or client connection.
     pub(super) idle_since: Instant,
     pub(super) clients: ClientCount,
     pub(super) logs_due: Instant,
-    /// When to record the time of new output; `None` while all programs are quiet.
+    /// When to next record the time of new output; `None` while all programs are idle.
     pub(super) times_due: Option<Instant>,
     pub(super) growth: Growth,
-    /// Wakes the keeper when a quiet program writes; none where the system has no more of them.
+    /// Wakes the keeper when an idle program writes. `None` if inotify is unavailable.
     pub(super) alarm: Option<Alarm>,
-    /// Where the service speaks of itself, if it is to.
+    /// Present if the service uses `sd_notify`.
     pub(super) ears: Option<NotifySocket>,
-    /// When the name that an adopted service speaks to is tried again.
+    /// When to retry binding an adopted service's notify socket.
     pub(super) listen_again: Option<Instant>,
-    /// When the service's status was told last.
+    /// When the service's status was last published.
     pub(super) told: Instant,
-    /// When a newer one is told.
+    /// When to publish a pending status update.
     pub(super) tell_at: Option<Instant>,
     file: RecordFile,
     log_limit: Arc<AtomicU64>,
@@ -89,7 +87,7 @@ pub(super) struct Keeper {
 }
 
 impl Keeper {
-    /// Reads what the last keeper knew, and adopts what it left.
+    /// Loads the record, and adopts the previous keeper's processes.
     pub(super) async fn open(
         dir: &Path,
         events: mpsc::Sender<Event>,
@@ -100,7 +98,7 @@ impl Keeper {
         let file = RecordFile::new(dir);
         let boot = processes::boot_id().map_err(KeeperError::Adopt)?;
         let mut record = file.load()?.unwrap_or_else(|| Record::new(boot.clone()));
-        // Numbers go on, also when the record was lost: whoever reads logs keeps its place by them.
+        // Attempt numbers must keep growing even if the record was lost, because log readers use them as cursors.
         record.attempts = record.attempts.max(logs.newest().map_err(unusable)?);
         if record.boot != boot {
             let socket = record.service.as_ref().and_then(|service| service.said.socket.as_deref());
@@ -143,12 +141,12 @@ impl Keeper {
             keeper.service.plan_restart(now);
         }
         keeper.listen_again_to();
-        // Without a record it changes nothing and migrates nothing, but it can still bring back what served.
+        // A failed write is not fatal: the keeper then rejects starts and migrations, but can still rescue the service.
         keeper.publish();
         Ok(keeper)
     }
 
-    /// Takes over what runs by the record, or writes down that its end was not seen.
+    /// Adopts the recorded process if it is running, and otherwise records an unknown exit.
     async fn adopt(&mut self, writer: Writer) -> io::Result<()> {
         let known = match self.run(writer.other()).map(|run| &run.stage) {
             Some(Stage::Running(identity)) => Some(*identity),
@@ -186,16 +184,16 @@ impl Keeper {
         Ok(())
     }
 
-    /// Waits for the end of a process that is not our child; none when it is gone already.
+    /// Spawns a task that waits for a non-child process to exit. Returns `None` if it has already exited.
     fn vigil(&self, writer: Writer, identity: Identity) -> io::Result<Option<JoinHandle<()>>> {
         let Some(pid) = Pid::from_raw(identity.pid.cast_signed()) else { return Ok(None) };
-        // Without flags, which older kernels refuse. It is only waited for.
+        // Older kernels reject flags, and polling does not need any.
         let fd = match rustix::process::pidfd_open(pid, PidfdFlags::empty()) {
             Ok(fd) => fd,
             Err(rustix::io::Errno::SRCH) => return Ok(None),
             Err(e) => return Err(e.into()),
         };
-        // Looked at after the pidfd was opened: what it holds now cannot become another process.
+        // Check after opening the pidfd, to avoid a race with pid reuse.
         if !processes::is_alive(identity)? {
             return Ok(None);
         }
@@ -245,15 +243,15 @@ impl Keeper {
         Some(Head { identity: lane.identity?, environment })
     }
 
-    /// All that lives of the program that was started last.
+    /// All live processes of the most recently started program.
     pub(super) fn members(&self, writer: Writer) -> io::Result<Vec<Stat>> {
         let Some(head) = self.head(writer) else { return Ok(Vec::new()) };
         let other = writer.other();
         let beside = if self.lane(other).is_busy() { self.head(other) } else { None };
-        // Orphans fall to the keeper that started the program.
+        // Orphans are reparented only to the keeper that started the program.
         let near = if self.lane(writer).owned { processes::descendants()? } else { processes::all()? };
         let mut members = processes::members(&near, head, beside, std::process::id());
-        // A cgroup knows also those whom nobody else can tell: orphans from the time of an earlier keeper.
+        // Only the cgroup can identify processes that were orphaned under a previous keeper.
         let mut inside = self.cgroup(writer).map_or_else(BTreeSet::new, |group| group.pids());
         for known in members.iter().map(|member| member.pid).chain([std::process::id()]) {
             inside.remove(&known);
@@ -264,13 +262,13 @@ impl Keeper {
         Ok(members)
     }
 
-    /// The cgroup of what was started last, if it was to have one.
+    /// The cgroup of the latest run, if one is configured.
     pub(super) fn cgroup(&self, writer: Writer) -> Option<Group> {
         let base = self.run(writer)?.launch.manner.cgroup.as_ref()?;
         Some(Group::new(base, &self.dir, writer))
     }
 
-    /// Signals all that lives of the program. Returns whether there was anything.
+    /// Signals all live processes of the program. Returns whether there were any.
     pub(super) fn signal(&self, writer: Writer, what: Signal) -> io::Result<bool> {
         let members = self.members(writer)?;
         if let Some(identity) = self.lane(writer).identity {
@@ -279,14 +277,14 @@ impl Keeper {
         Ok(!members.is_empty())
     }
 
-    /// Writes the record; durable when this returns. What could not be written is tried again by [`Keeper::tick`].
+    /// Writes the record durably. [`Keeper::tick`] retries a failed write.
     pub(super) fn save(&mut self) -> Result<(), RecordError> {
         let saved = self.file.save(&self.record);
         self.unsaved = saved.is_err();
         saved
     }
 
-    /// Counts a change, writes it, and tells all who wait.
+    /// Increments the change counter, saves the record and notifies waiting clients.
     pub(super) fn publish(&mut self) {
         self.record.change += 1;
         self.record.forget_environments();
@@ -304,7 +302,7 @@ impl Keeper {
         observe(&self.record)
     }
 
-    /// The answer to most requests.
+    /// A reply with the current observation.
     pub(super) fn observed(&self) -> Reply {
         Reply::Observed(Box::new(self.observation()))
     }
@@ -322,7 +320,7 @@ impl Keeper {
     }
 }
 
-/// A boot ends every process, and none of the pids means anything now.
+/// Clears the recorded processes, whose pids are meaningless after a reboot.
 fn after_reboot(record: &mut Record, boot: String) {
     record.boot = boot;
     record.service = None;
@@ -333,7 +331,7 @@ fn after_reboot(record: &mut Record, boot: String) {
     }
 }
 
-/// What the record says, in the port's words.
+/// Converts the record to an [`Observation`].
 fn observe(record: &Record) -> Observation {
     let process = match &record.service {
         None => Process::Stopped,
@@ -341,7 +339,7 @@ fn observe(record: &Record) -> Observation {
             let (release, fence) = (service.run.launch.release.clone(), service.run.launch.fence);
             let restarts = service.restarts;
             match &service.run.stage {
-                // Never seen from outside: a start is one act, and an adoption ends it.
+                // Clients never see this stage: both a start and an adoption replace it before publishing.
                 Stage::Begun { .. } => Process::Stopped,
                 Stage::Running(identity) => Process::Running {
                     release,

@@ -1,4 +1,4 @@
-//! What happens to the keeper: processes end, and time passes.
+//! Handles process exits and timers.
 
 use std::{
     io,
@@ -14,13 +14,12 @@ use rustix::process::{Signal, WaitOptions, WaitStatus};
 use super::state::{Event, Keeper};
 use crate::{logs::Writer, protocol::Reply, record::Stage};
 
-/// Between two looks at what is left while a stop or a sweep is under way.
+/// How often to check for remaining processes during a stop.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
-/// How long what was killed may take to be gone.
+/// How long to wait for killed processes to exit.
 const SWEEP_LIMIT: Duration = Duration::from_secs(2);
-/// Between two tries to write the record.
 const SAVE_AGAIN: Duration = Duration::from_secs(1);
-/// A keeper with nothing to do exits after this time; the next one knows what it knew.
+/// An idle keeper exits after this long. The next one resumes from the record.
 const IDLE_LIMIT: Duration = Duration::from_secs(60);
 const BOTH: [Writer; 2] = [Writer::Service, Writer::Migration];
 
@@ -43,7 +42,7 @@ impl Keeper {
         }
     }
 
-    /// Reaps every child that ended, orphans too.
+    /// Reaps all exited children, including orphans.
     pub(super) async fn reap(&mut self) {
         while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
             let pid = pid.as_raw_nonzero().get().cast_unsigned();
@@ -57,16 +56,16 @@ impl Keeper {
         }
     }
 
-    /// The head of a group ended. What it left is killed: a service is one thing, and half of it is not a service.
+    /// Handles the exit of a main process. The remaining processes are stopped too, so that no partial service keeps running.
     async fn ended(&mut self, writer: Writer, exit: Exit) {
         tracing::info!(?writer, ?exit, "ended");
-        // The last cut while its file is still known.
+        // Trim the log once more before closing it.
         self.look_at_logs();
         let lane = self.lane_mut(writer);
         (lane.alive, lane.output) = (false, None);
         if let Some(stopping) = &mut lane.stopping {
             stopping.exit = exit;
-            // Those that it left behind have not been told yet.
+            // In mixed mode, the remaining processes have not received the stop signal yet.
             if self.kill_mode(writer) == KillMode::Mixed
                 && let Err(error) = self.tell_to_stop(writer)
             {
@@ -90,7 +89,7 @@ impl Keeper {
             service.note = note;
         }
         self.set_stage(writer, Stage::Ended(exit));
-        // Durable first; told when nothing of it is left.
+        // Persist the exit now, but publish it only after the remaining processes are gone.
         if let Err(error) = self.save() {
             tracing::error!(error = %Chain(&error), "failed to record an exit");
         }
@@ -104,7 +103,7 @@ impl Keeper {
         self.publish();
     }
 
-    /// Kills what is left of a program that ended, and waits until it is gone.
+    /// Kills the remaining processes of a program, and waits for them to exit.
     pub(super) async fn sweep(&mut self, writer: Writer) -> io::Result<()> {
         let until = Instant::now() + SWEEP_LIMIT;
         while self.signal(writer, Signal::KILL)? {
@@ -120,7 +119,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Ends a stop when nothing is left; kills what is left when its grace is over.
+    /// Completes a stop once all processes have exited. Sends SIGKILL after the grace period.
     fn finish_stop(&mut self, writer: Writer) {
         let lane = self.lane(writer);
         let Some(stopping) = &lane.stopping else { return };
@@ -140,7 +139,7 @@ impl Keeper {
         }
     }
 
-    /// All is gone.
+    /// Records a completed stop, and replies to the waiting clients.
     fn stopped(&mut self, writer: Writer) {
         let Some(stopping) = self.lane_mut(writer).stopping.take() else { return };
         if let Some(group) = self.cgroup(writer) {
@@ -156,12 +155,12 @@ impl Keeper {
         self.look_at_logs();
         self.publish();
         for reply in stopping.waiting {
-            // A client that did not wait for its answer asks again.
+            // A client that has disconnected will retry.
             let _ = reply.send(self.observed());
         }
     }
 
-    /// Starts the service again by itself.
+    /// Restarts the service after an unexpected exit.
     async fn restart(&mut self) {
         self.service.restart_at = None;
         let Some(service) = &mut self.record.service else { return };
@@ -181,7 +180,7 @@ impl Keeper {
         self.publish();
     }
 
-    /// When [`Keeper::tick`] has something to do.
+    /// The time at which [`Keeper::tick`] must next be called.
     pub(super) fn due(&self) -> Instant {
         let now = Instant::now();
         let mut due = now + SAVE_AGAIN;
@@ -201,7 +200,7 @@ impl Keeper {
         [self.listen_again, self.tell_at, self.socket.due()].into_iter().flatten().fold(due, Instant::min)
     }
 
-    /// Does what is due.
+    /// Handles all expired timers.
     pub(super) async fn tick(&mut self) {
         let now = Instant::now();
         BOTH.into_iter().for_each(|writer| self.finish_stop(writer));
@@ -229,7 +228,7 @@ impl Keeper {
         }
     }
 
-    /// Without room it is as it is everywhere: a full disk takes no more output.
+    /// Best effort: without reserved space, the program's writes fail when the disk is full.
     pub(super) fn keep_room(&self, writer: Writer) {
         if let Err(error) = self.logs.keep_room(writer, self.log_limit_bytes()) {
             tracing::warn!(%error, ?writer, "failed to reserve disk space for a log");
@@ -240,7 +239,7 @@ impl Keeper {
         !self.service.is_busy() && !self.migration.is_busy() && self.service.restart_at.is_none()
     }
 
-    /// Whether the keeper may exit; tells those who wait for it.
+    /// Whether the keeper should exit. Also replies to pending `Quit` requests once everything has stopped.
     pub(super) fn is_done(&mut self) -> bool {
         if !self.quitting.is_empty() && self.is_quiet() {
             for reply in self.quitting.drain(..) {
@@ -253,7 +252,7 @@ impl Keeper {
     }
 }
 
-/// What the kernel did for want of memory: the service's own, or the host's.
+/// Describes OOM kills, caused by either the service's limit or the host's memory.
 fn killed_for_memory(processes: u64, by_its_limit: bool) -> Option<String> {
     let why = if by_its_limit { "it had reached limits.memory_bytes" } else { "the host was out of memory" };
     match processes {
@@ -263,14 +262,14 @@ fn killed_for_memory(processes: u64, by_its_limit: bool) -> Option<String> {
     }
 }
 
-/// What the end of a service's main process means for the rest of it.
+/// Describes the processes that remained after the main process exited.
 fn what_it_left(exit: &Exit, left: usize) -> Option<String> {
     let processes = match left {
         0 => return None,
         1 => "1 process".to_owned(),
         more => format!("{more} processes"),
     };
-    // A program that forks and exits means well, and is not told from one that has ended.
+    // Exit code 0 with leftover processes suggests that the program tried to daemonize.
     let advice = match exit {
         Exit::Code(0) => ": bin/serve must stay in the foreground",
         _ if left == 1 => ", which was killed",

@@ -1,5 +1,5 @@
-//! Cuts what is too long. A file loses its front and keeps its length: the front becomes a hole, which takes no room, and no
-//! byte that stays gets another offset. So whoever reads knows where it was, and what it has missed.
+//! Trims a log by punching a hole at its start. This frees disk space but preserves offsets, so a reader can keep its
+//! position and tell how much it has missed.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -12,26 +12,25 @@ use rustix::{
     io::Errno,
 };
 
-/// Files are cut at multiples of this, in bytes: a block of nearly every file system. One with larger blocks frees those
-/// that are cut off whole.
+/// Holes are aligned to this size, the block size of most file systems. With larger blocks, only whole ones are freed.
 const BLOCK_BYTES: u64 = 4 << 10;
-/// Most that is kept where it has to pass through the keeper's memory, in bytes.
+/// The maximum tail that [`copy_tail`] buffers in memory.
 const COPIED_LIMIT_BYTES: u64 = 4 << 20;
-/// A file that became so long, in bytes, begins anew, holes and all: ext4 ends at sixteen times that.
+/// A file of this length, including holes, restarts at offset 0. The limit of ext4 is 16 times larger.
 const LENGTH_LIMIT_BYTES: u64 = 1 << 40;
 
-/// Where data is at or after `from`; none, when nothing follows.
+/// The offset of the first data at or after `from`, if any.
 pub(super) fn data(file: &File, from: u64) -> io::Result<Option<u64>> {
     match rustix::fs::seek(file, SeekFrom::Data(from)) {
         Ok(at) => Ok(Some(at)),
         Err(Errno::NXIO) => Ok(None),
-        // A file system that does not know of holes has none.
+        // The file system does not support holes.
         Err(Errno::INVAL | Errno::OPNOTSUPP) => Ok(Some(from)),
         Err(e) => Err(e.into()),
     }
 }
 
-/// Where the data at `from` ends, at a hole or at the end of the file.
+/// The offset of the first hole at or after `from`, or the end of the file.
 pub(super) fn hole(file: &File, from: u64, length: u64) -> io::Result<u64> {
     match rustix::fs::seek(file, SeekFrom::Hole(from)) {
         Ok(at) => Ok(at.min(length)),
@@ -40,12 +39,12 @@ pub(super) fn hole(file: &File, from: u64, length: u64) -> io::Result<u64> {
     }
 }
 
-/// Where a file's data begins: its length, when it holds none.
+/// The offset of the file's first data, or `length` if it has none.
 pub(crate) fn first(file: &File, length: u64) -> io::Result<u64> {
     Ok(data(file, 0)?.unwrap_or(length).min(length))
 }
 
-/// Cuts a file with more than `limit_bytes` to its last half of that. Returns how many bytes there are now.
+/// Trims a file that exceeds `limit_bytes` to half of the limit. Returns its size, excluding the hole.
 pub(crate) fn bound(path: &Path, limit_bytes: u64) -> io::Result<u64> {
     let length = match fs::metadata(path) {
         Ok(about) => about.len(),
@@ -61,7 +60,7 @@ pub(crate) fn bound(path: &Path, limit_bytes: u64) -> io::Result<u64> {
         return Ok(length - begins);
     }
     let until = (length - limit_bytes / 2) / BLOCK_BYTES * BLOCK_BYTES;
-    // In one step, and nothing that is written meanwhile is lost.
+    // Punching a hole does not lose concurrent writes.
     let punched = length < LENGTH_LIMIT_BYTES
         && begins < until
         && rustix::fs::fallocate(
@@ -78,8 +77,8 @@ pub(crate) fn bound(path: &Path, limit_bytes: u64) -> io::Result<u64> {
     Ok(file.metadata()?.len())
 }
 
-/// Empties a file and appends its tail again, where the file system knows no holes. What is written between the two steps stands
-/// before the tail, what was written while the tail was read is lost, and offsets begin anew.
+/// The fallback for file systems without holes: truncates the file, and appends its tail again. Offsets restart at 0.
+/// Writes during the read are lost, and writes between the truncation and the append end up before the tail.
 pub(super) fn copy_tail(path: &Path, file: &File, keep_bytes: u64) -> io::Result<()> {
     let mut tail = super::end_of(path, usize::try_from(keep_bytes).unwrap_or(usize::MAX))?;
     let line = tail.iter().position(|&byte| byte == b'\n').map_or(0, |at| at + 1);

@@ -1,25 +1,26 @@
-//! Takes bytes apart into lines. Pure: where it stands is an argument.
+//! Splits bytes into lines. The caller keeps the state between calls.
 
-/// Longest line, in bytes; the rest of a longer one is passed over.
+/// Longer lines are truncated.
 pub const LINE_LIMIT_BYTES: usize = 16 << 10;
 
-/// A line as it stands in what was read.
+/// A line within a buffer.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Found<'a> {
-    /// Without its end.
+    /// The content, without the newline.
     pub(super) text: &'a [u8],
-    /// Where it begins.
+    /// The offset of the line in the buffer.
     pub(super) from: usize,
-    /// Where what follows it begins.
+    /// The offset at which to continue.
     pub(super) next: usize,
-    /// It is longer than this.
+    /// The line was truncated.
     pub(super) cut: bool,
-    /// Its beginning was taken before.
+    /// The start of the line was returned by an earlier call.
     pub(super) continued: bool,
 }
 
-/// Takes whole lines, and the beginning of one that is too long. `within` is how much of the first line was taken before, and becomes
-/// how much of the last one was; at [`LINE_LIMIT_BYTES`] the rest of the line is passed over. Returns how many bytes are done with.
+/// Calls `push` for each complete line, and for the start of an overlong one. Returns the number of bytes consumed.
+///
+/// `within` tracks how many bytes of the current line have been emitted. At [`LINE_LIMIT_BYTES`], the rest is skipped.
 pub(super) fn take<'a>(bytes: &'a [u8], within: &mut usize, mut push: impl FnMut(Found<'a>)) -> usize {
     let mut from = 0;
     loop {
@@ -28,7 +29,7 @@ pub(super) fn take<'a>(bytes: &'a [u8], within: &mut usize, mut push: impl FnMut
         let room = LINE_LIMIT_BYTES.saturating_sub(*within);
         let continued = *within > 0;
         match end {
-            // The end of what was shown already, or was too long to be.
+            // The end of a line that was already emitted or truncated.
             Some(end) if room == 0 || continued && end == 0 => {
                 (from, *within) = (from + end + 1, 0);
             }
@@ -46,7 +47,7 @@ pub(super) fn take<'a>(bytes: &'a [u8], within: &mut usize, mut push: impl FnMut
     }
 }
 
-/// Without the piece of a character that a cut left at the end.
+/// Drops an incomplete UTF-8 sequence from the end.
 fn whole(bytes: &[u8]) -> &[u8] {
     let begins = bytes.iter().rposition(|byte| byte & 0xC0 != 0x80).unwrap_or(bytes.len());
     match std::str::from_utf8(&bytes[begins..]) {
@@ -55,7 +56,7 @@ fn whole(bytes: &[u8]) -> &[u8] {
     }
 }
 
-/// How much of the line that goes on after these bytes stands in them; [`LINE_LIMIT_BYTES`] is as much as there can be.
+/// The length of the unterminated last line of `before`, up to [`LINE_LIMIT_BYTES`].
 pub(super) fn within(before: &[u8]) -> usize {
     let begins = before.iter().rposition(|&byte| byte == b'\n').map_or(0, |at| at + 1);
     (before.len() - begins).min(LINE_LIMIT_BYTES)

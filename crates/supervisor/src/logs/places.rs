@@ -1,54 +1,53 @@
-//! Where a reader is, and where one begins who wants the last lines.
+//! Log positions and filters, and the search for the start of the last N lines.
 
 use std::{fs::File, io, ops::Range, os::unix::fs::FileExt, path::Path};
 
 use super::{LogFile, TimeRange, Writer, below, cut, files, times::Times};
 
-/// Bytes that are looked at in one step backwards.
+/// The chunk size for scanning backwards.
 const STEP_BYTES: u64 = 64 << 10;
 
-/// A place in what one writer wrote on one host: whatever comes before it is behind the reader.
+/// A reader's position in one writer's output on one host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
-    /// Number of the attempt.
     pub attempt: u64,
-    /// Bytes into its output; `u64::MAX` lies behind all of it.
+    /// The byte offset in the attempt's log. `u64::MAX` means past its end.
     pub offset: u64,
 }
 
 impl Place {
-    /// Before everything.
+    /// The position before the first attempt.
     pub const START: Self = Self::behind(0);
 
-    /// Behind all that this attempt has written.
+    /// The position after all output of `attempt`.
     #[must_use]
     pub const fn behind(attempt: u64) -> Self {
         Self { attempt, offset: u64::MAX }
     }
 
-    /// Whether it lies in an attempt's output, not behind it.
+    /// Whether the position is within an attempt's output rather than past its end.
     pub(super) fn is_inside(self) -> bool {
         self.offset != u64::MAX
     }
 }
 
-/// What a reader wants of it all.
+/// Selects the lines to read.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Wanted {
-    /// Releases whose id begins like this; every one when absent.
+    /// A release id prefix. `None` matches all releases.
     pub release: Option<String>,
-    /// This attempt only.
+    /// An attempt number. `None` matches all attempts.
     pub attempt: Option<u64>,
     /// Lines that were, or may have been, written in this range.
     pub range: TimeRange,
 }
 
-/// How many of the wanted lines to read, counted from the end.
+/// The number of matching lines to read, counted from the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tail {
-    /// This many.
+    /// All lines count towards the limit.
     Lines(u64),
-    /// Only lines without a time count towards the limit.
+    /// Only lines without a timestamp count towards the limit.
     Untimed(u64),
 }
 
@@ -61,8 +60,8 @@ impl Wanted {
     }
 }
 
-/// Where each writer's reader begins, so that together they read the last lines of a keeper's directory, the newest
-/// attempts first.
+/// Returns a start position for each writer, such that their readers together return the last `tail` lines. Lines are
+/// counted from the newest attempt backwards.
 ///
 /// # Errors
 /// A file cannot be read.
@@ -106,7 +105,7 @@ pub fn last_lines(
     Ok(places)
 }
 
-/// How long a file is; one that has just been removed is as good as empty.
+/// The file's length, or 0 if it has just been deleted.
 fn length(file: &LogFile) -> io::Result<u64> {
     match std::fs::metadata(&file.path) {
         Ok(about) => Ok(about.len()),
@@ -115,8 +114,8 @@ fn length(file: &LogFile) -> io::Result<u64> {
     }
 }
 
-/// Counts `left` down for each line that begins in `spans`, from the last one. Returns the offset at which it reaches zero, or `None`
-/// if the file is to be read from its start: a reader from there reports what was cut off its front.
+/// Scans backwards, decrementing `left` for each line that starts in `spans`. Returns the offset at which it reaches
+/// zero. `None` means reading from offset 0, so that the reader reports the trimmed part as a gap.
 fn from_end(file: &File, spans: &[Range<u64>], left: &mut u64) -> io::Result<Option<u64>> {
     let first = cut::first(file, file.metadata()?.len())?;
     let mut bytes = Vec::new();

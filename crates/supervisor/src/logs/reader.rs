@@ -1,7 +1,8 @@
-//! Reads what programs write, while they write it, and while the keeper cuts it and removes it.
+//! Reads logs while programs append to them and the keeper trims or deletes them.
 //!
-//! Promise: each line once and in order, from any place that an earlier reader was at; what is gone is a gap, and is said.
-//! Absent on purpose: waiting. Whoever follows asks again a little later; nothing is kept between two questions but the place.
+//! Guarantees: each line is returned once and in order, starting from any earlier position. Lost output is reported as a gap.
+//!
+//! Out of scope: waiting for output. To follow a log, the caller polls; a position is enough to resume.
 
 use std::{
     fs::File,
@@ -13,65 +14,61 @@ use std::{
 pub use super::lines::LINE_LIMIT_BYTES;
 use super::{Attempt, LogFile, Place, Wanted, Writer, below, cut, files, lines, times::Times};
 
-/// Most that is read in one step, in bytes. More than a line.
+/// The maximum size of one read. Must exceed [`LINE_LIMIT_BYTES`].
 const BATCH_BYTES: u64 = 32 << 10;
-/// So many looks in a row find the beginning of a line and not its end, until the beginning is shown.
+/// An unterminated line is returned after this many polls without new output.
 const LOOKS: u32 = 6;
 
-/// A line.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Line {
-    /// Where it begins, in bytes into its attempt's output.
+    /// The byte offset of the line in its attempt's log.
     pub offset: u64,
-    /// Where a reader goes on that has read it.
+    /// The offset at which to resume after this line.
     pub next: u64,
-    /// Without its end. What is no UTF-8 is replaced.
+    /// The content, without the newline. Invalid UTF-8 is replaced.
     pub text: String,
-    /// It is longer: its rest is passed over.
+    /// The line was truncated.
     pub cut: bool,
-    /// Its beginning was a line before, because its end was long in coming.
+    /// This continues a partial line that was returned earlier.
     pub continued: bool,
-    /// When its first byte was written, in milliseconds since 1970; `None` if no keeper recorded that.
+    /// The Unix time in milliseconds at which the first byte was written, if a keeper recorded it.
     pub at_ms: Option<u64>,
-    /// It may have been written considerably earlier than `at_ms`.
+    /// The line may have been written considerably earlier than `at_ms`.
     pub estimated: bool,
 }
 
-/// Output that is no longer there.
+/// A range of output that was trimmed or deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Gap {
-    /// Where it begins.
     pub from: Place,
-    /// Where a reader goes on.
+    /// The position at which reading resumes.
     pub to: Place,
-    /// How many bytes are missing, where that can be known.
+    /// The size of the gap, if known.
     pub lost_bytes: Option<u64>,
 }
 
-/// What a reader finds next.
+/// The result of [`Reader::read`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Read {
-    /// Lines of one attempt, at least one.
+    /// One or more consecutive lines of one attempt.
     Lines {
-        /// The attempt.
         of: Attempt,
-        /// In order.
         lines: Vec<Line>,
     },
-    /// Something is missing, before what comes next.
+    /// Output is missing before the next lines.
     Gap(Gap),
-    /// Nothing, for now.
+    /// No more output is available yet.
     AtEnd,
 }
 
-/// Reads what one writer writes for one keeper, attempt after attempt.
+/// Reads one writer's logs in a keeper directory, in order of attempts.
 #[derive(Debug)]
 pub struct Reader {
     dir: PathBuf,
     writer: Writer,
     wanted: Wanted,
     place: Place,
-    /// Where it ends; none for one that follows.
+    /// The end position, or `None` when following.
     until: Option<Place>,
     open: Option<Open>,
 }
@@ -81,22 +78,21 @@ struct Open {
     file: File,
     path: PathBuf,
     of: Attempt,
-    /// How much of the present line was shown already, in bytes.
+    /// The number of bytes of the current line that were already returned.
     within: usize,
-    /// A newer attempt has begun: this one writes no more.
+    /// A newer attempt has started, so this log is complete.
     over: bool,
-    /// How long the file was at the last look that found no end of a line, and how many such looks there were.
+    /// The file length at the last poll that found a partial line, and the number of polls at that length.
     waits: (u64, u32),
 }
 
-/// What one step came to.
 enum Step {
     Found(Read),
     Again,
 }
 
 impl Reader {
-    /// Reads from `place` on. Without `follows` it ends where the output ends now.
+    /// Creates a reader that starts at `place`. Unless `follows` is set, it stops at the current end of the output.
     ///
     /// # Errors
     /// The directory cannot be read.
@@ -121,19 +117,17 @@ impl Reader {
         Ok(reader)
     }
 
-    /// Whose output it reads.
     #[must_use]
     pub fn writer(&self) -> Writer {
         self.writer
     }
 
-    /// Where it is.
     #[must_use]
     pub fn place(&self) -> Place {
         self.place
     }
 
-    /// What comes next. Blocks on nothing but the disk.
+    /// Reads the next batch. Blocks only on disk I/O.
     ///
     /// # Errors
     /// A file cannot be read.
@@ -149,7 +143,7 @@ impl Reader {
         let Some(open) = &mut self.open else { return self.go_on() };
         let length = open.file.metadata()?.len();
         if length < self.place.offset {
-            // Somebody emptied it.
+            // The file was truncated.
             let from = std::mem::replace(&mut self.place.offset, 0);
             open.within = 0;
             let gap = Gap { from: Place { offset: from, ..self.place }, to: self.place, lost_bytes: None };
@@ -174,7 +168,7 @@ impl Reader {
         if self.place.offset < data {
             let from = self.place;
             self.place.offset = data;
-            // What begins here is the end of a line.
+            // The hole may end mid-line, so skip to the next newline.
             open.within = LINE_LIMIT_BYTES;
             let lost_bytes = Some(data - from.offset);
             return Ok(Step::Found(Read::Gap(Gap { from, to: self.place, lost_bytes })));
@@ -183,7 +177,7 @@ impl Reader {
         self.take(end, length, &times)
     }
 
-    /// Reads lines up to `end`, in a file of this length.
+    /// Reads lines up to the offset `end`. `length` is the length of the file.
     fn take(&mut self, end: u64, length: u64, times: &Times) -> io::Result<Step> {
         let Some(open) = &mut self.open else { return Ok(Step::Again) };
         let from = self.place.offset;
@@ -191,7 +185,7 @@ impl Reader {
         let read = open.file.read_at(&mut bytes, from)?;
         bytes.truncate(read);
         if read == 0 || cut::data(&open.file, from)? != Some(from) {
-            // It was cut while it was read: the next step says what is missing.
+            // The file was trimmed during the read. The next step reports the gap.
             return Ok(Step::Again);
         }
         let mut found = Vec::new();
@@ -211,7 +205,7 @@ impl Reader {
             if follows && !open.over && end == length && open.waits.1 < LOOKS {
                 return self.at_end();
             }
-            // Its end will not come, or not soon.
+            // Stop waiting for the newline, and return the partial line.
             done = bytes.len();
             found.push(Line {
                 offset: from,
@@ -231,7 +225,7 @@ impl Reader {
         Ok(Step::Found(Read::Lines { of: open.of.clone(), lines: found }))
     }
 
-    /// Nothing more in this attempt: either it writes on, or a newer one has begun.
+    /// Handles the end of the current log, and moves on if a newer attempt exists.
     fn at_end(&mut self) -> io::Result<Step> {
         let newer = self.next()?;
         let Some(open) = &mut self.open else { return Ok(Step::Again) };
@@ -239,7 +233,7 @@ impl Reader {
             return Ok(Step::Found(Read::AtEnd));
         }
         if !open.over {
-            // What it wrote before the newer one began may have come since the last look.
+            // Read once more: output may have arrived between the last read and the start of the newer attempt.
             open.over = true;
             return Ok(Step::Again);
         }
@@ -248,16 +242,16 @@ impl Reader {
         if !removed {
             self.place = Place::behind(self.place.attempt);
         }
-        // One that was removed may have taken others with it, and `go_on` says so.
+        // If this log was deleted, later ones may be gone too; `open_next` reports the gap.
         Ok(Step::Again)
     }
 
-    /// Opens the attempt in which the place lies, or else the next one.
+    /// Opens the log that contains the current position, or else the next one.
     fn go_on(&mut self) -> io::Result<Step> {
         let Some(next) = self.next()? else { return Ok(Step::Found(Read::AtEnd)) };
         let file = match File::open(&next.path) {
             Ok(file) => file,
-            // It was removed just now; the next step finds the one after it.
+            // The file was just deleted. The next step finds its successor.
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Step::Again),
             Err(e) => return Err(e),
         };
@@ -276,7 +270,7 @@ impl Reader {
         Ok(Step::Again)
     }
 
-    /// The attempt in which the place lies, when it is not open already; else the next one.
+    /// The log that contains the current position, unless it is already open; otherwise the next one.
     fn next(&self) -> io::Result<Option<LogFile>> {
         let here = self.open.is_none() && self.place.is_inside();
         let is_next =
@@ -284,7 +278,7 @@ impl Reader {
         Ok(self.files()?.into_iter().find(is_next))
     }
 
-    /// What is to be read, the oldest first.
+    /// The matching log files, oldest first.
     fn files(&self) -> io::Result<Vec<LogFile>> {
         let mut files = files(&self.dir)?;
         let ends = |file: &LogFile| self.until.is_none_or(|until| file.number <= until.attempt);
@@ -293,7 +287,7 @@ impl Reader {
     }
 }
 
-/// How much of the line at this place stands before it.
+/// The number of bytes between the start of the line and `offset`.
 fn within(file: &File, offset: u64) -> io::Result<usize> {
     let from = offset.saturating_sub(LINE_LIMIT_BYTES as u64);
     let mut before = vec![0; usize::try_from(offset - from).unwrap_or_default()];

@@ -1,5 +1,5 @@
-//! Room on the disk for what a running program is about to write: many a program ends when it cannot write to its output, and a disk that
-//! something else has filled is no reason to end a service.
+//! Preallocates disk space for logs. Many programs exit if they cannot write their output, and a disk that another
+//! process has filled should not take a service down.
 
 use std::{
     fs::{File, OpenOptions},
@@ -12,13 +12,13 @@ use rustix::{fs::FallocateFlags, io::Errno};
 
 use super::cut;
 
-/// So much of what is kept of a program's output is free for it behind the end of its file: within these limits, in bytes.
+/// The reserved space is the log size limit divided by this, clamped to [`RESERVE_BYTES`].
 const PART: u64 = 16;
 const ROOM_BYTES: RangeInclusive<u64> = (64 << 10)..=(1 << 20);
-/// Least that a file is cut to when there is no room, in bytes.
+/// On a full disk, a log is not trimmed below this size.
 const LEAST_BYTES: u64 = 64 << 10;
 
-/// Reserves room behind the end of a file that may hold `limit_bytes`. Where there is none, the file gives up the older half of what it holds.
+/// Reserves space past the end of a log. If the disk is full, first drops the older half of the log.
 pub(super) fn keep(path: &Path, limit_bytes: u64) -> io::Result<()> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
     let length = file.metadata()?.len();
@@ -28,28 +28,28 @@ pub(super) fn keep(path: &Path, limit_bytes: u64) -> io::Result<()> {
     }
     let held = length - cut::first(&file, length)?;
     let left = cut::bound(path, held.max(2 * LEAST_BYTES) - 1)?;
-    // Less than all is better than nothing, and what was given up is little by then.
+    // Reserve only as much as was just freed.
     reserve(&file, length, held.saturating_sub(left).min(room))?;
     Ok(())
 }
 
-/// Gives up the room behind the end of a file that nobody writes to any more.
+/// Releases the reserved space of a finished log.
 pub(super) fn give_up(path: &Path) -> io::Result<()> {
     let file = OpenOptions::new().write(true).open(path)?;
     let before = file.metadata()?;
     file.set_len(before.len())?;
-    // Readers date unrecorded output by this time. A later one is less precise, but still an upper bound.
+    // Readers use the mtime for output without a mark. If this fails, the later mtime is still a valid upper bound.
     let _ = file.set_modified(before.modified()?);
     Ok(())
 }
 
-/// Whether there is so much room behind the end of a file now, or no way to reserve any.
+/// Preallocates `bytes` past the end of the file. Returns false if the disk or the quota is full.
 pub(super) fn reserve(file: &File, length: u64, bytes: u64) -> io::Result<bool> {
     if bytes == 0 {
         return Ok(true);
     }
     match rustix::fs::fallocate(file, FallocateFlags::KEEP_SIZE, length, bytes) {
-        // A file system that cannot reserve anything.
+        // Lack of `fallocate` support is not an error.
         Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => Ok(true),
         Err(Errno::NOSPC | Errno::DQUOT) => Ok(false),
         Err(error) => Err(error.into()),

@@ -47,7 +47,7 @@ fn only_the_newest_files_are_kept() {
     assert_eq!(logs.newest().unwrap(), 19);
 }
 
-/// Writes on through one open file while it is bounded, as a service does.
+/// Keeps writing through one descriptor while the log is trimmed, as a service does.
 fn bounded_under_a_writer(dir: &Path) {
     const LIMIT_BYTES: u64 = 1 << 20;
     let logs = Logs::open(dir).unwrap();

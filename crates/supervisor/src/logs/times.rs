@@ -1,7 +1,8 @@
-//! The times of a log's lines, stored in a `.times` file beside it.
+//! Timestamps for log lines, stored in a `.times` file next to the log.
 //!
-//! Programs write straight to their logs, so the keeper never sees a line. Instead it records marks: at this time, the log had this
-//! length. A line has the time of the first mark beyond its first byte. The cost does not depend on the number of lines.
+//! Programs write directly to their logs, so the keeper never sees a line. Instead it records marks, each a time and
+//! the log's length. A line gets the time of the first mark past its first byte. The cost is independent of the line
+//! count.
 //!
 //! Marks are ordered by length, but not by time: the clock can be set back. Missing or damaged marks make times less precise, and
 //! never make a log unreadable.
@@ -28,9 +29,7 @@ const DRAFT_EXTENSION: &str = "times-new";
 /// An inclusive range of times, in milliseconds since 1970.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TimeRange {
-    /// Its start, if it has one.
     pub since_ms: Option<u64>,
-    /// Its end, if it has one.
     pub until_ms: Option<u64>,
 }
 
@@ -42,7 +41,7 @@ struct Span {
 }
 
 impl Span {
-    /// Whether any of its bytes can have been written in the range.
+    /// Whether any byte of the span may have been written within `range`.
     fn overlaps(&self, range: TimeRange) -> bool {
         let earliest_ms = match self.mark.precision {
             Precision::Exact => self.mark.at_ms,
@@ -54,7 +53,7 @@ impl Span {
     }
 }
 
-/// A snapshot of one log's times.
+/// A snapshot of one log's timestamps.
 #[derive(Debug)]
 pub(super) struct Times {
     recorded: Option<MarkFile>,
@@ -63,7 +62,7 @@ pub(super) struct Times {
 }
 
 impl Times {
-    /// The times of the log at `path`, which is open as `log`.
+    /// Loads the timestamps for `log`, which was opened from `path`.
     pub(super) fn open(path: &Path, log: &File) -> io::Result<Self> {
         let current = Mark::of(log)?;
         let recorded = File::open(path.with_extension(EXTENSION)).and_then(MarkFile::new).ok();
@@ -82,7 +81,7 @@ impl Times {
         })
     }
 
-    /// The first byte at or after `offset` that can have been written in the range.
+    /// The first byte at or after `offset` that may have been written within `range`.
     pub(super) fn next_match(&self, offset: u64, range: TimeRange) -> Option<u64> {
         if range == TimeRange::default() {
             return Some(offset);
@@ -90,7 +89,7 @@ impl Times {
         self.spans(offset).find(|span| span.overlaps(range)).map(|span| span.previous.end.max(offset))
     }
 
-    /// All bytes that can have been written in the range; without `includes_timed`, only those that have no time.
+    /// The byte ranges that may have been written within `range`. Unless `includes_timed`, only those without a timestamp.
     pub(super) fn matching(&self, range: TimeRange, includes_timed: bool) -> Vec<Range<u64>> {
         if includes_timed && range == TimeRange::default() {
             return std::iter::once(0..self.last.end).collect();
@@ -107,7 +106,7 @@ impl Times {
         found
     }
 
-    /// Gives consecutive lines their times, and removes those that are out of range.
+    /// Adds timestamps to consecutive lines, and removes the lines that are out of range.
     pub(super) fn date_and_filter(&self, lines: &mut Vec<Line>, range: TimeRange) {
         let Some(first) = lines.first() else { return };
         let mut spans = self.spans(first.offset).peekable();
@@ -121,7 +120,7 @@ impl Times {
     }
 }
 
-/// Removes the times of all logs that are gone, including those that an older keeper removed without knowing of their times.
+/// Removes the `.times` files of deleted logs, including logs that an older keeper without timestamp support deleted.
 pub(super) fn remove_orphans(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();

@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::protocol::{Coverage, Progress, Settings};
 
-/// A longer gap between two checks, in intervals, is a pause rather than a balancer's pace.
+/// A gap of more than this many intervals is treated as an outage, not as the balancer's check interval.
 const LONGEST_GAP: u32 = 10;
-/// Limits on the records, which clients on the network cause.
+/// Limits on the number of tracked checkers, because any network client can add one.
 const LISTED_LIMIT: usize = 1024;
 const UNLISTED_LIMIT: usize = 16;
 /// The number of gaps over which a balancer's interval is averaged.
@@ -20,7 +20,7 @@ pub(super) struct Origin {
     pub(super) source: IpAddr,
     /// Whether the source is in `from`.
     pub(super) listed: bool,
-    /// HAProxy's name of the backend and server, which tells several behind one address apart.
+    /// HAProxy's backend and server name, which distinguishes checkers that share an address.
     pub(super) name: String,
     /// The target's port. `None`: the check is about the whole host.
     pub(super) port: Option<u16>,
@@ -31,18 +31,18 @@ struct Checker {
     origin: Origin,
     first: Duration,
     last: Duration,
-    /// The number of gaps between its checks, the latest one, and their moving average.
+    /// The number of gaps between checks, the latest gap, and their moving average.
     gaps: u32,
     gap: Duration,
     mean_gap: Duration,
-    /// The reason of the latest refusal. `None` if the check passed.
+    /// The reason why the latest check failed, or `None` if it passed.
     failure: Option<String>,
-    /// The number of equal answers in a row, and the time of the first.
+    /// The number of consecutive identical results, and the time of the first.
     streak: u32,
     streak_since: Duration,
-    /// Since when it certainly sends requests.
+    /// The time since which the balancer is known to send requests.
     up_since: Option<Duration>,
-    /// Since when it certainly sends none.
+    /// The time since which the balancer is known to send no requests.
     down_since: Option<Duration>,
 }
 
@@ -51,7 +51,7 @@ struct Checker {
 pub(super) struct Checkers(Vec<Checker>);
 
 impl Checkers {
-    /// Records an answer. `says_up` is the balancer's own view before this check, if it tells it.
+    /// Records a check result. `says_up` is the balancer's view of the target before this check, if reported.
     pub(super) fn record(
         &mut self,
         settings: &Settings,
@@ -104,7 +104,7 @@ impl Checkers {
 
     pub(super) fn coverage(&self, settings: &Settings, now: Duration) -> Coverage {
         let mut coverage = Coverage::default();
-        // One or two requests may be a person's.
+        // One or two requests may be manual.
         for checker in self.current(settings, now).filter(|checker| 2 <= checker.gaps) {
             let Origin { source, listed, port, .. } = checker.origin;
             match port {
@@ -146,7 +146,7 @@ impl Checker {
         self.origin.port.is_none_or(|named| named == port)
     }
 
-    /// A balancer that is slower than configured gets its own pace, or it would be forgotten between two checks.
+    /// Uses the observed interval of a slow balancer, which would otherwise expire between two checks.
     fn is_current(&self, settings: &Settings, now: Duration) -> bool {
         let pace = settings.interval.max(self.gap).max(self.mean_gap);
         now.saturating_sub(self.last) <= pace * settings.silent_intervals()

@@ -8,7 +8,7 @@ use std::{
 
 /// The TCP states of the kernel's table.
 const LISTEN: &str = "0A";
-/// Established, accepted by the kernel only, and closed by the client only: a response may be outstanding in each.
+/// `ESTABLISHED`, `SYN_RECV` and `CLOSE_WAIT`: a response may be outstanding in each.
 const BUSY: [&str; 3] = ["01", "03", "08"];
 
 /// The sockets on a target's port.

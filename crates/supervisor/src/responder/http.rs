@@ -72,7 +72,7 @@ impl Shared {
         let mut server = http1::Builder::new();
         server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
         server.keep_alive(false).half_close(true).max_buf_size(HEADER_LIMIT_BYTES);
-        // A client that sends no HTTP gets no answer, and does not count.
+        // Connections without a valid HTTP request are not counted.
         let _ = server.serve_connection(TokioIo::new(stream), service).await;
     }
 
@@ -85,7 +85,7 @@ impl Shared {
         let results = futures_util::future::join_all(probes).await;
         let probed: BTreeMap<_, _> = ports.into_keys().zip(results).collect();
         let passes = self.state().answer(checker, &probed);
-        // The reason is for `status`: this port is open to the network.
+        // Omit the failure reason, because this port is open to the network. `status` shows it.
         let (status, body) = if passes {
             (StatusCode::OK, "ok\n")
         } else {

@@ -28,20 +28,20 @@ use crate::socket::Reach;
 
 /// The variable in which a responder passes its state to the program that replaces it.
 const HANDOVER: &str = "DEPLOYINATOR_RESPONDER_STATE";
-/// The kernel refuses a variable of 128 KiB. Without one, the successor counts from the start.
+/// The kernel limits a variable to 128 KiB. A larger state is dropped, and the successor restarts its counts.
 const HANDOVER_LIMIT_BYTES: usize = 120 << 10;
 /// The time that checks in progress get before a handover. New ones wait in the kernel's queue meanwhile.
 const HANDOVER_GRACE: Duration = Duration::from_millis(500);
-/// How often the responder tests that its directory is still there.
+/// How often the responder checks that its directory still exists.
 const RETIREMENT_POLL: Duration = Duration::from_secs(1);
 
 /// Runs the responder in `dir`, with the listening socket on standard input. Returns when the agent tells it to exit, or
 /// when its directory is removed.
 ///
 /// # Errors
-/// Standard input is no socket, or the control socket cannot be created.
+/// Standard input is not a socket, or the control socket cannot be created.
 pub fn run(dir: &Path) -> io::Result<()> {
-    // It fails only for a session leader, which this process is after a handover.
+    // This fails only if the process already leads a session, as it does after a handover.
     let _ = rustix::process::setsid();
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(serve(dir))
 }
@@ -60,7 +60,7 @@ async fn serve(dir: &Path) -> io::Result<()> {
         let accept = async {
             match &shared {
                 Some(shared) => Shared::accept(shared, &listener, &mut checks).await,
-                // No answer is better than a wrong one: the settings come with the first request.
+                // Do not accept checks until the agent's first request has delivered the settings.
                 None => std::future::pending().await,
             }
         };
@@ -80,7 +80,7 @@ async fn serve(dir: &Path) -> io::Result<()> {
         let shared = shared.get_or_insert_with(|| Shared::new(State::open(dir, listen, settings.clone())));
         shared.state().settings = settings;
         let reply = apply(&mut shared.state(), &action);
-        // An agent that has gone repeats its request after its restart.
+        // If the agent has exited, it repeats the request after its restart.
         let _ = protocol::send(&mut stream, &reply).await;
         match action {
             Action::Exit => return fs::remove_file(dir.join(SOCKET)),

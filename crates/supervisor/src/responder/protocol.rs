@@ -33,14 +33,14 @@ pub struct Settings {
     pub interval: Duration,
     /// The number of failed checks after which the balancer stops sending requests.
     pub fall: u32,
-    /// The number of passed checks after which it sends requests.
+    /// The number of passed checks after which the balancer starts sending requests.
     pub rise: u32,
     /// The networks whose checks count, each an address and a prefix length. Empty: this host only.
     pub from: Vec<(IpAddr, u8)>,
 }
 
 impl Settings {
-    /// Whether checks count that arrive from `source` at the local address `local`.
+    /// Whether to count checks from `source` that arrive at the local address `local`.
     pub(super) fn counts(&self, source: IpAddr, local: IpAddr) -> bool {
         if self.from.is_empty() {
             source.is_loopback() || source == local
@@ -66,19 +66,18 @@ pub(super) struct Request {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Action {
-    /// Changes nothing.
+    /// Only returns the report.
     Report,
     /// Admits the target at this port.
     Admit(u16),
-    /// Starts to refuse its checks.
+    /// Starts failing the target's checks.
     Drain(u16),
-    /// Ends its drain.
+    /// Removes a drained target.
     Forget(u16),
     /// Records the result of a probe that only the agent can run.
     Probed { port: u16, failure: Option<String> },
-    /// Runs this program instead, with the same socket and counts.
+    /// Execs this program, passing on the socket and the counts.
     Replace(PathBuf),
-    /// Exits.
     Exit,
 }
 
@@ -94,9 +93,9 @@ pub(super) struct Failure {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Report {
     pub(super) pid: u32,
-    /// The address that it really listens on.
+    /// The address that the responder is actually bound to.
     pub(super) listen: SocketAddr,
-    /// It started too recently to have counted a balancer's checks.
+    /// The responder started too recently to have counted a balancer's checks.
     pub(super) is_new: bool,
     /// The targets that are admitted or draining, by port.
     pub(super) targets: BTreeMap<u16, Progress>,
@@ -107,7 +106,7 @@ pub(super) struct Report {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Progress {
-    /// No balancer checks it.
+    /// No balancer checks the target.
     Unchecked {
         admitted: bool,
     },

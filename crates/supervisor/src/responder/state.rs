@@ -17,8 +17,8 @@ use super::{
 };
 
 const TARGETS_FILE: &str = "targets.json";
-/// How long the agent's failed probe counts, beyond the time that its next one may take. Without an agent, only the
-/// responder's own probe decides.
+/// How long a probe failure reported by the agent stays valid, in addition to the probe's timeout. After that, only the
+/// responder's own probe counts.
 const FAILURE_GRACE: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,7 +41,7 @@ pub(super) struct State {
     listen: SocketAddr,
     started: Duration,
     targets: Targets,
-    /// Whether the file lacks a change of `targets`.
+    /// Whether `targets` has unsaved changes.
     is_unsaved: bool,
     checkers: Checkers,
     /// The agent's failed probes, by port, with their time.

@@ -19,7 +19,7 @@ impl Run {
     /// Starts the command under the program `keeper`. Returns its streams, unless it is detached.
     ///
     /// # Errors
-    /// The command was certainly not started. If that is unknown, so is the exit in [`Self::status`].
+    /// The command was definitely not started. If the outcome is uncertain, [`Self::status`] reports an unknown exit instead.
     pub async fn start(
         &self,
         keeper: &Path,
@@ -58,7 +58,7 @@ impl Run {
                 _ => (),
             }
         }
-        // Otherwise it would stay as a zombie.
+        // Reap the keeper when it exits.
         tokio::spawn(async move { child.wait().await });
         Ok(attachment)
     }

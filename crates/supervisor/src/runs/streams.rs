@@ -45,7 +45,7 @@ impl Stream {
     pub async fn read(&self) -> io::Result<Option<Vec<u8>>> {
         let mut chunk = vec![0; CHUNK_BYTES];
         let read = self.0.async_io(Interest::READABLE, |fd| match rustix::io::read(fd, &mut chunk[..]) {
-            // A terminal reports its end this way.
+            // A closed terminal returns `EIO` instead of EOF.
             Err(Errno::IO) => Ok(0),
             read => Ok(read?),
         });

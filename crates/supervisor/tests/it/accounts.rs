@@ -1,4 +1,4 @@
-//! As whom a service runs, and what it finds in its environment.
+//! A service's user, group and environment.
 
 use std::{ffi::OsString, fs, os::unix::fs::PermissionsExt, path::Path};
 
@@ -11,7 +11,7 @@ use supervisor::KeeperClient;
 
 use crate::world::{GRACE, World, fence, options, pid, skipped};
 
-/// Nobody's number on any system.
+/// A uid that is unassigned on any system.
 const STRANGER: u32 = 3_999_999;
 
 fn stranger() -> Account {
@@ -84,7 +84,7 @@ async fn what_another_user_cannot_reach_is_named_and_is_not_the_releases_fault()
     let wanted =
         format!("user stranger ({STRANGER}:{}) may not enter {}", STRANGER + 1, world.root().display());
     assert!(said.contains(&wanted) && said.contains("mode 700"), "{said}");
-    // With a held socket a shell is started first, and that one can be reached.
+    // With a held socket, the keeper spawns a shell first, and that spawn would succeed.
     (launch.working_directory, launch.manner.socket) = ("/".into(), Some(([127, 0, 0, 1], 0).into()));
     assert_eq!(of_surroundings(&world.client.start(&launch).await.unwrap_err()), said);
     assert_eq!(world.client.observe().await.unwrap().process, Process::Stopped);
@@ -95,7 +95,7 @@ async fn only_root_runs_a_service_as_somebody_else() {
     let world = World::new();
     let mut options = options(&world.dir());
     if rustix::process::geteuid().is_root() {
-        // Another user's keeper, which can still reach this program and the world's files.
+        // Run the keeper as a non-root user that can still access this binary and the test's files.
         let user = format!("--reuid={}", STRANGER - 1);
         let words =
             ["setpriv", &user, "--inh-caps=+dac_override,+fowner", "--ambient-caps=+dac_override,+fowner"];

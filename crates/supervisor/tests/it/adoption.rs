@@ -1,4 +1,4 @@
-//! Who dies, and who lives on.
+//! Services survive the death of the agent or the keeper.
 
 use std::{
     fs,
@@ -17,7 +17,7 @@ use crate::world::{self, AGENT_DIR, GRACE, World, fence, kill, lives, pid, until
 
 const RUNS: &str = "exec sleep 1000";
 
-/// Starts the service of the world in `root`, says so, and hangs until it is killed.
+/// Acts as an agent: starts the service in `root`, writes its pid to a file, and blocks until killed.
 pub(crate) fn be_an_agent(root: &Path) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
@@ -48,7 +48,7 @@ async fn the_service_keeps_its_pid_when_the_agents_process_group_is_killed() {
     assert_eq!(pid(&now), started);
     assert_eq!(world.keeper(), keeper, "another keeper");
     assert!(lives(started));
-    // The next agent under the same grant finds it running.
+    // Repeating the start under the same grant is a no-op.
     let again = world.client.start(&world.launch(5, "a", &world.root().join("serve"))).await.unwrap();
     assert_eq!(again, now);
 }
@@ -66,7 +66,7 @@ async fn a_keeper_that_is_killed_leaves_the_service_to_the_next_one() {
     // The fence outlived the keeper.
     let refused = world.client.start(&world.launch(4, "a", &serve)).await.unwrap_err();
     assert!(matches!(refused, SupervisorError::Stale { .. }), "{refused:?}");
-    // The end of a process that is not a child is seen, and how it ended is not.
+    // The exit of an adopted process is detected, but its status is unknown.
     kill(pid(&first), Signal::KILL);
     let ended = world.process("the exit", |process| matches!(process, Process::Exited { .. })).await;
     assert!(matches!(ended.process, Process::Exited { exit: Exit::Unknown, .. }), "{ended:?}");
@@ -155,7 +155,7 @@ async fn a_keeper_with_nothing_to_do_makes_room_and_a_busy_one_does_not() {
     let old = world.keeper();
     world.client.retire().await.unwrap();
     until_gone(old).await;
-    // A client of another program replaces the keeper at the next start, and its own keeper stays.
+    // A start replaces an idle keeper only if the client expects a different executable.
     let mut options = world::options(&world.dir());
     options.program = Some("/bin/sh".into());
     world.client.observe().await.unwrap();

@@ -1,4 +1,4 @@
-//! Services in cgroups of their own, where this system lets anybody make one. Limits need controllers, which it may not have.
+//! Per-service cgroups. These tests are skipped if cgroups cannot be created, and do not rely on any controller.
 
 use std::{fs, path::PathBuf};
 
@@ -7,7 +7,7 @@ use rustix::process::Signal;
 
 use crate::world::{GRACE, World, fence, lives, pid, skipped};
 
-/// A cgroup of this test, below the system's root.
+/// A temporary cgroup below the root cgroup.
 struct Below(PathBuf);
 
 impl Below {
@@ -74,7 +74,7 @@ async fn a_service_is_born_in_a_cgroup_of_its_own_and_the_keeper_stays_where_it_
 async fn what_fled_under_an_earlier_keeper_is_stopped_with_the_rest() {
     let world = World::new();
     let Some(below) = Below::new(&world) else { return };
-    // An orphan in a session of its own: when its keeper dies, nothing but the cgroup tells whose it is.
+    // After the keeper dies, only the cgroup can identify an orphan in its own session.
     let serve = world.script("serve", "(setsid sleep 1000 &)\nexec sleep 1000");
     let mut launch = world.launch(5, "a", &serve);
     launch.manner.cgroup = Some(below.0.clone());
@@ -92,7 +92,7 @@ async fn a_limit_that_the_cgroup_cannot_keep_is_said_before_anything_runs() {
     let world = World::new();
     let Some(below) = Below::new(&world) else { return };
     let mut launch = world.launch(5, "a", &world.script("serve", "exec sleep 1000"));
-    // The parent passes no controller on, whichever the system has.
+    // The parent enables no controllers for its children, regardless of what the system supports.
     let without_controllers = Below(below.0.join("inner"));
     fs::create_dir(&without_controllers.0).unwrap();
     launch.manner.cgroup = Some(without_controllers.0.clone());

@@ -1,4 +1,4 @@
-//! What every supervisor does, the real one and the fake one alike.
+//! Contract tests that run against both the real and the fake supervisor.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -13,7 +13,7 @@ use supervisor::KeeperClient;
 
 use crate::world::{self, GRACE, World, fence, kill, pid};
 
-/// A supervisor and what it can run.
+/// A supervisor under test, with programs for it to run.
 trait Bench {
     type Supervisor: Supervisor;
     fn supervisor(&self) -> &Self::Supervisor;
@@ -72,7 +72,7 @@ impl Bench for Fake {
     }
 }
 
-/// Each clause of the contract, once for the keeper and once for the fake.
+/// Generates each test once for the keeper and once for the fake.
 macro_rules! contract {
     ($($clause:ident)*) => {
         mod keeper {
@@ -97,7 +97,7 @@ contract! {
     a_tail_is_cut_at_a_line
 }
 
-/// Waits for what is wanted, by changes only.
+/// Waits for a matching observation, using only change notifications.
 async fn until<B: Bench>(bench: &B, what: &str, wanted: impl Fn(&Observation) -> bool) -> Observation {
     let mut now = bench.supervisor().observe().await.unwrap();
     while !wanted(&now) {
@@ -133,14 +133,14 @@ async fn an_older_fence_is_refused_and_an_equal_one_is_not<B: Bench>(bench: &B) 
     stale(supervisor.stop(fence(4), GRACE).await);
     stale(supervisor.keep_running(fence(4), true).await);
     supervisor.keep_running(fence(5), false).await.unwrap();
-    // A migration has a lock, and so a newest fence, of its own.
+    // Migrations have their own lock, and therefore their own fence.
     let migrated = supervisor.migrate(&bench.launch(3, "a", bench.runs())).await.unwrap();
     assert_eq!(migrated.fence, Some(fence(5)));
     let refused = supervisor.migrate(&bench.launch(2, "a", bench.runs())).await.unwrap_err();
     assert!(matches!(refused, SupervisorError::Stale { .. }), "{refused:?}");
     let refused = supervisor.stop_migration(fence(2), GRACE).await.unwrap_err();
     assert!(matches!(refused, SupervisorError::Stale { .. }), "{refused:?}");
-    // The fence of a stop counts too, even where there is nothing to stop.
+    // A stop also advances the fence.
     supervisor.stop(fence(6), GRACE).await.unwrap();
     let refused = supervisor.start(&bench.launch(5, "a", bench.runs())).await.unwrap_err();
     assert!(matches!(refused, SupervisorError::Stale { .. }), "{refused:?}");
@@ -172,7 +172,7 @@ async fn an_exit_is_seen_and_not_restarted_unless_asked<B: Bench>(bench: &B) {
     assert!(later.is_err(), "{later:?}");
     supervisor.keep_running(fence(5), true).await.unwrap();
     until(bench, "restart", |now| matches!(now.process, Process::Exited { restarts: 1.., .. })).await;
-    // A new start takes the place of what ended, under the same fence or a newer one.
+    // A new start replaces an exited process, under the same fence or a newer one.
     supervisor.stop(fence(5), GRACE).await.unwrap();
     supervisor.start(&bench.launch(5, "a", bench.exits())).await.unwrap();
     until(bench, "exit", |now| matches!(now.process, Process::Exited { restarts: 0, .. })).await;
@@ -206,7 +206,7 @@ async fn a_stop_is_done_once_and_is_not_an_exit<B: Bench>(bench: &B) {
     assert!(stopped.change > first.change);
     let again = supervisor.stop(fence(6), GRACE).await.unwrap();
     assert_eq!(again, stopped);
-    // What ended by itself is stopped too, and no restart follows.
+    // Stopping an exited service marks it as stopped, and prevents restarts.
     supervisor.start(&bench.launch(7, "a", bench.exits())).await.unwrap();
     until(bench, "exit", |now| matches!(now.process, Process::Exited { .. })).await;
     assert_eq!(supervisor.stop(fence(7), GRACE).await.unwrap().process, Process::Stopped);
@@ -221,7 +221,7 @@ async fn what_cannot_be_started_is_said_at_once<B: Bench>(bench: &B) {
     assert_eq!((program, source.kind()), (launch.program.clone(), std::io::ErrorKind::NotFound));
     let now = supervisor.observe().await.unwrap();
     assert_eq!((now.process, now.fence), (Process::Stopped, Some(fence(5))));
-    // A migration that could not start did not start, and the same grant may try again.
+    // A migration that failed to exec is not recorded, so the same grant may retry it.
     let refused = supervisor.migrate(&launch).await.unwrap_err();
     assert!(matches!(refused, SupervisorError::Exec { .. }), "{refused:?}");
     assert_eq!(supervisor.observe().await.unwrap().migration, None);
@@ -248,7 +248,7 @@ async fn a_migration_runs_once_under_a_grant<B: Bench>(bench: &B) {
     assert_eq!(supervisor.tail(fence(5), false, 100).await.unwrap(), "");
     let other = supervisor.migrate(&bench.launch(5, "b", bench.exits())).await.unwrap_err();
     assert!(matches!(other, SupervisorError::Occupied { .. }), "one grant, one release: {other:?}");
-    // A newer grant may run it again: an operator said so.
+    // A newer grant, which an operator must approve, may run the migration again.
     supervisor.migrate(&bench.launch(6, "a", bench.exits())).await.unwrap();
     until(bench, "second end", |now| {
         matches!(&now.migration, Some((_, MigrationRun::Ended { fence: held, .. })) if *held == fence(6))

@@ -1,4 +1,4 @@
-//! The keeper's socket, when somebody removes what belongs to the keeper.
+//! Recovery after the keeper's socket or directory is deleted.
 
 use std::fs;
 
@@ -14,7 +14,7 @@ async fn a_keeper_whose_directory_was_deleted_leaves_the_socket_of_the_next_one(
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
     let old = world.keeper();
     fs::remove_dir_all(world.dir()).unwrap();
-    // A keeper that knows of nothing.
+    // This starts a new keeper with an empty record.
     let now = world.client.observe().await.unwrap();
     assert_eq!(now.fence, None);
     kill(old, Signal::TERM);
@@ -32,7 +32,7 @@ async fn a_socket_that_was_taken_away_is_made_again() {
     let first = world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
     let keeper = world.keeper();
     let socket = world.dir().join("keeper.sock");
-    // Twice: what is made anew is minded, too.
+    // Repeat, to check that the recreated socket is watched too.
     for _ in 0..2 {
         fs::remove_file(&socket).unwrap();
         until("a new socket", || socket.exists().then_some(())).await;

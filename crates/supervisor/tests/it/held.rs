@@ -29,7 +29,7 @@ fn launch(world: &World, revision: u64, socket: Option<SocketAddr>) -> Launch {
     launch
 }
 
-/// File 3 of the process that runs.
+/// The target of the running service's file descriptor 3.
 async fn socket(world: &World) -> PathBuf {
     fs::read_link(format!("/proc/{}/fd/3", world.sleepers(1).await[0])).unwrap()
 }

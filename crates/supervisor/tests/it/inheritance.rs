@@ -1,4 +1,4 @@
-//! What a service does not inherit, however the agent was started.
+//! Services do not inherit the agent's signal settings, OOM score or nice value.
 
 use std::{ffi::OsString, fs};
 
@@ -8,7 +8,7 @@ use supervisor::KeeperClient;
 
 use crate::world::{self, World, pid, until};
 
-/// Runs the rest of its words as a careless caller would: with ignored and blocked signals, as the first to be killed for memory, and politely.
+/// A command prefix that ignores and blocks signals, and raises the OOM score and the nice value.
 const CARELESS: [&str; 6] = [
     "env",
     "--ignore-signal=HUP,INT,QUIT,USR1,USR2,PIPE,TERM,CHLD,TSTP,WINCH,XFSZ,RTMAX",
@@ -18,19 +18,19 @@ const CARELESS: [&str; 6] = [
     "echo 500 > /proc/self/oom_score_adj; exec nice -n 5 \"$0\" \"$@\"",
 ];
 
-/// A value of a process's `status`.
+/// Reads a field of `/proc/PID/status`.
 fn status(pid: u32, key: &str) -> String {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     status.lines().find_map(|line| line.strip_prefix(key)).unwrap().trim_start_matches(':').trim().to_owned()
 }
 
-/// The nice value: the 19th field.
+/// Reads the nice value, field 19 of `/proc/PID/stat`.
 fn nice(pid: u32) -> String {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
     stat.rsplit_once(')').unwrap().1.split_whitespace().nth(16).unwrap().to_owned()
 }
 
-/// Signals 32 and 33 are the C library's own: it ignores them in whatever it starts, and nobody else can send or change them.
+/// Signals 32 and 33 are reserved by libc, which ignores them in every process that it spawns.
 const OF_THE_C_LIBRARY: u64 = 0b11 << 31;
 
 fn check(pid: u32) {
@@ -55,7 +55,7 @@ async fn a_service_starts_clean_whoever_started_the_agent() {
     let first = careless.start(&world.launch(5, "a", &serve)).await.unwrap();
     world.sleepers(1).await;
     check(pid(&first));
-    // What the keeper starts by itself is no different.
+    // The same holds after an automatic restart.
     careless.keep_running(world::fence(5), true).await.unwrap();
     world::kill(pid(&first), Signal::KILL);
     let again = until("the service to be started again", || {

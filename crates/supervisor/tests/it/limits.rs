@@ -1,4 +1,4 @@
-//! What a service may use.
+//! A service's resource limits.
 
 use std::fs;
 
@@ -6,7 +6,7 @@ use ports::{Supervisor, supervisor::Limits};
 
 use crate::world::{GRACE, World, fence, pid};
 
-/// Soft and hard limit of a process, by the kernel's name for it.
+/// Reads a soft and a hard limit from `/proc/PID/limits`.
 fn limit(pid: u32, name: &str) -> (String, String) {
     let limits = fs::read_to_string(format!("/proc/{pid}/limits")).unwrap();
     let line = limits.lines().find_map(|line| line.strip_prefix(name)).unwrap();

@@ -1,4 +1,4 @@
-//! What a program writes is kept, and not all of it.
+//! The log size limit.
 
 use std::{fs, os::unix::fs::MetadataExt};
 
@@ -10,7 +10,7 @@ use rustix::process::Signal;
 
 use crate::world::{LOG_LIMIT_BYTES, World, fence, until};
 
-/// Room that the logs take on the disk, in bytes. Their times have a limit of their own.
+/// The disk usage of the logs, excluding `.times` files, which have their own limit.
 pub(crate) fn logged_bytes(world: &World) -> u64 {
     fs::read_dir(world.dir().join("logs"))
         .unwrap()

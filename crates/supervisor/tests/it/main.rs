@@ -1,6 +1,6 @@
-//! The keeper on real processes, and the contract that it shares with its fake.
+//! Integration tests of the keeper with real processes, and the contract that it shares with its fake.
 //!
-//! The keeper and the agent that these tests kill are this very program, run again as one of the two ignored tests below.
+//! The tests spawn keepers, agents and services by re-executing this binary with one of the ignored tests below.
 
 mod accounts;
 mod adoption;
@@ -21,7 +21,7 @@ mod service;
 mod stops;
 mod world;
 
-/// A keeper, when [`world::World`] runs this program again.
+/// The entry point of a keeper that [`world::World`] spawns.
 #[test]
 #[ignore = "is run by other tests, as their keeper"]
 fn keeper_process() {
@@ -33,7 +33,7 @@ fn keeper_process() {
     }
 }
 
-/// A service that says what it is told to, when [`world::World`] runs this program again.
+/// The entry point of a service that sends scripted `sd_notify` messages.
 #[test]
 #[ignore = "is run by other tests, as the service that they listen to"]
 fn speaking_process() {
@@ -42,7 +42,7 @@ fn speaking_process() {
     }
 }
 
-/// An agent that starts a service and hangs, when [`world::World`] runs this program again.
+/// The entry point of an agent that starts a service and then blocks.
 #[test]
 #[ignore = "is run by other tests, as the agent that they kill"]
 fn agent_process() {

@@ -1,4 +1,4 @@
-//! A migration starts once, whoever dies.
+//! A migration starts at most once, even if the keeper crashes.
 
 use std::{fs, time::Duration};
 
@@ -10,7 +10,7 @@ use rustix::process::Signal;
 
 use crate::world::{GRACE, World, fence, kill, lives, until, until_gone};
 
-/// Counts its starts in a file, then does `then`.
+/// A script that logs its start to a file, and then runs `then`.
 fn counting(world: &World, then: &str) -> std::path::PathBuf {
     world.script("migrate", &format!("echo start >> starts\n{then}"))
 }
@@ -101,7 +101,7 @@ async fn a_keeper_killed_at_any_moment_of_a_start_never_leads_to_a_second_one() 
         launch.environment.insert("FENCE".to_owned(), round.to_string());
         let service = world.launch(round, "a", &serve);
         let crash = async {
-            // The moment of the crash, and no wait for anything.
+            // This sleep varies the time of the crash; it does not wait for a condition.
             tokio::time::sleep(Duration::from_micros(round * 300)).await;
             kill(keeper, Signal::KILL);
         };
@@ -115,7 +115,7 @@ async fn a_keeper_killed_at_any_moment_of_a_start_never_leads_to_a_second_one() 
         let text = fs::read_to_string(world.root().join("starts")).unwrap_or_default();
         let starts = text.lines().filter(|line| **line == round.to_string()).count();
         assert!(starts <= 1, "round {round}: it was started {starts} times");
-        // A shell in mid-exec has no environment for a moment, by which it could be found.
+        // Poll, because processes are found by their environment, which is briefly empty during an exec.
         let only = [crate::world::pid(&now)];
         until(&format!("round {round} to run {only:?} alone"), || (world.programs() == only).then_some(()))
             .await;

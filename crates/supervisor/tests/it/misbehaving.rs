@@ -1,4 +1,4 @@
-//! Services that do what a service should not, and what is said of them.
+//! Misbehaving services, and the diagnostics reported for them.
 
 use std::fs;
 
@@ -12,7 +12,7 @@ use crate::{
     world::{GRACE, LOG_LIMIT_BYTES, World, fence, until},
 };
 
-/// How it ended, and what else was said of that.
+/// Waits for the service to exit, and returns its exit status and note.
 async fn end(world: &World) -> (Exit, Option<String>) {
     let ended = world.process("its end", |process| matches!(process, Process::Exited { .. })).await;
     let Process::Exited { exit, note, .. } = ended.process else { unreachable!("it was waited for") };
@@ -65,7 +65,7 @@ async fn what_keeps_a_service_from_coming_back_is_said() {
 async fn who_writes_a_gigabyte_at_once_takes_hardly_more_room_than_it_may() {
     const GIGABYTE: u64 = 1 << 30;
     let world = World::new();
-    // It is quiet first: then nobody looks.
+    // The service is idle at first, so the keeper stops polling its log.
     let serve = world.script(
         "serve",
         &format!("read go < go; head -c {GIGABYTE} /dev/zero; echo over > over; exec sleep 1000"),

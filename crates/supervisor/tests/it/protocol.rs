@@ -1,4 +1,4 @@
-//! What is refused at the door.
+//! Protocol compatibility, and errors at the keeper's startup.
 
 use std::{
     fs,
@@ -54,7 +54,7 @@ async fn a_keeper_of_an_unknown_version_is_a_permanent_fault() {
     assert!(keeper.join().unwrap().starts_with(r#"{"version":1,"#));
 }
 
-/// A keeper of the build that knew nothing of manners, with something running or not: it tells what it was asked, until it retires.
+/// A fake keeper that does not support exec options. Its thread returns the requests that it received.
 fn old_keeper(world: &World, busy: bool) -> std::thread::JoinHandle<Vec<String>> {
     let socket = world.dir().join("keeper.sock");
     fs::create_dir_all(world.dir()).unwrap();
@@ -78,7 +78,7 @@ fn old_keeper(world: &World, busy: bool) -> std::thread::JoinHandle<Vec<String>>
                 word if known.contains(&word) => {
                     r#"{"observed":{"change":1,"process":"stopped","migration":null,"fence":null}}"#
                 }
-                // As serde has it, of an enumeration that lacks the word.
+                // The reply to a variant that serde does not recognize.
                 _ => {
                     r#"{"fault":{"permanent":true,"attempted":"understand the request","problem":"unknown variant"}}"#
                 }
@@ -94,7 +94,7 @@ fn old_keeper(world: &World, busy: bool) -> std::thread::JoinHandle<Vec<String>>
     })
 }
 
-/// Ends an old keeper that stays, and says what it was asked.
+/// Stops a fake keeper, and returns the requests that it received.
 fn dismiss(world: &World, keeper: std::thread::JoinHandle<Vec<String>>) -> Vec<String> {
     let mut stream = UnixStream::connect(world.dir().join("keeper.sock")).unwrap();
     writeln!(stream, "that is all").unwrap();
@@ -108,7 +108,7 @@ async fn a_keeper_that_knows_no_manner_refuses_one_and_is_replaced_at_the_next_s
     let plain = world.launch(5, "a", &serve);
     let mut limited = plain.clone();
     limited.manner.limits.open_files = Some(100);
-    // Told from another by the file that it runs, which here is that of this test.
+    // Keepers are compared by executable. The fake keeper's executable is this test binary.
     let of = |program: &str| {
         KeeperClient::new(supervisor::Options {
             program: Some(program.into()),
@@ -117,7 +117,7 @@ async fn a_keeper_that_knows_no_manner_refuses_one_and_is_replaced_at_the_next_s
     };
     let client = of("/bin/sh");
 
-    // Something runs, so that it stays: what it knows it does, and the rest it refuses.
+    // A busy keeper is not replaced. It serves the requests that it supports, and rejects the others.
     let old = old_keeper(&world, true);
     client.migrate(&plain).await.unwrap();
     let refused = client.migrate(&limited).await.unwrap_err();
@@ -132,7 +132,7 @@ async fn a_keeper_that_knows_no_manner_refuses_one_and_is_replaced_at_the_next_s
     assert_eq!(asked, ["migrate", "observe", "retire", "migrate_in_manner", "retire"]);
     fs::remove_file(world.dir().join("keeper.sock")).unwrap();
 
-    // Nothing runs: a newer one takes its place, and does as it is told.
+    // An idle keeper is replaced, and the new one applies the options.
     let old = old_keeper(&world, false);
     let started = client.start(&limited).await.unwrap();
     assert_eq!(old.join().unwrap(), ["observe", "retire"]);
@@ -143,7 +143,7 @@ async fn a_keeper_that_knows_no_manner_refuses_one_and_is_replaced_at_the_next_s
     let socket = world.dir().join("keeper.sock");
     world::until("the keeper to be gone", || (!socket.exists()).then_some(())).await;
 
-    // Also when nobody could tell that its program is another one.
+    // An unsupported request triggers the replacement even if the executables match.
     let old = old_keeper(&world, false);
     of("/proc/self/exe").start(&limited).await.unwrap();
     assert_eq!(old.join().unwrap(), ["observe", "start_in_manner", "retire"]);

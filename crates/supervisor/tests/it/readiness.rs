@@ -1,4 +1,4 @@
-//! What a service says of itself, and whose word counts.
+//! Readiness and status through `sd_notify`, and which senders are trusted.
 
 use std::{
     fs,
@@ -22,13 +22,13 @@ use sd_notify::NotifyState;
 
 use crate::world::{self, GRACE, World, fence, kill, pid, until};
 
-/// Tells a process that is to speak where it reads what to say.
+/// The variable that names the directory from which the test service reads its messages.
 pub(crate) const SPEAKER_DIR: &str = "SUPERVISOR_TEST_SPEAKER_DIR";
 
-/// Tells it to end after the first word.
+/// If this variable is set, the test service exits after its first message.
 const SPEAKS_ONCE: &str = "SUPERVISOR_TEST_SPEAKS_ONCE";
 
-/// Says what the files `say-0`, `say-1` and so on hold, until the directory is gone; writes `said-0` and so on when it has.
+/// Sends the content of each file `say-N` in turn, and then creates `said-N`. Returns when the directory is deleted.
 pub(crate) fn speak(dir: &Path) {
     let socket = UnixDatagram::unbound().unwrap();
     let address = std::env::var("NOTIFY_SOCKET").unwrap();
@@ -42,11 +42,11 @@ pub(crate) fn speak(dir: &Path) {
                 _ => std::thread::sleep(Duration::from_millis(5)),
             }
         };
-        // There is nobody to hear it while the keeper is dead.
+        // Sending fails while no keeper is running.
         let _ = if address.starts_with('@') {
             socket.send_to_addr(text.trim_end().as_bytes(), &name(&address)).map(drop)
         } else {
-            // A client that many services have, and that knows only of paths.
+            // A widely used client that supports only path sockets.
             sd_notify::notify(&[NotifyState::Custom(text.trim_end())])
         };
         fs::write(dir.join(format!("said-{n}")), "\n").unwrap_or_default();
@@ -63,7 +63,7 @@ fn name(address: &str) -> SocketAddr {
     }
 }
 
-/// A service whose main process, or another one below it, says what it is told to.
+/// A launch of the test service. The shell prefix `before` decides whether it is the main process or a child.
 fn speaker(world: &World, revision: u64, before: &str) -> Launch {
     let this = std::env::current_exe().unwrap();
     let words = "speaking_process --exact --ignored --nocapture";
@@ -116,11 +116,11 @@ async fn a_client_that_knows_only_of_paths_is_heard_where_there_is_a_folder_for_
     world.client.start(&speaker(&world, 5, "exec")).await.unwrap();
     let address = address(&world).await;
     assert_eq!(sockets(), [Path::new(&address)]);
-    // Any account may speak; whose word counts is another question.
+    // Any account may send; the keeper checks the sender afterwards.
     assert_eq!(fs::metadata(&address).unwrap().permissions().mode() & 0o777, 0o666);
     tell(&world, 0, "STATUS=warm");
     until_said(&world, (false, Some("warm"))).await;
-    // The next keeper listens there too, whether the last one took its socket away or not.
+    // The next keeper binds the same path, whether or not the previous one removed the file.
     for (n, end, word, ready) in [(1, Signal::KILL, "READY=1", true), (2, Signal::TERM, "STOPPING=1", false)]
     {
         world.kill_keeper(end).await;
@@ -147,7 +147,7 @@ async fn the_word_of_a_stranger_and_of_a_migration_does_not_count() {
     world.client.start(&speaker(&world, 5, "exec")).await.unwrap();
     let address = address(&world).await;
     UnixDatagram::unbound().unwrap().send_to_addr(b"READY=1", &name(&address)).unwrap();
-    // The migration is told the name by its own environment, and has a directory of its own to read from.
+    // Give the migration the service's socket address, and its own message directory.
     let below = world.root().join("migration");
     fs::create_dir(&below).unwrap();
     fs::write(below.join("say-0"), "READY=1\n").unwrap();
@@ -157,7 +157,7 @@ async fn the_word_of_a_stranger_and_of_a_migration_does_not_count() {
     migrate.environment.insert(SPEAKER_DIR.to_owned(), below.display().to_string());
     world.client.migrate(&migrate).await.unwrap();
     world.file("migration/address").await;
-    // What is heard after all of that tells that it was heard.
+    // Messages are handled in order, so the status below shows that the earlier ones were processed.
     world.client.stop_migration(fence(5), GRACE).await.unwrap();
     tell(&world, 0, "STATUS=on its way");
     until_said(&world, (false, Some("on its way"))).await;
@@ -219,8 +219,8 @@ async fn what_may_have_been_said_to_nobody_is_told_as_such() {
     assert!(!unheard(&now));
     let taken = address(&world).await;
     world.kill_keeper(Signal::KILL).await;
-    // A stranger takes the name while it is nobody's, and gets what was meant for the keeper.
-    // A process is gone a moment before its sockets are.
+    // An unrelated process binds the free name, and receives the keeper's messages. Retry the bind, because sockets
+    // close slightly after their process exits.
     let stranger =
         world::until("the name to be nobody's", || UnixDatagram::bind_addr(&name(&taken)).ok()).await;
     assert!(unheard(&world.client.observe().await.unwrap()));
@@ -229,7 +229,7 @@ async fn what_may_have_been_said_to_nobody_is_told_as_such() {
     assert_eq!(stranger.recv(&mut bytes).unwrap(), "READY=1".len());
     let now = world.client.observe().await.unwrap();
     assert!(unheard(&now) && !said(&now).0, "it is not known, and is not held against it");
-    // Once the name is free again, the keeper hears the rest.
+    // Once the name is free again, the keeper rebinds it and receives later messages.
     drop(stranger);
     let mut n = 1;
     let deadline = std::time::Instant::now() + Duration::from_secs(30);
@@ -254,7 +254,7 @@ async fn what_was_said_before_a_keeper_is_told_to_end_is_known_to_the_next() {
         let world = World::new();
         world.client.start(&speaker(&world, 5, "exec")).await.unwrap();
         let keeper = world.keeper();
-        // It stands still, so that it finds the word and the end at the same time.
+        // Suspend the keeper, so that it sees the message and SIGTERM at the same time.
         kill(keeper, Signal::STOP);
         tell(&world, 0, "READY=1");
         world.file("said-0").await;
@@ -270,7 +270,7 @@ async fn what_was_said_before_a_keeper_is_told_to_end_is_known_to_the_next() {
 async fn the_word_of_one_that_ended_at_once_is_heard_before_it_is_reaped() {
     let world = World::new();
     for revision in 5..13 {
-        // An orphan speaks once and ends, while the keeper stands still: it finds the word and the end at the same time.
+        // An orphan sends one message and exits while the keeper is suspended, so the keeper sees both events at once.
         let below = world.root().join(format!("once-{revision}"));
         fs::create_dir(&below).unwrap();
         let this = std::env::current_exe().unwrap();
@@ -295,7 +295,7 @@ async fn the_word_of_one_that_ended_at_once_is_heard_before_it_is_reaped() {
     }
 }
 
-/// Whether a child of this process has ended and was not reaped.
+/// Whether `parent` has a zombie child.
 fn zombies_of(parent: u32) -> bool {
     let entries = fs::read_dir("/proc").unwrap().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok()).any(|pid| {

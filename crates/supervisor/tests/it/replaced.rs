@@ -1,4 +1,4 @@
-//! A keeper's program is replaced while the keeper runs.
+//! Upgrading the executable of a running keeper.
 
 use std::{
     ffi::OsString,
@@ -14,7 +14,7 @@ use crate::world::{self, GRACE, KEEPER_DIR, World, fence, lives, pid};
 
 const RUNS: &str = "exec sleep 1000";
 
-/// Puts the keeper's own program at a path, as an upgrade does: written beside it, and renamed over what was there.
+/// Installs the keeper binary with an atomic rename, as an upgrade does.
 fn install(world: &World) -> PathBuf {
     let path = world.root().join("bin/deployinatord-keeper");
     let new = path.with_extension("new");
@@ -24,7 +24,7 @@ fn install(world: &World) -> PathBuf {
     path
 }
 
-/// A client that wants the keeper at this path.
+/// Options for a client that expects the keeper binary at `program`.
 fn options(world: &World, program: &Path) -> Options {
     let mut mark = OsString::from(format!("{KEEPER_DIR}="));
     mark.push(world.dir());
@@ -52,7 +52,7 @@ async fn a_keeper_whose_file_was_replaced_at_the_same_path_makes_room_at_the_nex
     let old = world.keeper();
     assert!(runs_file(old, &program));
 
-    // The upgrade: the agent of the new release is a client of its own. Nothing happens to what runs.
+    // Upgrade the binary, and connect as the new agent would. The running service is unaffected.
     install(&world);
     let client = KeeperClient::new(options(&world, &program));
     assert!(!runs_file(old, &program));
@@ -67,7 +67,7 @@ async fn a_keeper_whose_file_was_replaced_at_the_same_path_makes_room_at_the_nex
     assert_ne!(new, old);
     assert!(runs_file(new, &program));
 
-    // And that was it: it is not replaced by itself.
+    // An up-to-date keeper is not replaced again.
     client.stop(fence(6), GRACE).await.unwrap();
     client.start(&world.launch(7, "a", &serve)).await.unwrap();
     assert_eq!(world.keeper(), new);
@@ -93,7 +93,7 @@ async fn a_keeper_is_started_also_when_its_program_is_gone() {
     let serve = world.script("serve", RUNS);
     let program = install(&world);
     let started = options(&world, &program);
-    // What takes the place gets the same arguments.
+    // The fallback executable gets the same arguments.
     let words: Vec<_> = started.keeper_command[..3].iter().map(|word| word.to_str().unwrap()).collect();
     let otherwise = world.script("otherwise", &format!("exec {} \"$@\"", words.join(" ")));
     let gone = world.root().join("gone");

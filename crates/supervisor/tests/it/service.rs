@@ -1,4 +1,4 @@
-//! What a service gets, and how it ends.
+//! A service's process environment, exit and restarts.
 
 use std::{ffi::OsString, fs, os::unix::fs::PermissionsExt, time::Instant};
 
@@ -35,7 +35,7 @@ exec sleep 1000";
     let serve = world.script("serve", body);
     let mut launch = world.launch(5, "a", &serve);
     launch.environment.insert("PORT".to_owned(), "80 80=x".to_owned());
-    // A caller that holds a file open which exec does not close.
+    // Start the keeper with an inherited descriptor that lacks `O_CLOEXEC`.
     let mut options = world::options(&world.dir());
     let held = ["sh", "-c", "exec 9</dev/null; exec \"$@\"", "sh"].map(OsString::from);
     options.keeper_command.splice(0..0, held);
@@ -54,7 +54,7 @@ exec sleep 1000";
         fds.sort();
         fds
     };
-    // The shell holds its script open until it gives way to sleep.
+    // The shell keeps its script open until it execs `sleep`.
     until("the shell to exec", || {
         let name = fs::read_to_string(format!("/proc/{}/comm", pid(&now))).unwrap();
         (name == "sleep\n").then_some(())
@@ -113,6 +113,6 @@ async fn the_keeper_is_small() {
         let line = status.lines().find_map(|line| line.strip_prefix(key)).unwrap();
         line.trim_start_matches(':').trim().trim_end_matches(" kB").parse().unwrap()
     };
-    // What it allocates. The pages of its program are the system's, and come and go.
+    // Count only anonymous memory, because the kernel can evict the executable's pages.
     assert!(kib("RssAnon") < 5 << 10, "{status}");
 }

@@ -1,4 +1,4 @@
-//! Stopping, and what is left.
+//! Stopping a service, and cleaning up its remaining processes.
 
 use std::time::{Duration, Instant};
 
@@ -9,8 +9,8 @@ use ports::{
 
 use crate::world::{GRACE, World, fence, lives, pid, until};
 
-/// Says that it is up and waits for signals, in a read from nobody and not for a program: dash loses a signal that comes in the moment in
-/// which it has just started one.
+/// Creates the file `up`, and waits for signals. It blocks on a FIFO instead of running `sleep`, because dash loses a
+/// signal that arrives just after a fork.
 const WAIT: &str = "mkfifo nobody\nexec 3<>nobody\necho up > up\nwhile :; do read line <&3; done";
 
 #[tokio::test]
@@ -57,7 +57,7 @@ async fn a_second_stop_may_shorten_the_first() {
 #[tokio::test]
 async fn grandchildren_go_too_wherever_they_fled() {
     let world = World::new();
-    // One in a session of its own, one orphaned in the group, one orphaned in a session of its own.
+    // Three cases: a child in a new session, an orphan in the process group, and an orphan in a new session.
     let body = "setsid sleep 1000 &\n(sleep 1001 &)\n(setsid sh -c 'sleep 1002 & sleep 1003' &)\nwait";
     let serve = world.script("serve", body);
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
@@ -115,7 +115,7 @@ async fn a_service_is_told_to_stop_by_the_signal_that_it_was_started_with() {
         launch.manner.stop_signal = signal;
         world.client.start(&launch).await.unwrap();
         world.file("up").await;
-        // The next keeper knows it too.
+        // The stop signal survives a keeper restart.
         world.kill_keeper(rustix::process::Signal::KILL).await;
         let before = Instant::now();
         world.client.stop(fence(5), GRACE).await.unwrap();
@@ -142,10 +142,10 @@ while kill -0 $worker 2>/dev/null; do wait $worker; done";
     launch.manner.kill_mode = KillMode::Mixed;
     world.client.start(&launch).await.unwrap();
     world.file("up").await;
-    // A keeper of the build before this one goes on from the record.
+    // The record stays at version 1, so that an older keeper can load it.
     let record = std::fs::read_to_string(world.dir().join("record")).unwrap();
     assert!(record.starts_with("deployinator-keeper 1 "), "{record}");
-    // The next keeper knows it, too.
+    // The kill mode survives a keeper restart.
     world.kill_keeper(rustix::process::Signal::KILL).await;
     world.client.stop(fence(5), GRACE).await.unwrap();
     assert_eq!(world.file("told").await, "master\n");
@@ -175,7 +175,7 @@ async fn a_program_whose_first_thread_has_ended_still_runs_and_is_stopped() {
                 int main(void) { pthread_t t; pthread_create(&t, 0, work, 0); pthread_exit(0); }\n";
     std::fs::write(&source, text).unwrap();
     let serve = world.root().join("serve");
-    // There is one wherever Rust is built.
+    // `cc` is available wherever Rust is built.
     let made = std::process::Command::new("cc").arg("-pthread").arg("-o").arg(&serve).arg(&source).status();
     assert!(made.unwrap().success());
     let first = world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
@@ -188,7 +188,7 @@ async fn a_program_whose_first_thread_has_ended_still_runs_and_is_stopped() {
     assert_eq!(pid(&world.client.observe().await.unwrap()), pid(&first), "the next keeper takes it over");
     let stopped = world.client.stop(fence(5), GRACE).await.unwrap();
     assert_eq!(stopped.process, Process::Stopped);
-    // What is left of it, if anything, is a zombie that waits for init.
+    // At most a zombie remains, which init will reap.
     let threads = std::fs::read_dir(format!("/proc/{}/task", pid(&first))).map_or(0, Iterator::count);
     assert!(threads <= 1, "{threads} threads run on");
 }

@@ -1,4 +1,4 @@
-//! A directory with a keeper in it, and programs to run. Everything that was started in it dies with it.
+//! The test fixture: a temporary directory with a keeper and scripts. Dropping it kills all of their processes.
 
 use std::{
     ffi::OsString,
@@ -17,13 +17,13 @@ use rustix::process::{Pid, Signal};
 use supervisor::{KeeperClient, Options};
 use tempfile::TempDir;
 
-/// Names the directory of a keeper to the process that is to be one.
+/// The variable that passes the directory to a spawned keeper.
 pub(crate) const KEEPER_DIR: &str = "SUPERVISOR_TEST_KEEPER_DIR";
-/// Names the world of an agent to the process that is to be one.
+/// The variable that passes the fixture's root to a spawned agent.
 pub(crate) const AGENT_DIR: &str = "SUPERVISOR_TEST_AGENT_DIR";
-/// By this every service of a world is found, wherever it fled.
+/// The variable that marks a fixture's processes, so that even daemonized ones can be found.
 const WORLD: &str = "SUPERVISOR_TEST_WORLD";
-/// Longest wait for anything.
+/// The timeout for every wait.
 const LIMIT: Duration = Duration::from_secs(30);
 pub(crate) const GRACE: Duration = Duration::from_secs(20);
 pub(crate) const LOG_LIMIT_BYTES: u64 = 1 << 20;
@@ -49,11 +49,11 @@ impl World {
         keeper_dir(self.root())
     }
 
-    /// A shell script to run.
+    /// Writes an executable shell script, and returns its path.
     pub(crate) fn script(&self, name: &str, body: &str) -> PathBuf {
         let path = self.root().join(name);
         let text = format!("#!/bin/sh\n{body}\n");
-        // A shell reads its script while it runs: one that is there already is not written anew.
+        // Do not rewrite an identical script, because a running shell may still be reading it.
         if fs::read_to_string(&path).is_ok_and(|there| there == text) {
             return path;
         }
@@ -67,12 +67,12 @@ impl World {
         launch(self.root(), revision, release, program)
     }
 
-    /// Waits until the service is as wanted.
+    /// Waits until the service's state satisfies `wanted`.
     pub(crate) async fn process(&self, what: &str, wanted: impl Fn(&Process) -> bool) -> Observation {
         self.observation(what, |now| wanted(&now.process)).await
     }
 
-    /// Waits until what is observed is as wanted.
+    /// Waits until the observation satisfies `wanted`.
     pub(crate) async fn observation(&self, what: &str, wanted: impl Fn(&Observation) -> bool) -> Observation {
         let mut now = self.client.observe().await.unwrap();
         let wait = async {
@@ -101,7 +101,7 @@ impl World {
         keepers[0]
     }
 
-    /// The pids of all keepers, those among them that will give up.
+    /// The pids of all keepers, including those that will fail to get the lock.
     pub(crate) fn keepers(&self) -> Vec<u32> {
         with_mark(&format!("{KEEPER_DIR}={}", self.dir().display()))
     }
@@ -113,12 +113,12 @@ impl World {
         until_gone(keeper).await;
     }
 
-    /// All that runs as a program of this world.
+    /// The pids of all service and migration processes of this fixture.
     pub(crate) fn programs(&self) -> Vec<u32> {
         with_mark(&format!("{WORLD}={}", self.root().display()))
     }
 
-    /// Waits until so many programs of this world have become `sleep`, which is when a shell has done what it should.
+    /// Waits until exactly `count` processes are running `sleep`, which shows that their scripts have finished the setup.
     pub(crate) async fn sleepers(&self, count: usize) -> Vec<u32> {
         let asleep =
             |pid: &u32| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "sleep\n");
@@ -137,7 +137,7 @@ impl Drop for World {
             [format!("{KEEPER_DIR}={root}/"), format!("{AGENT_DIR}={root}"), format!("{WORLD}={root}")];
         let until = Instant::now() + LIMIT;
         let mut empty_looks = 0;
-        // A process in mid-exec has no environment for a moment, so one empty look proves nothing.
+        // A process briefly has no environment during an exec, so one empty scan is not conclusive.
         while empty_looks < 3 && Instant::now() < until {
             let left: Vec<u32> = marks.iter().flat_map(|mark| with_mark(mark)).collect();
             empty_looks = if left.is_empty() { empty_looks + 1 } else { 0 };
@@ -149,7 +149,7 @@ impl Drop for World {
     }
 }
 
-/// Says that a test cannot run on this machine. With `CI=true`, `cargo verify` counts that as a failure.
+/// Reports that a test cannot run on this machine. With `CI=true`, `cargo verify` counts that as a failure.
 pub(crate) fn skipped(why: &str) {
     eprintln!("skipped: {why}");
 }
@@ -158,7 +158,7 @@ pub(crate) fn fence(revision: u64) -> Fence {
     Fence { incarnation: Incarnation(1), revision: Revision(revision) }
 }
 
-/// Another client of the keeper of the world in `root`.
+/// Creates a client for the keeper of the fixture in `root`.
 pub(crate) fn client(root: &Path) -> KeeperClient {
     KeeperClient::new(options(&keeper_dir(root)))
 }
@@ -195,7 +195,7 @@ pub(crate) fn launch(root: &Path, revision: u64, release: &str, program: &Path) 
     }
 }
 
-/// The pid of a process that must run.
+/// The service's pid. Panics if the service is not running.
 pub(crate) fn pid(now: &Observation) -> u32 {
     match now.process {
         Process::Running { pid, .. } => pid,
@@ -203,7 +203,7 @@ pub(crate) fn pid(now: &Observation) -> u32 {
     }
 }
 
-/// Waits for a condition outside of any keeper.
+/// Polls a condition until it returns `Some`.
 pub(crate) async fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + LIMIT;
     loop {
@@ -219,7 +219,7 @@ pub(crate) async fn until_gone(pid: u32) {
     until(&format!("process {pid} to be gone"), || (!lives(pid)).then_some(())).await;
 }
 
-/// Whether the process lives; a zombie does not.
+/// Whether the process exists and is not a zombie.
 pub(crate) fn lives(pid: u32) -> bool {
     fs::read_to_string(format!("/proc/{pid}/stat"))
         .is_ok_and(|stat| stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X'])))
@@ -229,7 +229,7 @@ pub(crate) fn kill(pid: u32, signal: Signal) {
     let _ = rustix::process::kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), signal);
 }
 
-/// Living processes with this at the start of an environment variable.
+/// The live processes that have an environment entry starting with `mark`.
 fn with_mark(mark: &str) -> Vec<u32> {
     let marked = |pid: &u32| {
         let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();

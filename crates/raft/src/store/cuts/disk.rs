@@ -1,4 +1,4 @@
-//! A disk that remembers all that was done to it, and what may be left of it when the power goes.
+//! A disk that records every operation, and generates the images that a power loss could leave.
 
 use std::{
     io, mem,
@@ -10,12 +10,12 @@ use std::{
 use rand::{Rng, RngExt as _};
 use redb::StorageBackend;
 
-/// What a disk writes whole or not at all, in bytes.
+/// The unit of atomic writes, in bytes.
 const SECTOR: usize = 512;
-/// How long redb's header is, in bytes.
+/// The size of redb's header, in bytes.
 const HEADER: usize = 320;
 
-/// One thing that was done to a disk.
+/// A recorded disk operation.
 #[derive(Debug, Clone)]
 pub(super) enum Op {
     Write {
@@ -23,9 +23,9 @@ pub(super) enum Op {
         bytes: Vec<u8>,
     },
     Resize(usize),
-    /// Everything before it is durable.
+    /// Makes all earlier operations durable.
     Sync,
-    /// The power was lost, and this was left.
+    /// A power loss, with the resulting image.
     PowerLost(Vec<u8>),
 }
 
@@ -36,12 +36,12 @@ pub(super) struct Disk {
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// What programs read.
+    /// The content visible to reads.
     image: Vec<u8>,
     done: Vec<Op>,
-    /// Whose flushes are not held back, while all others are.
+    /// If set, flushes from all other threads block.
     holder: Option<ThreadId>,
-    /// Flushes that wait to be let go.
+    /// The number of blocked flushes.
     waiting: usize,
 }
 
@@ -55,7 +55,7 @@ impl Disk {
         self.shared.0.lock().unwrap()
     }
 
-    /// How much was done to it.
+    /// The number of operations so far.
     pub(super) fn place(&self) -> usize {
         self.lock().done.len()
     }
@@ -70,7 +70,7 @@ impl Disk {
         shared.done.push(Op::PowerLost(left));
     }
 
-    /// Flushes of other threads wait until they are let go.
+    /// Blocks flushes from other threads until they are released.
     pub(super) fn hold_flushes(&self) {
         self.lock().holder = Some(thread::current().id());
     }
@@ -80,7 +80,7 @@ impl Disk {
         self.shared.1.notify_all();
     }
 
-    /// Waits until a flush is held back.
+    /// Waits until a flush is blocked.
     pub(super) fn until_held_back(&self) {
         let waited = self
             .shared
@@ -148,14 +148,14 @@ fn carry_out(image: &mut Vec<u8>, op: &Op) {
     }
 }
 
-/// What lies behind the end of the file is lost with its length.
+/// Writes into the image, discarding bytes past its end.
 fn put(image: &mut [u8], at: usize, bytes: &[u8]) {
     let Some(place) = image.get_mut(at..) else { return };
     let fits = bytes.len().min(place.len());
     place[..fits].copy_from_slice(&bytes[..fits]);
 }
 
-/// The parts of a write that a disk writes whole or not at all.
+/// Splits a write at sector boundaries.
 fn sectors(at: usize, bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     let mut from = 0;
     std::iter::from_fn(move || {
@@ -166,13 +166,13 @@ fn sectors(at: usize, bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     })
 }
 
-/// Follows what was done to a disk, and knows at each place what may be left of it.
+/// Replays disk operations, and generates possible crash images at each point.
 #[derive(Debug, Default)]
 pub(super) struct Remains<'a> {
     durable: Vec<u8>,
-    /// What no sync has covered yet.
+    /// The operations since the last sync.
     pending: Vec<&'a Op>,
-    /// The same, before the last sync.
+    /// The values of `durable` and `pending` just before the last sync.
     durable_before: Vec<u8>,
     covered: Vec<&'a Op>,
 }
@@ -196,33 +196,33 @@ impl<'a> Remains<'a> {
         self.pending.is_empty()
     }
 
-    /// The power went, and nothing had got further than the last flush.
+    /// A power loss that discards all unflushed writes.
     pub(super) fn least(&self) -> Vec<u8> {
         self.durable.clone()
     }
 
-    /// Only the program was killed.
+    /// A process kill, which preserves all writes.
     pub(super) fn most(&self) -> Vec<u8> {
         let mut image = self.durable.clone();
         self.pending.iter().for_each(|op| carry_out(&mut image, op));
         image
     }
 
-    /// The same, in the middle of `next`.
+    /// A process kill during `next`.
     pub(super) fn amid(&self, next: &Op, chance: &mut impl Rng) -> Vec<u8> {
         let mut image = self.most();
         survive(&mut image, &[next], chance);
         image
     }
 
-    /// The power went, and this and that had got to the disk.
+    /// A power loss that preserves a random subset of the unflushed writes.
     pub(super) fn some(&self, chance: &mut impl Rng) -> Vec<u8> {
         let mut image = self.durable.clone();
         survive(&mut image, &self.pending, chance);
         image
     }
 
-    /// The disk had said of some things that they are durable, and they were not.
+    /// A power loss on a disk that acknowledged the last flush without completing it.
     pub(super) fn of_a_liar(&self, chance: &mut impl Rng) -> Vec<u8> {
         let mut image = self.durable_before.clone();
         survive(&mut image, &self.covered, chance);
@@ -230,12 +230,12 @@ impl<'a> Remains<'a> {
         image
     }
 
-    /// All got there, and then some sectors became something else.
+    /// Preserves all writes, then corrupts random sectors.
     pub(super) fn spoilt(&self, chance: &mut impl Rng) -> Vec<u8> {
         let mut image = self.most();
         let sectors = image.len() / SECTOR;
         for _ in 0..chance.random_range(1..4) {
-            // The first page is where most is to be spoilt.
+            // Favour the first page, where corruption does the most harm.
             let near = if chance.random_bool(0.3) { sectors.min(8) } else { sectors };
             let sector = chance.random_range(0..near);
             let mut garbage = [0; SECTOR];
@@ -247,7 +247,7 @@ impl<'a> Remains<'a> {
         image
     }
 
-    /// All got there, and then a byte flipped some of its bits.
+    /// Preserves all writes, then flips bits in one byte.
     pub(super) fn flipped(&self, chance: &mut impl Rng) -> Vec<u8> {
         let mut image = self.most();
         let near = if chance.random_bool(0.5) { HEADER } else { image.len() };
@@ -257,8 +257,8 @@ impl<'a> Remains<'a> {
     }
 }
 
-/// Puts a part of `ops` on the disk. A write that got there after a later one to the same sector is one whose successor did not get there:
-/// to leave out sectors is to put them in another order, too. Lengths of the file are kept by its file system, in order.
+/// Applies a random subset of the sectors in `ops`. This also covers reordering, which has the same result as dropping
+/// the later write to a sector. Resizes are applied in order, as the file system guarantees.
 fn survive(image: &mut Vec<u8>, ops: &[&Op], chance: &mut impl Rng) {
     let share = [0.1, 0.5, 0.9][chance.random_range(0..3)];
     let resizes = ops.iter().filter(|op| matches!(op, Op::Resize(_))).count();

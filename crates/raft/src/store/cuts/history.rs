@@ -1,4 +1,4 @@
-//! A store that is used as openraft uses it, on a disk that remembers, and what it must hold after each act.
+//! Runs a random openraft-like workload on a recording disk, and tracks the expected state after each action.
 
 use std::{
     collections::BTreeMap,
@@ -33,14 +33,14 @@ impl Machine for Note {
     }
 }
 
-/// All that a store shows.
+/// The observable content of a store.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct State {
     pub(super) vote: Option<Vote<Note>>,
     pub(super) entries: BTreeMap<u64, Entry<Note>>,
     pub(super) purged: Option<LogId<Note>>,
     pub(super) committed: Option<LogId<Note>>,
-    /// What the snapshot covers, and its content.
+    /// The snapshot's last log id and content.
     pub(super) snapshot: Option<(Option<LogId<Note>>, Vec<u8>)>,
 }
 
@@ -62,21 +62,21 @@ impl State {
     }
 }
 
-/// What was done to a disk, and what a store said meanwhile.
+/// The disk operations of a workload, with the expected states. Positions are indexes into `ops`.
 pub(super) struct History {
     pub(super) ops: Vec<Op>,
-    /// The file has its name: whatever happens from here on, it has to be opened.
+    /// The position at which the file's creation completed. From here on, it must open after any crash.
     pub(super) named: usize,
-    /// One after the other, each with the place on the disk before the act that led there.
+    /// The successive states, each with the position at which its action started.
     pub(super) states: Vec<(usize, State)>,
-    /// Which state was said to be durable, and the place on the disk then.
+    /// The index of each state that was acknowledged as durable, and the position at that time.
     acknowledged: Vec<(usize, usize)>,
-    /// What was done, in words, with the place before it.
+    /// The start position and name of each action.
     pub(super) acts: Vec<(usize, &'static str)>,
 }
 
 impl History {
-    /// Which states may be there after a cut: those since the last one that was acknowledged, and none that was not begun.
+    /// The valid states after a crash at `cut`: from the last acknowledged one to the last started one.
     pub(super) fn allowed(&self, cut: usize) -> RangeInclusive<usize> {
         let least =
             self.acknowledged.iter().filter(|(_, place)| *place <= cut).map(|(state, _)| *state).max();
@@ -97,13 +97,13 @@ fn log_id(term: u64, index: u64) -> LogId<Note> {
     LogId::<Note>::new(Vote::<Note>::new_committed(term, node()).leader_id().clone(), index)
 }
 
-/// Opens what is on a disk as an agent opens its file.
+/// Opens a store on `disk` through the production code path.
 pub(super) fn open(disk: &Disk) -> Result<Store, OpenError> {
     let opened = || open::builder().create_with_backend(disk.clone());
     Store::load::<Note>("a disk in memory".as_ref(), opened, &node(), &cluster())
 }
 
-/// All that openraft would read.
+/// Reads the store's whole content through openraft's traits.
 pub(super) async fn read(store: &mut Store) -> State {
     let entries = RaftLogReader::<Types<Note>>::try_get_log_entries(store, ..).await.unwrap();
     let snapshot = store.snapshot::<Note>().unwrap();
@@ -119,7 +119,6 @@ pub(super) async fn read(store: &mut Store) -> State {
     read
 }
 
-/// A store in use.
 struct Life {
     disk: Disk,
     store: Store,
@@ -127,7 +126,7 @@ struct Life {
     history: History,
 }
 
-/// Uses a store for so many acts.
+/// Performs `acts` random actions on a new store.
 pub(super) async fn live(seed: u64, acts: usize) -> History {
     let disk = Disk::default();
     let database = open::builder().create_with_backend(disk.clone()).unwrap();
@@ -159,14 +158,14 @@ impl Life {
         self.history.states.last().expect("there is always one").1.clone()
     }
 
-    /// From here on, `next` may be what is there.
+    /// Records that `next` is a valid state after a crash from now on.
     fn begin(&mut self, act: &'static str, next: State) {
         let place = self.disk.place();
         self.history.acts.push((place, act));
         self.history.states.push((place, next));
     }
 
-    /// From here on, it has to be there.
+    /// Records that the latest state must survive a crash from now on.
     fn acknowledge(&mut self) {
         self.history.acknowledged.push((self.history.states.len() - 1, self.disk.place()));
     }
@@ -192,7 +191,7 @@ impl Life {
         (0..length).map(|_| char::from(self.chance.random_range(b'a'..=b'z'))).collect()
     }
 
-    /// Told while the flush is held back is told too early: the place of the acknowledgement shows it.
+    /// Appends while flushes are blocked, so that a premature acknowledgement is recorded before the sync.
     async fn append(&mut self, mut now: State) {
         let term = now.last().map_or(1, |last| last.committed_leader_id().term).max(now.term());
         let entries: Vec<Entry<Note>> = (now.next()..)
@@ -225,7 +224,7 @@ impl Life {
     async fn vote(&mut self, mut now: State) {
         let term = now.term() + self.chance.random_range(1..3);
         let vote = match now.vote.take() {
-            // Won.
+            // The candidate wins the election.
             Some(vote) if !vote.is_committed() => Vote::<Note>::new_committed(vote.leader_id().term, node()),
             Some(_) | None => Vote::<Note>::new(term, node()),
         };
@@ -235,7 +234,7 @@ impl Life {
         self.acknowledge();
     }
 
-    /// An entry of the log from `from` on, drawn.
+    /// Picks a random log entry after `from`.
     fn pick(&mut self, now: &State, from: Option<&LogId<Note>>) -> Option<LogId<Note>> {
         let from = from.map_or(0, |from| from.index() + 1);
         let held: Range<u64> = from.max(*now.entries.first_key_value()?.0)..now.next();
@@ -243,7 +242,7 @@ impl Life {
         Some(now.entries[&index].log_id.clone())
     }
 
-    /// Never acknowledged: it may be behind.
+    /// Never acknowledged, because the commit mark is allowed to lag.
     async fn commit(&mut self, mut now: State) {
         let Some(committed) = self.pick(&now, now.committed.clone().as_ref()) else { return };
         now.committed = Some(committed.clone());
@@ -284,14 +283,14 @@ impl Life {
         self.keep("build a snapshot", now, &snapshot);
     }
 
-    /// One that covers less than the stored one: nothing changes.
+    /// Saves a snapshot that is older than the stored one, which must be a no-op.
     fn build_late(&mut self, now: State) {
         let Some(covered) = now.covered().filter(|covered| 0 < covered.index()) else { return };
         let snapshot = self.snapshot(&log_id(covered.committed_leader_id().term, covered.index() - 1));
         self.keep("build a snapshot late", now, &snapshot);
     }
 
-    /// A leader's, of what is not here yet. The log before it goes.
+    /// Installs a leader's snapshot that is ahead of the log, and purges the log.
     async fn install(&mut self, now: State) {
         let term = now.last().map_or(1, |last| last.committed_leader_id().term).max(now.term());
         let covered = log_id(term, now.next() + self.chance.random_range(0..20));
@@ -317,7 +316,7 @@ impl Life {
         self.acknowledge();
     }
 
-    /// What a cluster that is rebuilt begins with.
+    /// Initializes the store as a cluster rebuild does.
     fn found(&mut self) {
         let (vote, last) = (Vote::<Note>::new(1, node()), log_id(1, self.chance.random_range(0..99)));
         let snapshot = self.snapshot(&last);
@@ -333,14 +332,14 @@ impl Life {
         self.acknowledge();
     }
 
-    /// The program stops, is killed, or loses its power, and is started again. What it is shown then must not go any more.
+    /// Reopens the store after a clean stop, a kill or a power loss. The recovered state counts as acknowledged.
     async fn interrupt(&mut self, now: State) {
         let how = ["stop", "kill", "lose power"][self.chance.random_range(0..3)];
         let allowed = self.history.allowed(self.disk.place());
         if how == "stop" {
             self.store.close();
         } else {
-            // Nothing more of it gets to the disk. The memory is never given back: that is what being killed is here.
+            // Simulate a kill by leaking the database, so that its destructor writes nothing.
             std::mem::forget(self.store.inner.database.write().unwrap().take());
         }
         if how == "lose power" {
@@ -366,7 +365,6 @@ impl Life {
     }
 }
 
-/// A number for each seed and purpose.
 pub(super) fn chance(seed: u64) -> impl Rng {
     StdRng::seed_from_u64(seed)
 }

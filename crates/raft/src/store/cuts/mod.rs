@@ -1,12 +1,11 @@
-//! Tests the log store alone, with a disk that loses power after every operation, in every way in which a disk may lose
-//! what was not flushed.
+//! Crash consistency tests for the log store. They simulate a crash after every disk operation, with various patterns
+//! of lost writes.
 //!
-//! Promise, on an honest disk: the file opens, and shows the store exactly as it was after one of its acts, no earlier
-//! than the last one that it acknowledged. Whatever an opening has shown counts as acknowledged too. On a disk that
-//! lied about a flush the store may show an earlier act, or report [`OpenError::Damaged`], and nothing else.
+//! Guarantees: if the disk honours flushes, the file opens in the state after some action, no earlier than the last
+//! acknowledged one. A state seen after reopening counts as acknowledged. If the disk ignored a flush, the store either
+//! has an earlier valid state or reports [`OpenError::Damaged`].
 //!
-//! A single file cannot show that a disk forgot a whole flush: the store then looks as it did before. Sectors of 512
-//! bytes are taken as written whole or not at all.
+//! The loss of a whole flush cannot be detected from a single file. Writes of 512-byte sectors are assumed to be atomic.
 
 mod disk;
 mod history;
@@ -21,14 +20,14 @@ use self::{
 };
 use super::OpenError;
 
-/// How many acts a store lives for.
+/// The number of actions per workload.
 const ACTS: usize = 40;
-/// A cut took something back that was begun.
+/// The counter for crashes that rolled back an action.
 const EARLIER: &str = "an earlier state than the last begun";
-/// A file was refused.
+/// The counter for images that were rejected as damaged.
 const REFUSED: &str = "refused";
 
-/// What is found on a disk with this content.
+/// Opens a disk image, and reads the store's state.
 fn found(image: Vec<u8>) -> Result<State, OpenError> {
     let mut store = open(&Disk::of(image))?;
     let state = read(&mut store).now_or_never().expect("it awaits nothing");
@@ -36,16 +35,16 @@ fn found(image: Vec<u8>) -> Result<State, OpenError> {
     Ok(state)
 }
 
-/// A place in a history, and what it was like there.
+/// A point in a history at which a crash is simulated.
 struct Cut<'a> {
     seed: u64,
     history: &'a History,
-    /// So many things were done to the disk.
+    /// The number of disk operations before the crash.
     after: usize,
 }
 
 impl Cut<'_> {
-    /// Complains with all that is needed to look at it.
+    /// Panics with the details needed to reproduce the failure.
     fn fail(&self, what: &str, why: &str) -> ! {
         let act = self.history.acts.iter().rfind(|(place, _)| *place <= self.after);
         panic!(
@@ -57,7 +56,7 @@ impl Cut<'_> {
         );
     }
 
-    /// An honest disk holds this; how many acts back is what it shows?
+    /// Checks an image from a disk that honours flushes. Returns the number of actions that were rolled back.
     fn honest(&self, what: &str, image: Vec<u8>) -> usize {
         let allowed = self.history.allowed(self.after);
         let state = found(image).unwrap_or_else(|refused| self.fail(what, &format!("refused: {refused:?}")));
@@ -70,7 +69,7 @@ impl Cut<'_> {
         }
     }
 
-    /// A disk that lied, or was damaged, holds this; is it refused?
+    /// Checks an image from a faulty disk. Returns whether it was rejected.
     fn dishonest(&self, what: &str, image: Vec<u8>) -> bool {
         match found(image) {
             Ok(state) if self.newest(&state).is_some() => false,
@@ -80,7 +79,7 @@ impl Cut<'_> {
         }
     }
 
-    /// The last of the store's states, begun until now, that was like this.
+    /// The index of the latest state before the crash that equals `state`.
     fn newest(&self, state: &State) -> Option<usize> {
         let begun = *self.history.allowed(self.after).end();
         self.history.states[..=begun].iter().rposition(|(_, was)| was == state)
@@ -91,7 +90,7 @@ fn brief(state: &State) -> String {
     format!("{state:?}").chars().take(600).collect()
 }
 
-/// How often each kind of cut was made.
+/// The number of times that each case occurred.
 type Counts = BTreeMap<&'static str, usize>;
 
 fn cut_everywhere(seed: u64, history: &History, counts: &mut Counts) {
@@ -118,7 +117,7 @@ fn cut_everywhere(seed: u64, history: &History, counts: &mut Counts) {
     }
 }
 
-/// Lies and damage at every place, too.
+/// Injects lost flushes and corruption after every operation.
 fn lie_everywhere(seed: u64, history: &History, counts: &mut Counts) {
     let mut chance = chance(seed);
     let mut remains = Remains::default();
@@ -140,7 +139,7 @@ fn lie_everywhere(seed: u64, history: &History, counts: &mut Counts) {
     }
 }
 
-/// Plays histories, cuts each everywhere, and says what was met.
+/// Generates a history for each seed, checks it with `cut`, and returns the counts.
 async fn play(seeds: RangeInclusive<u64>, cut: fn(u64, &History, &mut Counts)) -> Counts {
     let mut counts = Counts::new();
     for seed in seeds {

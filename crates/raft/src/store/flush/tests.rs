@@ -1,4 +1,4 @@
-//! What a loss of power leaves behind: only what was flushed.
+//! Durability and ordering of background flushes.
 
 use std::{io, pin::Pin, time::Duration};
 
@@ -31,7 +31,7 @@ fn entry(index: u64) -> Entry<Tally> {
     RawEntry { log_id: LogId::<Tally>::new(leader, index), payload }
 }
 
-/// Appends, and returns what ends when the flush was told.
+/// Appends an entry, and returns a future that resolves when its flush is acknowledged.
 async fn append(store: &mut Store, index: u64) -> Pin<Box<dyn Future<Output = io::Result<()>>>> {
     let (told, flushed) = Types::<Tally>::oneshot();
     let signal = IOFlushed::<Types<Tally>>::signal(told);
@@ -111,7 +111,7 @@ async fn who_waits_when_the_store_is_closed_is_told() {
     assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::NotConnected);
 }
 
-/// A blocking act on the store, on a thread of its own.
+/// Runs a blocking store operation on another thread.
 fn beside<T: Send + 'static>(
     store: &Store,
     act: impl FnOnce(Store) -> T + Send + 'static,
@@ -189,7 +189,7 @@ async fn other_tasks_run_while_one_waits_for_the_disk() {
     disk.until_held_back();
     let (done, other) = std::sync::mpsc::channel();
     tokio::spawn(async move { done.send(()) });
-    // This thread is none of the runtime's workers, so it may wait.
+    // This thread is not a runtime worker, so it may block.
     let other = other.recv_timeout(Duration::from_secs(10));
     disk.hold_flushes(false);
     other.expect("the only worker stands still");

@@ -25,7 +25,7 @@ pub(super) fn entries() -> io::Result<Vec<Entry>> {
 /// Entries are named by their titles, because a user's conditional entries shift the numbers.
 fn parse_menu(menu: &str) -> Vec<Entry> {
     let (mut entries, mut entry) = (Vec::new(), Entry::default());
-    // The open blocks. A function has no title.
+    // The stack of open blocks; `None` for a function.
     let mut titles: Vec<Option<String>> = Vec::new();
     for line in menu.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
         let (command, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
@@ -95,7 +95,7 @@ fn write_next_entry(path: &Path, id: Option<&str>) -> io::Result<()> {
     }
 }
 
-/// GRUB clears the entry by writing to raw sectors, which it refuses where they have checksums, mirrors or a mapping.
+/// GRUB clears the entry by writing raw sectors, which it refuses to do on checksummed, mirrored or mapped storage.
 pub(super) fn check_writable() -> io::Result<()> {
     let dir = fs::canonicalize(DIR).map_err(cannot("find", DIR))?;
     let mounts = fs::read(MOUNTS).map_err(cannot("read", MOUNTS))?;

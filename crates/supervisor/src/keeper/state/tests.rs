@@ -20,7 +20,7 @@ fn run(stage: Stage) -> Run {
     }
 }
 
-/// Writes what a keeper of an earlier life knew, and opens it anew.
+/// Saves a record as a previous keeper would have, and opens a new keeper on it.
 async fn reopened(change: impl FnOnce(&mut Record)) -> Keeper {
     let dir = tempfile::tempdir().unwrap();
     let mut record = Record::new(processes::boot_id().unwrap());
@@ -29,7 +29,7 @@ async fn reopened(change: impl FnOnce(&mut Record)) -> Keeper {
     Keeper::open(dir.path(), mpsc::channel(1).0, ClientCount::default()).await.unwrap()
 }
 
-/// A process that cannot live: this test's own, but started later.
+/// An identity that matches no process: this test's pid with a later start time.
 fn gone() -> Identity {
     let me = processes::identify(std::process::id()).unwrap();
     Identity { started: me.started + 1_000_000, ..me }

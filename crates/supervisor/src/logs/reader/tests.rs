@@ -10,7 +10,7 @@ fn fence(revision: u64) -> Fence {
     Fence { incarnation: Incarnation(1), revision: Revision(revision) }
 }
 
-/// A keeper's directory, and what programs write there.
+/// A temporary keeper directory with logs.
 struct Desk {
     dir: TempDir,
     logs: Logs,
@@ -47,7 +47,7 @@ impl Desk {
     }
 }
 
-/// Everything until the end, as text: lines with their attempt, and gaps.
+/// Reads to the end, and formats each gap and each line with its attempt number.
 fn all(reader: &mut Reader) -> Vec<String> {
     let mut found = Vec::new();
     loop {
@@ -139,7 +139,7 @@ fn labels_tell_the_release_and_whether_it_was_brought_back() {
             row(7, 11, "old", false),
         ]
     );
-    // The label stays when the attempt that failed is no longer kept.
+    // The `restored` flag survives the pruning of the failed attempt.
     for number in 8..30 {
         drop(desk.begin(Writer::Service, 11, number, "old"));
     }
@@ -189,7 +189,7 @@ fn what_was_cut_is_a_gap_of_known_size() {
     let first: u32 = found[1].trim_start_matches("1: line ").parse().unwrap();
     assert_eq!(found.len() - 1, (2000 - first) as usize, "nothing is missing after the gap");
     assert_eq!(u64::from(first), (202_000 - kept) / 101 + 1, "a line that is whole is shown");
-    // The last lines are found without the gap, as long as they are there.
+    // A tail reports the gap only if it reaches into the trimmed part.
     let last = desk.places(3);
     assert_eq!(last[0].1, Place { attempt: 1, offset: 101 * 1997 });
     let mut whole = desk.reader(desk.places(5000)[0].1, false);
@@ -206,7 +206,7 @@ fn a_slow_reader_beside_a_writer_and_a_knife_sees_each_line_once_or_is_told() {
         let text: String = (0..100).map(|n| format!("{:07} {:080}\n", round * 100 + n, 0)).collect();
         file.write_all(text.as_bytes()).unwrap();
         desk.logs.bound(100_000).unwrap();
-        // Slower than the writer, but for a time now and then, and at the end.
+        // Read more slowly than the writer writes, except for occasional bursts and the last round.
         let looks = match round % 36 {
             _ if round == 199 => usize::MAX,
             0 => 8,
@@ -233,7 +233,7 @@ fn a_slow_reader_beside_a_writer_and_a_knife_sees_each_line_once_or_is_told() {
     }
     assert!(gaps > 3 && read > 1000, "{gaps} gaps, {read} lines");
     assert_eq!(last, Some(19_999));
-    // A gap ends within a line, the rest of which is passed over.
+    // A gap ends mid-line, and the rest of that line is skipped.
     let missing = (20_000 - read) * 89;
     assert!((lost..lost + gaps * 89).contains(&missing), "{missing} bytes of lines, {lost} bytes");
 }
@@ -287,13 +287,13 @@ fn a_line_without_an_end_is_shown_after_some_looks_and_goes_on_after_that() {
     file.write_all(b"yes\nnext\n").unwrap();
     assert_eq!(all(&mut reader), ["1: yes continued", "1: next"]);
     assert_eq!(all(&mut desk.reader(place, true)), ["1: yes continued", "1: next"]);
-    // While it grows it is waited for.
+    // A partial line is held back while it keeps growing.
     file.write_all(b"a").unwrap();
     for _ in 0..3 * LOOKS {
         assert_eq!(all(&mut reader), [""; 0]);
         file.write_all(b"a").unwrap();
     }
-    // Whoever does not follow has no time.
+    // A reader that is not following returns the partial line immediately.
     let found = all(&mut desk.reader(Place::START, false));
     assert_eq!(found.last().unwrap(), &format!("1: {}", "a".repeat(1 + 3 * LOOKS as usize)));
 }

@@ -19,22 +19,22 @@ use std::{
 use crate::record::checksum;
 
 pub(super) const MARK_BYTES: u64 = 16;
-/// Records that are read at once.
+/// The number of records per read.
 const PAGE_MARKS: usize = 256;
 /// The kernel takes modification times from a coarse clock, which is behind by up to this much.
 const KERNEL_TICK: Duration = Duration::from_millis(10);
-/// A time that may be later than the write by more than this is an estimate.
+/// A timestamp that may be late by more than this counts as an estimate.
 pub(super) const TOLERANCE_MS: u64 = 1024;
 
-/// What a mark's time says about the bytes since the previous mark.
+/// How precisely a mark dates the bytes since the previous mark.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Precision {
-    /// They were written just before it.
+    /// Written just before the mark.
     #[default]
     Exact = 1,
-    /// They were written between the two marks.
+    /// Written between the two marks.
     Estimated = 2,
-    /// They were written at any earlier time.
+    /// Written at any time before the mark.
     Unknown = 3,
 }
 
@@ -47,7 +47,7 @@ pub(super) struct Mark {
 }
 
 impl Mark {
-    /// The log's length, and the time of its last write. That time is right even if the caller is late.
+    /// Samples the log's length and mtime. Using the mtime keeps the mark accurate even if the caller is late.
     pub(super) fn of(log: &File) -> io::Result<Self> {
         let about = log.metadata()?;
         let now = SystemTime::now();
@@ -57,7 +57,7 @@ impl Mark {
         Ok(Self { end: about.len(), at_ms, precision: Precision::Exact })
     }
 
-    /// This mark, given that writes since `previous` may have been missed.
+    /// Lowers the precision to account for unobserved writes since `previous`.
     pub(super) fn unobserved_since(self, previous: Option<Self>) -> Self {
         let precision = match previous {
             None if 0 < self.end => Precision::Unknown,
@@ -67,7 +67,7 @@ impl Mark {
         self.at_best(precision)
     }
 
-    /// This mark, with no better precision than the given one.
+    /// Caps the mark's precision at `precision`.
     pub(super) fn at_best(self, precision: Precision) -> Self {
         Self { precision: self.precision.max(precision), ..self }
     }

@@ -1,4 +1,4 @@
-//! Writes the marks of one log, and keeps their file within its limit. It uses constant memory, and its failures affect only times.
+//! Writes the marks of one log, and limits the size of their file. Uses constant memory; failures affect only timestamps.
 
 use std::{
     fs::{self, File},
@@ -14,7 +14,7 @@ use super::{
 };
 use crate::logs::{cut, room};
 
-/// The most that the marks of one log take. It bounds the time for which a rewrite blocks the keeper.
+/// The maximum size of a `.times` file. This bounds how long a rewrite blocks the keeper.
 const LIMIT_BYTES: u64 = 4 << 20;
 /// Disk space is reserved for this many marks, so that the first lines on a full disk still get times.
 const RESERVED_MARKS: u64 = 1024;
@@ -55,7 +55,7 @@ impl Recorder {
         });
     }
 
-    /// Moves the marks if a cut has just moved the log's tail to its front, as it does on a file system without holes.
+    /// Shifts the marks if a trim has moved the log's tail to offset 0, which happens on file systems without holes.
     pub(crate) fn follow_cut(&mut self, log_limit_bytes: u64) {
         if let Ok(about) = self.log.metadata()
             && about.len() < self.end
@@ -78,7 +78,7 @@ impl Recorder {
         self.failed_at = error.map(|_| Instant::now());
     }
 
-    /// Opens the file, and covers all that was written since its last mark with one mark.
+    /// Opens the file, and adds one mark for all output since the last mark.
     fn catch_up(&mut self) -> io::Result<()> {
         let mut marks = MarkFile::new(open(&self.path, false)?)?;
         let last = marks.last();
