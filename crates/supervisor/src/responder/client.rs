@@ -30,6 +30,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 const PORT_WAIT: Duration = Duration::from_secs(2);
 /// The longest time by which a broken responder may delay the agent's probes.
 const PROBE_DELAY: Duration = Duration::from_millis(200);
+/// One handover can cut a request twice: on an accepted connection, and then in the listener's queue.
+const RETRIES: u32 = 2;
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// How often the notices are refreshed, and a failed start is retried.
 const REFRESH: Duration = Duration::from_secs(2);
@@ -172,17 +174,30 @@ impl ResponderClient {
             serving.clone()
         };
         let request = Request { settings: Settings { serving, ..self.options.settings.clone() }, action };
-        let exchange = async {
-            let mut stream = self.connect_or_start().await?;
-            protocol::send(&mut stream, &request).await?;
-            protocol::receive::<Reply>(&mut stream).await
-        };
         let no_answer = || io::Error::new(io::ErrorKind::TimedOut, "the check responder does not answer");
         let kind = |permanent| if permanent { FaultKind::Permanent } else { FaultKind::Transient };
-        match timeout(CALL_TIMEOUT, exchange).await.unwrap_or_else(|_| Err(no_answer())) {
+        match timeout(CALL_TIMEOUT, self.exchange(&request)).await.unwrap_or_else(|_| Err(no_answer())) {
             Ok(Ok(report)) => Ok(report),
             Ok(Err(failure)) => Err(Fault::new(kind(failure.permanent), attempted, failure.text)),
             Err(error) => Err(Fault::new(FaultKind::Transient, attempted, error)),
+        }
+    }
+
+    /// A responder that exits or is replaced closes its sockets in no fixed order, so a request can still reach its old
+    /// listener. Such a request is sent again, unless it would end the successor too.
+    async fn exchange(&self, request: &Request) -> io::Result<Reply> {
+        let mut retries =
+            if matches!(request.action, Action::Exit | Action::Replace(_)) { 0 } else { RETRIES };
+        loop {
+            let mut stream = self.connect_or_start().await?;
+            let reply = async {
+                protocol::send(&mut stream, request).await?;
+                protocol::receive(&mut stream).await
+            };
+            match reply.await {
+                Err(error) if 0 < retries && is_disconnect(&error) => retries -= 1,
+                result => return result,
+            }
         }
     }
 
@@ -231,6 +246,11 @@ impl ResponderClient {
         let spawned = tokio::process::Command::from(command).spawn();
         spawned.map_err(|error| io::Error::new(error.kind(), format!("run {}: {error}", program.display())))
     }
+}
+
+fn is_disconnect(error: &io::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
 }
 
 fn cannot_listen(address: SocketAddr, error: &io::Error) -> io::Error {

@@ -76,6 +76,21 @@ async fn an_upgrade_fails_no_check_and_keeps_the_counts() {
 }
 
 #[tokio::test]
+async fn a_call_that_reaches_a_closing_socket_is_sent_again() {
+    let rig = Rig::new().await;
+    let (client, [one, _]) = (rig.client(), rig.targets());
+    std::fs::create_dir_all(&rig.options.dir).unwrap();
+    let old = tokio::net::UnixListener::bind(rig.options.dir.join("responder.sock")).unwrap();
+    let closes_without_reading = async move {
+        let (stream, _) = old.accept().await.unwrap();
+        stream.readable().await.unwrap();
+    };
+    let (joined, ()) = tokio::join!(client.join(&one), closes_without_reading);
+    joined.unwrap();
+    assert_eq!(rig.ask(Some(&one)).await, OK);
+}
+
+#[tokio::test]
 async fn it_moves_to_a_new_port_and_ends_when_it_is_retired() {
     let mut rig = Rig::new().await;
     let [one, _] = rig.targets();
