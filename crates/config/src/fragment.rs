@@ -6,7 +6,7 @@ use model::{ClusterId, HostId, ServiceName};
 use toml::Value;
 
 use crate::{
-    Access, Alarms, HeaderFile, People, access, alarms, logged, monitoring, people,
+    Access, Alarms, HeaderFile, People, access, alarms, log_filter, monitoring, people,
     policy::POLICY_KEYS,
     problem::Place,
     section::{Field, Section},
@@ -133,7 +133,7 @@ fn agent(mut section: Section<'_>) -> AgentFragment {
         listen: section.read("listen", address),
         advertise: section.read("advertise", address),
         zone: section.read("zone", label),
-        log: section.read("log", logged::filter),
+        log: section.read("log", log_filter::filter),
         log_format: section
             .read("log_format", one_of([("text", LogFormat::Text), ("json", LogFormat::Json)])),
     };

@@ -21,16 +21,16 @@ mod alarms;
 mod files;
 mod fragment;
 mod instance;
-mod logged;
+mod log_filter;
 mod monitoring;
 mod people;
 mod policy;
 mod principal;
 mod problem;
 mod reference;
+mod resolve;
 mod section;
 mod settings;
-mod settle;
 mod system;
 mod tree;
 mod values;
@@ -39,7 +39,7 @@ pub use access::{Access, HeaderFile};
 pub use alarms::{Alarms, AllowedSource};
 pub use files::{Files, load};
 pub use instance::{Instance, Loaded, Partial};
-pub use logged::unknown_levels;
+pub use log_filter::unknown_levels;
 pub use monitoring::{Metrics, Notify, NotifyEvent, NotifyFormat};
 pub use people::{Oidc, People, Person};
 pub use policy::policy;
@@ -88,7 +88,7 @@ fn parse_what_is_there(
     let whole = whole && sink.is_empty();
     let fragment = fragment::read(section::Section::root(root, &sink));
     let left = fragment.agent.left_to_the_instance();
-    let settings = if whole { settle::settle(fragment, instance, &sink) } else { None };
+    let settings = if whole { resolve::settle(fragment, instance, &sink) } else { None };
     sink.verdict(settings.map(|settings| (settings, left)))
 }
 

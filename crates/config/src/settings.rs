@@ -106,9 +106,7 @@ pub struct Tls {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Inventory {
     /// An ordered list in the configuration. Ids and addresses are unique, and this host is included.
-    Static {
-        hosts: Vec<Listed>,
-    },
+    Static { hosts: Vec<Listed> },
     /// EC2 instances selected by tags.
     Ec2(Ec2),
     /// The hosts that a program prints.
