@@ -7,10 +7,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{Batches, Phase, ReportId, Sides, Step};
+use super::{Batches, Phase, ReportId, Sides, Step, change::WayBack};
 use crate::{
     Fence, Incarnation, Policy, Release, ReleaseId, Revision,
-    fleet::{Order, PhaseKind, Report, ServiceAssignment, service::COMPLETED_KEPT},
+    fleet::{COMPLETED_KEPT, Order, PhaseKind, Report, ServiceAssignment},
 };
 
 /// Releases whose migration is remembered, for the case that the cluster forgets it in a recovery.
@@ -148,11 +148,6 @@ pub struct Change {
 }
 
 impl Change {
-    /// The release that the present phase is to end with.
-    pub(super) fn wanted(&self) -> Option<&Release> {
-        if self.phase.is_going() { self.goal.as_ref() } else { self.from.as_ref().filter(|_| self.fallback) }
-    }
-
     /// Whether it rests for a maintenance that is over, as an assignment of this revision says: its slot was taken from it, nobody
     /// wants it out any more, and no other grant says what to do instead.
     pub(super) fn rests_for_nothing(&self, revision: Revision, assigned: &ServiceAssignment) -> bool {
@@ -198,11 +193,11 @@ impl Change {
 
     /// Whether it lost a new process after joining and drains again, with no old release to restart. An abort would then leave
     /// the other new processes running.
-    pub(super) fn must_finish_drain(&self) -> bool {
+    pub(super) fn must_finish_drain(&self, way_back: WayBack) -> bool {
         matches!(self.phase, Phase::Going { step } if step < Step::Stopping)
             && matches!(self.told, PhaseKind::Joining | PhaseKind::Soaking)
             && self.order.replaces()
-            && (self.from.is_none() || !self.fallback)
+            && !way_back.restores()
     }
 }
 

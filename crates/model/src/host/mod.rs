@@ -238,12 +238,14 @@ impl Host {
         {
             mine.goal = None;
         }
-        if self.ledger.change.as_ref().is_some_and(|mine| mine.rests_for_nothing(revision, &assignment))
+        let orphaned =
+            self.ledger.change.as_ref().filter(|mine| mine.rests_for_nothing(revision, &assignment));
+        if let Some(way_back) = orphaned.map(|mine| self.way_back(mine))
             && let Some(mine) = &mut self.remember().change
         {
             mine.park = false;
             // Without a grant, the fleet cannot withdraw a quarantined release, so the host does (P6).
-            mine.goal.take_if(|_| !mine.fallback);
+            mine.goal.take_if(|_| !way_back.restores());
         }
         if self.asks_for_more(&assignment) {
             self.calls.query_staged.plan(now);

@@ -112,7 +112,7 @@ impl Host {
     fn comes_back_with(&self) -> Option<&Release> {
         match &self.ledger.change {
             Some(change) if change.phase.is_going() => None,
-            Some(change) => change.wanted(),
+            Some(change) => self.target(change),
             None => self.ledger.serving.as_ref().filter(|_| self.ledger.returning),
         }
     }

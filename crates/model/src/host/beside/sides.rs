@@ -6,7 +6,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::host::{
-    Change, Effect, Host, Ledger, Observation, Other, Phase, Process, Retirement, Step, Why, change::Outcome,
+    Change, Effect, Host, Ledger, Observation, Other, Phase, Process, Retirement, Step, Why,
+    change::{Outcome, WayBack},
 };
 use crate::{
     Fence, Release, Timestamp,
@@ -109,7 +110,7 @@ impl Host {
     }
 
     /// Whether the other side's process is being stopped, or is gone.
-    fn is_other_ending(&self) -> bool {
+    pub(crate) fn is_other_ending(&self) -> bool {
         self.ledger.other().is_none_or(|old| old.step == Retirement::Stopping)
     }
 
@@ -182,7 +183,7 @@ impl Host {
     }
 
     /// The fence under which `release` runs on the other side.
-    fn runs_behind(&self, wanted: &Release) -> Option<Fence> {
+    pub(crate) fn runs_behind(&self, wanted: &Release) -> Option<Fence> {
         match &self.back()?.process {
             Process::Running { release, fence, .. } if *release == wanted.id => Some(*fence),
             _ => None,
@@ -199,19 +200,24 @@ impl Host {
 
     /// Brings the old side to the front again, where `next` turns an overlap back. Returns the phase to go on with there.
     pub(crate) fn step_back(&mut self, change: &Change, next: Phase, now: Timestamp) -> Phase {
-        let (Phase::Going { step }, Some(from), Some(goal)) = (&change.phase, &change.from, &change.goal)
-        else {
+        let (Phase::Going { step }, Some(goal)) = (&change.phase, &change.goal) else {
             return next;
         };
         if change.order.replaces() {
             return next;
         }
-        let runs = self.runs_behind(from).filter(|_| !(change.first_overlap && self.is_other_ending()));
-        let old_serves = runs.is_some() && self.other_serves();
-        let next = match (next, runs) {
+        let way_back = self.way_back(change);
+        let (survivor, old_serves) = match way_back {
+            WayBack::StillServing(fence) => (Some(fence), true),
+            WayBack::Rejoin(fence) => (Some(fence), false),
+            WayBack::Restart => (None, false),
+            WayBack::Barred { survivor, serving } => (survivor, serving),
+            WayBack::Unlisted | WayBack::Empty => return next,
+        };
+        let next = match (next, survivor) {
             (Phase::Reverting { why, .. }, Some(_)) => Phase::Reverting { step: Step::Probing, why },
             (Phase::Reverting { why, .. }, None) => Phase::Reverting { step: Step::Leaving, why },
-            (Phase::Aborting { reason }, None) if change.fallback => {
+            (Phase::Aborting { reason }, None) if way_back.restores() => {
                 Phase::Reverting { step: Step::Leaving, why: Why::Abandoned { reason } }
             }
             (next @ Phase::Aborting { .. }, _) => next,
@@ -231,7 +237,7 @@ impl Host {
         };
         self.swap(Other { release: goal.id.clone(), step, warm: false }, now);
         if let Some(change) = &mut self.remember().change {
-            change.rejoins = runs.filter(|_| !matches!(next, Phase::Stuck { .. }));
+            change.rejoins = survivor.filter(|_| !matches!(next, Phase::Stuck { .. }));
         }
         next
     }

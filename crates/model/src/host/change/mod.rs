@@ -7,6 +7,7 @@ mod registration;
 mod run_steps;
 mod step_outcome;
 mod system_suspension;
+mod way_back;
 
 pub(super) use self::{
     phase::{Ending, Next, Outcome, Terms},
@@ -14,6 +15,7 @@ pub(super) use self::{
     registration::{DRAIN_SEEN, INSIST},
     step_outcome::SOAK_MISSES,
     system_suspension::Suspension,
+    way_back::WayBack,
 };
 pub use self::{
     phase::{Phase, Step, Why},

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::WayBack;
 use crate::fleet::{Failure, PhaseKind};
 
 /// How far a change is. Steady is the absence of a change.
@@ -127,10 +128,7 @@ pub(crate) struct Terms {
     pub(crate) park: bool,
     /// A release is wanted.
     pub(crate) goal: bool,
-    /// The host had one before.
-    pub(crate) from: bool,
-    /// And it may be started again.
-    pub(crate) fallback: bool,
+    pub(crate) way_back: WayBack,
     /// An earlier batch of instances was stopped.
     pub(crate) touched: bool,
     /// Another batch of instances follows.
@@ -178,7 +176,7 @@ impl Phase {
     /// Where `outcome` leads. The one table of transitions.
     pub(crate) fn after(&self, outcome: Outcome, terms: Terms) -> Result<Next, OutOfTurn> {
         use Outcome::{Admitted, Done, Failed, GaveUp, Gone, Occupied, Registered, TurnBack};
-        let back = terms.from && terms.fallback;
+        let (restores, barred) = (terms.way_back.restores(), terms.way_back.is_barred());
         let going = |step| Self::Going { step };
         let reverting = |step, why: &Why| Self::Reverting { step, why: why.clone() };
         let stuck = |step, failure: &Failure| Self::Stuck { step, failure: failure.clone() };
@@ -188,7 +186,7 @@ impl Phase {
                 Some(step) => going(step),
                 None => return Ok(Next::End(Ending::Changed)),
             },
-            (Self::Reverting { step, why }, Done) => match (step.next(terms.headful, back), why) {
+            (Self::Reverting { step, why }, Done) => match (step.next(terms.headful, restores), why) {
                 (Some(step), why) => reverting(step, why),
                 (None, Why::Abandoned { reason }) => return Ok(Next::End(Ending::Abandoned(reason.clone()))),
                 (None, Why::Failed | Why::Asked) => return Ok(Next::End(Ending::Reverted)),
@@ -198,7 +196,7 @@ impl Phase {
             }
             (Self::Stuck { step: Step::Soaking, .. }, Done) => return Ok(Next::End(Ending::Reverted)),
             (Self::Stuck { step, failure }, Done) => {
-                stuck(step.next(terms.headful, back).unwrap_or(Step::Idle), failure)
+                stuck(step.next(terms.headful, restores).unwrap_or(Step::Idle), failure)
             }
             (Self::Aborting { reason }, Done) => return Ok(Next::End(Ending::Abandoned(reason.clone()))),
 
@@ -211,8 +209,8 @@ impl Phase {
                 Self::Aborting { reason: "asked to go back before anything was stopped".to_owned() }
             }
             // Where the old release may not run, the host goes on: the fleet decides what comes next.
-            (Self::Going { step }, TurnBack) if back || !terms.from => reverting(step.out(), &Why::Asked),
-            (Self::Going { step }, Failed(_)) if back || !terms.from => reverting(step.out(), &Why::Failed),
+            (Self::Going { step }, TurnBack) if !barred => reverting(step.out(), &Why::Asked),
+            (Self::Going { step }, Failed(_)) if !barred => reverting(step.out(), &Why::Failed),
             (Self::Going { step }, Failed(failure)) => stuck(step.out(), &failure),
             // The old release is left where it is: as soon as it is healthy, it is of use.
             (Self::Reverting { step, .. } | Self::Stuck { step, .. }, Failed(failure)) => {
@@ -227,19 +225,19 @@ impl Phase {
                 reverting(if step.out() == Step::Leaving { Step::Leaving } else { Step::Starting }, why)
             }
             (Self::Stuck { failure, .. }, Gone) => stuck(Step::Starting, failure),
-            (Self::Aborting { reason }, Gone) if terms.fallback => {
+            (Self::Aborting { reason }, Gone) if restores => {
                 reverting(Step::Starting, &Why::Abandoned { reason: reason.clone() })
             }
 
             // What runs is stopped before the old release is started, and the host leaves before that.
-            (Self::Aborting { reason }, Occupied) if terms.fallback => {
+            (Self::Aborting { reason }, Occupied) if restores => {
                 reverting(Step::Leaving, &Why::Abandoned { reason: reason.clone() })
             }
 
             (Self::Parked, Admitted) if terms.goal => going(Step::Starting),
             (Self::Parked, Admitted) => return Ok(Next::End(Ending::Changed)),
-            (Self::Parked, TurnBack) if back => reverting(Step::Starting, &Why::Asked),
-            (Self::Parked, TurnBack) if !terms.from => return Ok(Next::End(Ending::Reverted)),
+            (Self::Parked, TurnBack) if restores => reverting(Step::Starting, &Why::Asked),
+            (Self::Parked, TurnBack) if !barred => return Ok(Next::End(Ending::Reverted)),
 
             (phase, outcome) => {
                 return Err(OutOfTurn { phase: phase.to_string(), outcome: format!("{outcome:?}") });

@@ -74,7 +74,7 @@ impl Host {
         self.wait.frozen = Frozen::resumed(change.frozen, now);
         let wanted = match &change.phase {
             Phase::Aborting { .. } => change.from.as_ref().map(|release| (release, None)),
-            _ => change.wanted().map(|release| (release, change.required_fence())),
+            _ => self.target(change).map(|release| (release, change.required_fence())),
         };
         let life = wanted.map(|(release, fence)| self.life(&release.id, fence));
         let seen_to_end = matches!(life, Some(Life::Ended(Exit::Code(_) | Exit::Signal(_))));
@@ -90,7 +90,7 @@ impl Host {
                 self.proceed(Outcome::Gone, now);
             }
             (None, Some(Life::Gone | Life::Ended(_)))
-                if change.fallback && change.phase.kind() == PhaseKind::Aborting =>
+                if self.way_back(change).restores() && change.phase.kind() == PhaseKind::Aborting =>
             {
                 self.proceed(self.gone(), now);
             }
@@ -103,8 +103,7 @@ impl Host {
             headful: self.setup.headful,
             park: change.park,
             goal: change.goal.is_some(),
-            from: change.from.is_some(),
-            fallback: change.fallback,
+            way_back: self.way_back(change),
             touched: change.has_touched(),
             pending: change.has_pending(),
         }
@@ -114,7 +113,7 @@ impl Host {
     pub(crate) fn proceed(&mut self, outcome: Outcome, now: Timestamp) {
         let outcome = self.pause_rollback(&outcome, now).unwrap_or(outcome);
         let Some(change) = self.ledger.change.clone() else { return };
-        let outcome = change.escalate(outcome);
+        let outcome = change.escalate(outcome, self.way_back(&change));
         if change.for_system {
             self.note_for_system(&outcome);
         }
@@ -171,7 +170,7 @@ impl Host {
     }
 
     fn finish(&mut self, ending: Ending, change: Change, now: Timestamp) {
-        let fence = change.fence;
+        let (fence, way_back) = (change.fence, self.way_back(&change));
         let ledger = self.remember();
         ledger.change = None;
         ledger.returning = false;
@@ -182,12 +181,12 @@ impl Host {
                 Report::Changed { fence }
             }
             Ending::Reverted => {
-                ledger.serving = change.from.filter(|_| change.fallback);
+                ledger.serving = change.from.filter(|_| way_back.restores());
                 Report::Reverted { fence }
             }
             Ending::Abandoned(reason) => {
                 // It has restarted the grant's old release. After a broken slot, that may not be the one that it served.
-                if matches!(change.phase, Phase::Reverting { .. }) && change.fallback {
+                if matches!(change.phase, Phase::Reverting { .. }) && way_back.restores() {
                     ledger.serving = change.from;
                 }
                 Report::Abandoned { fence, reason }
@@ -250,15 +249,15 @@ impl Host {
         match change.phase.step() {
             Some(Step::Leaving) => {
                 // One that is parked may rest for long, and is verified when it is to come back.
-                let next = change.wanted().filter(|_| !change.park).map(|release| release.id.clone());
+                let next = self.target(change).filter(|_| !change.park).map(|release| release.id.clone());
                 headful.then_some(Effect::Leave { ticket, next })
             }
             Some(Step::Stopping) => {
-                let close_socket = change.park || change.wanted().is_none();
+                let close_socket = change.park || self.target(change).is_none();
                 Some(Effect::Stop { ticket, fence, grace: self.policy().stop_grace, close_socket })
             }
             Some(Step::Starting) => {
-                Some(Effect::VerifyAndStart { ticket, fence, release: change.wanted()?.clone() })
+                Some(Effect::VerifyAndStart { ticket, fence, release: self.target(change)?.clone() })
             }
             Some(Step::Joining) => headful.then_some(Effect::Join { ticket }),
             None if matches!(change.phase, Phase::Aborting { .. }) => {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::host::{
     Change, Exit, Host, Phase, Step, TargetHealth,
-    change::Outcome,
+    change::{Outcome, WayBack},
     observation::{Life, standing_words},
     retries::Call,
     words,
@@ -33,7 +33,7 @@ impl Host {
         match &change.phase {
             Phase::Aborting { .. } => change.from.as_ref().map(|release| (release.id.clone(), None)),
             phase if matches!(phase.step(), Some(Step::Probing | Step::Joining | Step::Soaking)) => {
-                change.wanted().map(|release| (release.id.clone(), change.required_fence()))
+                self.target(change).map(|release| (release.id.clone(), change.required_fence()))
             }
             _ => None,
         }
@@ -81,12 +81,14 @@ impl Host {
 
     /// The fleet asks to go back, and there is somewhere to go back to or nothing to keep.
     fn must_turn_back(&self, change: &Change) -> bool {
-        if change.must_finish_drain() {
+        let way_back = self.way_back(change);
+        if change.must_finish_drain(way_back) {
             return false;
         }
         let asked = change.phase.is_going() && self.grant_of(change).is_some_and(|grant| grant.revert);
         let stops_nothing_yet = change.phase.step().is_some_and(|step| step < Step::Stopping);
-        asked && (change.fallback || change.from.is_none() || stops_nothing_yet && !change.has_touched())
+        let can_abort = stops_nothing_yet && !change.has_touched();
+        asked && (can_abort || !way_back.is_barred())
     }
 
     pub(crate) fn over(&self, limit: Duration, now: Timestamp) -> bool {
@@ -205,7 +207,7 @@ impl Host {
     }
 
     fn judge_starting(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
-        let Some(wanted) = change.wanted() else { return Some(Outcome::Done) };
+        let Some(wanted) = self.target(change) else { return Some(Outcome::Done) };
         if self.wait.acted.is_some() {
             return match self.life(&wanted.id, change.required_fence()) {
                 Life::Runs => Some(Outcome::Done),
@@ -228,7 +230,7 @@ impl Host {
 
     /// What a process that does not run means; `None` while it runs. The inner one: wait.
     fn judge_life(&self, change: &Change, now: Timestamp) -> Option<Option<Outcome>> {
-        let wanted = change.wanted()?;
+        let wanted = self.target(change)?;
         let probing = change.phase.step() == Some(Step::Probing);
         match self.life(&wanted.id, change.required_fence()) {
             Life::Runs => None,
@@ -361,11 +363,15 @@ impl Host {
     }
 
     fn judge_aborting(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
-        // After a broken slot, the grant may not know what the host serves.
-        let running = self.ledger.serving.as_ref().filter(|it| self.life(&it.id, None) == Life::Runs);
-        let Some(from) = change.from.as_ref().or(running) else { return Some(Outcome::Done) };
-        if self.life(&from.id, None) == Life::Gone && change.fallback {
-            return Some(self.gone());
+        match self.way_back(change) {
+            WayBack::Empty => return Some(Outcome::Done),
+            // The host rejoins the balancer, but starts no process.
+            WayBack::Unlisted | WayBack::Barred { .. } => {}
+            WayBack::StillServing(_) | WayBack::Rejoin(_) | WayBack::Restart => {
+                if change.from.as_ref().is_some_and(|from| self.life(&from.id, None) == Life::Gone) {
+                    return Some(self.gone());
+                }
+            }
         }
         if !self.setup.headful {
             return Some(Outcome::Done);

@@ -8,7 +8,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::host::{Change, Exit, Host, Phase, Process, Step, TargetHealth, change::Outcome};
+use crate::host::{
+    Change, Exit, Host, Phase, Process, Step, TargetHealth,
+    change::{Outcome, WayBack},
+};
 use crate::{
     Timestamp,
     fleet::{Cause, ChangeGrant},
@@ -71,9 +74,9 @@ impl Change {
     }
 
     /// A drain that is given up after the new release was started fails the change, because that start has to be undone.
-    pub(crate) fn escalate(&self, outcome: Outcome) -> Outcome {
+    pub(crate) fn escalate(&self, outcome: Outcome, way_back: WayBack) -> Outcome {
         match outcome {
-            Outcome::GaveUp(reason) if self.has_touched() || self.must_finish_drain() => {
+            Outcome::GaveUp(reason) if self.has_touched() || self.must_finish_drain(way_back) => {
                 self.failed(Cause::Surroundings, reason)
             }
             outcome => outcome,
@@ -139,14 +142,15 @@ impl Host {
     pub(crate) fn route(&mut self, change: &Change, next: Phase, outcome: &Outcome, now: Timestamp) -> Phase {
         let Some(mut batches) = change.batches.clone() else { return next };
         let (before, after) = (change.phase.step(), next.step());
+        let restores = self.way_back(change).restores();
         let step = match after {
             _ if change.phase.is_going() && !next.is_going() => {
                 self.turn_back(change, &mut batches, after, now)
             }
             // An old release in a crash loop passes its probe after each restart.
-            Some(Step::Soaking) if change.is_stuck() && change.fallback && change.has_pending() => after,
+            Some(Step::Soaking) if change.is_stuck() && restores && change.has_pending() => after,
             // The batch that `turn_back` spared has failed too.
-            Some(Step::Probing) if change.wanted().is_none() && matches!(outcome, Outcome::Failed(_)) => {
+            Some(Step::Probing) if self.target(change).is_none() && matches!(outcome, Outcome::Failed(_)) => {
                 Some(Step::Checking)
             }
             _ if change.has_pending()
@@ -157,7 +161,7 @@ impl Host {
                 Some(Step::Leaving)
             }
             // A soak would end the change as rolled back.
-            Some(Step::Soaking) if change.wanted().is_none() => Some(Step::Idle),
+            Some(Step::Soaking) if self.target(change).is_none() => Some(Step::Idle),
             Some(Step::Soaking) => {
                 batches.merge();
                 after
@@ -198,9 +202,9 @@ impl Host {
             return Some(Step::Leaving);
         }
         let (unhealthy, broken) = (self.unhealthy(), self.broken());
+        let restores = self.way_back(change).restores();
         // Without a release to go back to, only the instances that failed are stopped.
-        batches.pending =
-            if change.fallback { &batches.touched | &broken } else { &batches.touched & &unhealthy };
+        batches.pending = if restores { &batches.touched | &broken } else { &batches.touched & &unhealthy };
         if change.phase.step() == Some(Step::Soaking) {
             batches.advance(&unhealthy);
             return if batches.current.is_empty() { Some(Step::Idle) } else { step };
@@ -208,7 +212,7 @@ impl Host {
         batches.pending = &batches.pending - &batches.current;
         let only_left = batches.current.is_disjoint(&batches.touched);
         // Without a fallback, an updated batch is spared if the failure is another instance's.
-        let is_spared = !change.fallback
+        let is_spared = !restores
             && Some(Step::Stopping) < change.phase.step()
             && self.judge_changed(change, now).is_some();
         if (only_left || is_spared) && batches.current.is_disjoint(&broken) {
@@ -220,7 +224,7 @@ impl Host {
 
     /// Fails a spared batch that does not come into service. A stuck change has no deadlines, and the pending instances wait for it.
     pub(crate) fn judge_spared(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
-        let batch = self.batch().filter(|_| change.is_stuck() && !change.fallback)?;
+        let batch = self.batch().filter(|_| change.is_stuck() && !self.way_back(change).restores())?;
         let deadlines = &self.policy().deadlines;
         let is_unhealthy = matches!(self.seen.standing, Some(TargetHealth::Unhealthy { .. }));
         let is_overdue = match change.phase.step()? {
@@ -234,7 +238,8 @@ impl Host {
 
     /// Before a rollback takes its next batch, returns to instances that have failed on the old release. Gives their failure.
     pub(crate) fn pause_rollback(&mut self, outcome: &Outcome, now: Timestamp) -> Option<Outcome> {
-        let change = self.ledger.change.as_ref().filter(|it| it.fallback && it.has_pending())?;
+        let change =
+            self.ledger.change.as_ref().filter(|it| self.way_back(it).restores() && it.has_pending())?;
         let ends_turn = match change.phase {
             Phase::Reverting { step, .. } => {
                 step == if self.setup.headful { Step::Joining } else { Step::Probing }

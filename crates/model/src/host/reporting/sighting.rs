@@ -77,7 +77,7 @@ impl Host {
         };
         let release = match (self.process(), change) {
             (Some(Process::Running { release, .. }), _) => Some(release),
-            (_, Some(change)) => change.wanted().map(|release| &release.id),
+            (_, Some(change)) => self.target(change).map(|release| &release.id),
             (_, None) => self.ledger.serving.as_ref().map(|release| &release.id),
         };
         Sighting {

@@ -27,6 +27,7 @@ mod unasked;
 mod unused;
 mod verdicts;
 mod waits;
+mod way_back;
 mod words;
 mod world;
 

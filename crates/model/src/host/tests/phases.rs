@@ -4,7 +4,7 @@ use crate::{
     fleet::{Cause, Failure, PhaseKind},
     host::{
         Phase, Step, Why,
-        change::{Ending, Next, Outcome, Terms},
+        change::{Ending, Next, Outcome, Terms, WayBack},
     },
 };
 
@@ -23,11 +23,12 @@ const TERMS: Terms = Terms {
     headful: true,
     park: false,
     goal: true,
-    from: true,
-    fallback: true,
+    way_back: WayBack::Restart,
     touched: false,
     pending: false,
 };
+
+const BARRED: WayBack = WayBack::Barred { survivor: None, serving: false };
 
 fn failure() -> Failure {
     Failure { phase: PhaseKind::Probing, cause: Cause::Release, reason: "no".into(), tail: "".into() }
@@ -57,7 +58,7 @@ fn each_way_passes_its_steps_in_order() {
     assert_eq!((passed.last().map(String::as_str), ending), (Some("stopping"), Ending::Changed));
     let back = Phase::Reverting { step: Step::Leaving, why: Why::Failed };
     assert_eq!(walk(back.clone(), TERMS).1, Ending::Reverted);
-    let (passed, ending) = walk(back, Terms { from: false, fallback: false, ..TERMS });
+    let (passed, ending) = walk(back, Terms { way_back: WayBack::Empty, ..TERMS });
     assert_eq!((passed.last().map(String::as_str), ending), (Some("reverting (stopping)"), Ending::Reverted));
 }
 
@@ -68,7 +69,7 @@ fn a_failure_leads_back_from_every_step_after_the_drain() {
         let expected =
             if matches!(step, Step::Joining | Step::Soaking) { Step::Leaving } else { Step::Checking };
         assert_eq!(next, Ok(Next::Phase(Phase::Reverting { step: expected, why: Why::Failed })), "{step}");
-        let no_fallback = Terms { fallback: false, ..TERMS };
+        let no_fallback = Terms { way_back: BARRED, ..TERMS };
         let next = Phase::Going { step }.after(Outcome::Failed(failure()), no_fallback);
         assert_eq!(next, Ok(Next::Phase(Phase::Stuck { step: expected, failure: failure() })), "{step}");
     }
@@ -100,22 +101,22 @@ fn what_runs_in_place_of_the_old_release_is_stopped_only_for_one_that_may_run() 
     let why = Why::Abandoned { reason: "x".into() };
     let leaves = Next::Phase(Phase::Reverting { step: Step::Leaving, why });
     assert_eq!(aborting.after(Outcome::Occupied, TERMS), Ok(leaves));
-    assert!(aborting.after(Outcome::Occupied, Terms { fallback: false, ..TERMS }).is_err());
+    assert!(aborting.after(Outcome::Occupied, Terms { way_back: BARRED, ..TERMS }).is_err());
 }
 
 #[test]
 fn parked_hosts_come_back_the_way_they_are_asked_to() {
     let admitted = Phase::Parked.after(Outcome::Admitted, TERMS);
     assert_eq!(admitted, Ok(Next::Phase(Phase::Going { step: Step::Starting })));
-    let nothing = Terms { goal: false, from: false, fallback: false, ..TERMS };
+    let nothing = Terms { goal: false, way_back: WayBack::Empty, ..TERMS };
     assert_eq!(Phase::Parked.after(Outcome::Admitted, nothing), Ok(Next::End(Ending::Changed)));
     assert_eq!(Phase::Parked.after(Outcome::TurnBack, nothing), Ok(Next::End(Ending::Reverted)));
 }
 
 #[test]
 fn no_way_leads_back_to_a_release_that_may_not_run() {
-    let condemned = Terms { fallback: false, ..TERMS };
-    let first = Terms { from: false, fallback: false, ..TERMS };
+    let condemned = Terms { way_back: BARRED, ..TERMS };
+    let first = Terms { way_back: WayBack::Empty, ..TERMS };
     for step in [Step::Stopping, Step::Starting, Step::Probing, Step::Joining, Step::Soaking] {
         let turned = |terms| Phase::Going { step }.after(Outcome::TurnBack, terms);
         let expected =
