@@ -4,54 +4,35 @@
 //! P5 (evidence frees a lock) or P6 (a failed release stays failed) is refused here, whoever asks.
 //! Absent on purpose: clocks (durations come in commands, wall time is only carried along), randomness, hash maps, and errors: "no" is a reply.
 
-pub mod assignment;
-mod callers;
-pub mod channel;
-pub mod command;
-pub mod event;
-pub mod host;
-pub mod migration;
-pub mod outbox;
-pub mod provenance;
-pub mod reply;
-pub mod report;
-pub mod rollout;
-pub mod service;
-pub mod signatures;
-
-mod bans;
-mod basis;
-mod breaking;
+mod access;
+pub mod assignment; // TEMP: pub
+mod cluster;
+pub mod command; // TEMP: pub
 mod context;
 mod database;
-mod departures;
-mod enrolment;
-mod flaps;
+mod event;
 mod gates;
-mod giving_way;
-mod grants;
-mod joint;
-mod keyring;
-mod levels;
-mod maintenance;
-mod migrating;
-mod next;
-mod operator;
-mod operators;
-mod overlap;
-mod proposals;
-mod pushes;
-mod quarantines;
-mod rebuild;
-mod reports;
-mod rollouts;
-mod staging;
-mod steps;
+mod hosts;
+mod migration;
+mod rollout;
+mod service;
+mod slots;
 mod system;
 #[cfg(test)]
 mod tests;
-mod tickets;
-mod verdicts;
+
+// TEMP
+pub mod host {
+    pub use super::{Availability, PhaseKind};
+}
+// TEMP
+pub mod outbox {
+    pub use super::event::outbox::*;
+}
+// TEMP
+pub mod signatures {
+    pub use super::SIGNATURES_KEPT;
+}
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -61,38 +42,58 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 pub use self::{
+    access::{
+        bans::{Ban, Banned},
+        keyring::{KeyChange, Keyring},
+        signatures::{SIGNATURES_KEPT, Submitted},
+        tickets::{Ticket, Tickets},
+    },
     assignment::{Assignment, ChangeGrant, MigrationGrant, ServiceAssignment, TaskStep},
-    bans::{Ban, Banned},
-    basis::Basis,
-    channel::{ChannelWord, Found, Heard},
+    cluster::{
+        levels::{LEVEL_3, Outgrown, SUPPORTED_LEVEL},
+        mock_upgrade::{support_next_level, supported_level},
+        recovery::{Predecessor, Rebuilding},
+    },
     command::{
-        Act, Caller, Cause, Command, Enrolment, Evidence, Failure, Lock, MigrationEnd, Operator, Refusal,
-        Reply, Report, Request, Step,
+        Act, Command, Evidence,
+        operator::{Caller, Operator},
+        precondition::Basis,
+        reply::{Refusal, Reply},
+        report::{Cause, Failure, MigrationEnd, Report},
+        request::{Lock, Request},
+        step::Step,
     },
     database::{Contract, Database, Downtime, Floor, Obstacle, Task},
-    event::{EVENTS_KEPT, Event, EventKind, Settled},
-    flaps::FLAPS_KEPT,
-    gates::{Approval, Freeze, Gating, Rights},
-    host::{Availability, Change, Declaration, Host, HostService, PhaseKind, Purpose},
-    keyring::{KeyChange, Keyring},
-    levels::{LEVEL_3, Outgrown, SUPPORTED_LEVEL},
-    migration::{MigrationLock, MigrationState, Migrations, Verdict},
-    next::{support_next_level, supported_level},
-    overlap::{Order, Overlap},
-    provenance::Provenance,
-    pushes::PushOptions,
-    rebuild::{Predecessor, Rebuilding},
-    rollout::{
-        EXIT_HALTED, Halt, Halting, Outcome, Part, PartState, Rollout, RolloutKind, RolloutPhase, Timer,
+    event::{
+        Event, EventKind, Settled,
+        outbox::{
+            Ending, MESSAGES_KEPT, Message, Outbox, OutboxChange, Problem, Queued, Stamp, Subscription,
+            Target,
+        },
+        retention::{EVENTS_KEPT, FLAPS_KEPT},
     },
-    service::{Quarantine, Service},
-    tickets::{Ticket, Tickets},
+    gates::{Approval, Freeze, Gating, Rights},
+    hosts::{Availability, Declaration, Host, HostService, enrolment::Enrolment},
+    migration::{MigrationLock, MigrationState, Migrations, Verdict},
+    rollout::{
+        EXIT_HALTED, Outcome, Part, PartState, Rollout, RolloutKind, RolloutPhase, Timer,
+        channel::{CHANNELS_KEPT, ChannelWord, Found, Heard},
+        halt::{Halt, Halting},
+        provenance::Provenance,
+        push::PushOptions,
+        quarantine::Quarantine,
+    },
+    service::{COMPLETED_KEPT, ROLLOUTS_KEPT, Service},
+    slots::{
+        Change, PhaseKind, Purpose,
+        overlap::{Order, Overlap},
+    },
 };
 use self::{
+    command::deduplication::Proposals,
     context::{EventWriter, ServiceContext},
-    proposals::Proposals,
 };
-pub(crate) use self::{database::View, gates::Advance, grants::HANDS_OFF};
+pub(crate) use self::{database::View, gates::Advance, slots::grants::HANDS_OFF};
 use crate::{ClusterId, HostId, Incarnation, Revision, ServiceName};
 
 /// What every voter knows of the fleet.
@@ -129,7 +130,7 @@ pub struct Fleet {
     pub freeze: Option<Freeze>,
     /// Undelivered notifications.
     #[serde(default, skip_serializing_if = "crate::is_default")]
-    pub outbox: Arc<outbox::Outbox>,
+    pub outbox: Arc<Outbox>,
     /// The signed calls that were answered.
     #[serde(default, skip_serializing_if = "Tickets::is_empty")]
     calls: Arc<Tickets>,
@@ -231,20 +232,6 @@ impl Fleet {
             freeze: self.freeze.as_ref(),
             writer,
         })
-    }
-
-    fn keep(&mut self, writer: EventWriter) {
-        self.record_endings(&writer);
-        let may_flood = LEVEL_3 <= self.level && writer.events.iter().any(Event::is_flap);
-        self.events.extend(writer.events.into_iter().map(Arc::new));
-        if may_flood {
-            self.forget_old_flaps();
-        }
-        while EVENTS_KEPT < self.events.len() {
-            if let Some(forgotten) = self.events.pop_front() {
-                self.forgotten = forgotten.revision;
-            }
-        }
     }
 
     /// The hosts that are there: enrolled and not departed.

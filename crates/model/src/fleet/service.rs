@@ -7,15 +7,15 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    channel::Heard,
-    command::Operator,
-    database::{Contract, Database},
-    migration::{MigrationLock, MigrationState, Migrations},
-    rollout::{Halt, Halting, Rollout, RolloutKind, RolloutPhase},
-    signatures::Submitted,
+use crate::{
+    HostId, Policy, Release, ReleaseId, Revision, RolloutId,
+    fleet::{
+        Contract, Database, EventKind, Halt, Halting, Heard, MigrationLock, MigrationState, Migrations,
+        Operator, Quarantine, Refusal, Reply, Rollout, RolloutKind, RolloutPhase, Submitted,
+        context::ServiceContext,
+    },
+    policy::MigratePer,
 };
-use crate::{HostId, Policy, Release, ReleaseId, Revision, RolloutId, policy::MigratePer};
 
 /// Rollouts that are remembered for `history`.
 pub const ROLLOUTS_KEPT: usize = 50;
@@ -66,15 +66,6 @@ pub struct Service {
     /// For `@system`: the fleet level that an operator has allowed, although previous systems have older agents.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub allowed_level: u32,
-}
-
-/// Why a release is kept from use.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Quarantine {
-    /// The rollout in which it failed.
-    pub rollout: Option<RolloutId>,
-    /// How.
-    pub reason: String,
 }
 
 impl Service {
@@ -166,5 +157,18 @@ impl Service {
             RolloutPhase::RollingBack { .. } | RolloutPhase::Ended { .. } => false,
         };
         kind && phase && self.migration_lock.is_none()
+    }
+}
+
+impl ServiceContext<'_> {
+    pub(super) fn set_policy(&mut self, policy: &Policy, by: &Operator) -> Result<Reply, Refusal> {
+        if self.service.policy != *policy {
+            self.adopt_policy(policy)?;
+            self.disarm_changed(policy);
+            self.service.policy = policy.clone();
+            self.note(None, None, EventKind::Asked { what: "new policy".into(), by: by.clone() });
+            self.recall_unaffordable();
+        }
+        Ok(Reply::Done)
     }
 }

@@ -5,10 +5,12 @@ use std::{
     sync::Arc,
 };
 
-use super::{Assignment, ChangeGrant, MigrationGrant, ServiceAssignment, TaskStep};
 use crate::{
     HostId, Release, ReleaseId, ServiceName,
-    fleet::{Fleet, HostService, LEVEL_3, Purpose, Service, overlap::OVERLAPS},
+    fleet::{
+        Assignment, ChangeGrant, Fleet, HostService, LEVEL_3, MigrationGrant, Purpose, Service,
+        ServiceAssignment, TaskStep, slots::overlap::OVERLAPS,
+    },
 };
 
 /// The last releases that completed count as in use, whatever failed since: the present one, and the one that `rollback` goes to.

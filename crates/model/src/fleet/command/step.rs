@@ -1,10 +1,12 @@
 //! The commands of the planner.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    HostId, ReleaseId, RolloutId,
-    fleet::{Halt, Timer},
+    HostId, ReleaseId, Revision, RolloutId,
+    fleet::{Halt, Refusal, Reply, Timer, context::ServiceContext},
 };
 
 /// One choice of the planner. Each is checked again when it is applied.
@@ -125,4 +127,42 @@ pub enum Step {
         /// How long, in milliseconds.
         elapsed_ms: u64,
     },
+}
+
+impl ServiceContext<'_> {
+    pub(in crate::fleet) fn plan(&mut self, planned_at: Revision, steps: &[Step]) -> Result<Reply, Refusal> {
+        if planned_at != self.service.changed {
+            return Err(Refusal::Outdated {
+                assumed: format!("revision {planned_at} of the service"),
+                actual: self.service.changed.to_string(),
+            });
+        }
+        Ok(Reply::Planned(steps.iter().map(|step| self.step(step)).collect()))
+    }
+
+    fn step(&mut self, step: &Step) -> Result<(), Refusal> {
+        match step {
+            Step::EndStaging { rollout, dropped } => self.end_staging(*rollout, dropped),
+            Step::AlarmFired { rollout, alarm } => self.alarm_fired(*rollout, alarm),
+            Step::Halt { rollout, why } => self.halt_step(*rollout, why),
+            Step::GrantMigration { host, release } => self.grant_migration(host, release, false),
+            Step::GrantContract { host } => self.grant_contract(host, false),
+            Step::StopHost { rollout, host } => self.stop_host(*rollout, host),
+            Step::SwapIn { rollout, host, replaces } => self.swap_in(*rollout, host, replaces),
+            Step::EndMigrating { rollout } => self.end_migrating(*rollout),
+            Step::PassStart { rollout } => self.pass_start(*rollout),
+            Step::StartWave { rollout, hosts } => self.start_wave(*rollout, hosts),
+            Step::EndWave { rollout } => self.end_wave(*rollout),
+            Step::Grant { rollout, host } => self.grant(*rollout, host),
+            Step::Converge { host } => self.converge(host),
+            Step::Park { host } => self.park(host),
+            Step::Adopt { rollout, host } => self.adopt(*rollout, host),
+            Step::Complete { rollout } => self.complete(*rollout),
+            Step::GiveUp { rollout } => self.give_up(*rollout),
+            Step::Elapsed { timer: Timer::Contract, elapsed_ms, .. } => {
+                self.contract_waited(Duration::from_millis(*elapsed_ms))
+            }
+            Step::Elapsed { rollout, timer, elapsed_ms } => self.elapsed(*rollout, *timer, *elapsed_ms),
+        }
+    }
 }

@@ -1,7 +1,7 @@
 //! What a channel says is answered once.
 
 use super::*;
-use crate::fleet::channel::CHANNELS_KEPT;
+use crate::fleet::CHANNELS_KEPT;
 
 const CHANNEL: &str = "s3://releases/web";
 

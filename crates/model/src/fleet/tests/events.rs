@@ -81,8 +81,8 @@ fn ended_rollouts_and_completed_releases_are_kept_up_to_a_limit() {
     for n in 0..60 {
         lab.completes(&format!("r{n}"));
     }
-    assert_eq!(lab.service().rollouts.len(), super::service::ROLLOUTS_KEPT);
-    assert_eq!(lab.service().completed.len(), super::service::COMPLETED_KEPT);
+    assert_eq!(lab.service().rollouts.len(), ROLLOUTS_KEPT);
+    assert_eq!(lab.service().completed.len(), COMPLETED_KEPT);
     assert_eq!(lab.service().last_completed(), Some(&release("r59")));
 }
 

@@ -1,7 +1,7 @@
 //! The outbox of notifications.
 
 use super::*;
-use crate::fleet::outbox::{MESSAGES_KEPT, Message, OutboxChange, Problem, Subscription};
+use crate::fleet::{MESSAGES_KEPT, Message, OutboxChange, Problem, Subscription};
 
 pub(super) fn subscribe(name: &str) -> Act {
     let all = Subscription { needs_person: true, ended: true, down: true, after_ms: 60_000 };

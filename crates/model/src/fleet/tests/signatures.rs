@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::*;
 use crate::{
     Timestamp,
-    fleet::signatures::SIGNATURES_KEPT,
+    fleet::SIGNATURES_KEPT,
     planner::{Sightings, plan},
     signature::Signature,
 };

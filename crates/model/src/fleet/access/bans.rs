@@ -1,0 +1,129 @@
+//! The list of banned people, hosts and keys. It can only deny: roles stay in each host's files.
+//!
+//! A ban frees no lock, because the banned host may still be working. The leader checks that a ban leaves a majority; the fleet knows no voters.
+
+use std::{fmt, str::FromStr, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    HostId,
+    fleet::{EventKind, Fleet, Operator, Refusal, Reply, context::EventWriter},
+    ids::InvalidId,
+    key::KeyId,
+    time::WallTime,
+};
+
+/// The list is sent to every host, so it is bounded.
+const BANS_LIMIT: usize = 1024;
+const NAME_LIMIT_BYTES: usize = 256;
+
+/// The subject of a ban.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub enum Ban {
+    /// Every key of a person or CI job, by the name that `whoami` shows.
+    Person(String),
+    /// Every key of a host.
+    Host(HostId),
+    /// One key.
+    Key(KeyId),
+}
+
+impl Ban {
+    /// A ban of the person with this name.
+    ///
+    /// # Errors
+    /// The name is empty, too long, or has control characters.
+    pub fn person(name: &str) -> Result<Self, InvalidId> {
+        if (1..=NAME_LIMIT_BYTES).contains(&name.len()) && !name.contains(char::is_control) {
+            return Ok(Self::Person(name.to_owned()));
+        }
+        Err(InvalidId { kind: "person", value: name.into(), problem: "must be one line of 1 to 256 bytes" })
+    }
+}
+
+impl fmt::Display for Ban {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Person(name) => write!(f, "person {name}"),
+            Self::Host(host) => write!(f, "host {host}"),
+            Self::Key(key) => write!(f, "key {key}"),
+        }
+    }
+}
+
+impl FromStr for Ban {
+    type Err = InvalidId;
+
+    fn from_str(text: &str) -> Result<Self, InvalidId> {
+        match text.split_once(' ') {
+            Some(("person", name)) => Self::person(name),
+            Some(("host", host)) => host.parse().map(Self::Host),
+            Some(("key", key)) => key.parse().map(Self::Key),
+            _ => {
+                Err(InvalidId { kind: "ban", value: text.into(), problem: "must name a person, host or key" })
+            }
+        }
+    }
+}
+
+impl TryFrom<String> for Ban {
+    type Error = InvalidId;
+
+    fn try_from(text: String) -> Result<Self, InvalidId> {
+        text.parse()
+    }
+}
+
+impl From<Ban> for String {
+    fn from(ban: Ban) -> Self {
+        ban.to_string()
+    }
+}
+
+/// The record of a ban.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Banned {
+    /// The admin, and the reason.
+    pub by: Operator,
+    /// When it was added.
+    pub at: WallTime,
+}
+
+impl Fleet {
+    pub(in crate::fleet) fn ban(
+        &mut self,
+        ban: &Ban,
+        by: &Operator,
+        writer: &mut EventWriter,
+    ) -> Result<Reply, Refusal> {
+        if self.keyring.bans.contains_key(ban) {
+            return Ok(Reply::Done);
+        }
+        if BANS_LIMIT <= self.keyring.bans.len() {
+            let why = format!("there are {BANS_LIMIT} bans already: lift those of keys that have expired");
+            return Err(Refusal::NotNow(why));
+        }
+        let by = self.recorded(by);
+        Arc::make_mut(&mut self.keyring).bans.insert(ban.clone(), Banned { by: by.clone(), at: writer.at });
+        writer.note(None, None, None, EventKind::Asked { what: format!("{ban} banned"), by });
+        Ok(Reply::Done)
+    }
+
+    pub(in crate::fleet) fn lift_ban(&mut self, ban: &Ban, by: &Operator, writer: &mut EventWriter) -> Reply {
+        if self.keyring.bans.contains_key(ban) {
+            Arc::make_mut(&mut self.keyring).bans.remove(ban);
+            let what = format!("ban of {ban} lifted");
+            writer.note(None, None, None, EventKind::Asked { what, by: self.recorded(by) });
+        }
+        Reply::Done
+    }
+
+    /// Adds bans that a backup is too old to contain.
+    pub fn restore_bans(&mut self, bans: impl IntoIterator<Item = Ban>, record: &Banned) {
+        for ban in bans {
+            Arc::make_mut(&mut self.keyring).bans.entry(ban).or_insert_with(|| record.clone());
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Carries signatures to the hosts, which check them.
+//!
+//! Promise: their number is bounded, and a caller or an agent that hands in many displaces its own first.
+
+use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    HostId, ReleaseId, ServiceName,
+    fleet::{Caller, EventKind, Fleet, Operator, Refusal, Reply, Report, Service, context::ServiceContext},
+    signature::{PEOPLE_LIMIT, Signature},
+};
+
+/// The level from which on the log may contain signatures.
+pub(in crate::fleet) const CARRIES_SIGNATURES: u32 = 2;
+/// Signatures that are kept for one release.
+pub const SIGNATURES_KEPT: usize = 3 * PEOPLE_LIMIT;
+
+/// A signature, and how it came into the log.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Submitted {
+    /// The signature.
+    pub signature: Signature,
+    /// Who made the call.
+    pub caller: Option<Box<Caller>>,
+    /// The host whose agent proposed it.
+    pub agent: String,
+}
+
+impl Fleet {
+    /// Pushes that are never signed leave a reason each. Only a few reasons are kept, and the planner needs the present one.
+    pub(in crate::fleet) fn forget_unsigned(
+        &mut self,
+        host: &HostId,
+        service: &ServiceName,
+        report: &Report,
+    ) {
+        if self.level < CARRIES_SIGNATURES || !matches!(report, Report::NotStaged { .. }) {
+            return;
+        }
+        if let Some(wanted) = self.services.get(service).map(Service::wanted)
+            && let Some(record) = self.hosts.get_mut(host).filter(|record| record.departed.is_none())
+            && let Some(here) = Arc::make_mut(record).services.get_mut(service)
+        {
+            here.stage_trouble.retain(|id, reason| {
+                crate::signature::shortfall(reason).is_none()
+                    || wanted.iter().any(|release| release.id == *id)
+            });
+        }
+    }
+}
+
+impl ServiceContext<'_> {
+    pub(in crate::fleet) fn sign(
+        &mut self,
+        release: &ReleaseId,
+        signature: &Signature,
+        by: &Operator,
+        proposer: &str,
+    ) -> Result<Reply, Refusal> {
+        signature.check_form().map_err(|problem| Refusal::NotNow(problem.into()))?;
+        let open = [self.service.active(), self.service.next()].into_iter().flatten();
+        let in_use = open.flat_map(|rollout| [&rollout.target, &rollout.before]).flatten();
+        let in_use: BTreeSet<ReleaseId> =
+            in_use.chain(&self.service.completed).map(|release| release.id.clone()).collect();
+        if !in_use.contains(release) {
+            return Err(Refusal::NotNow(format!(
+                "{release} is in no rollout and has not completed: push it first"
+            )));
+        }
+        self.service.signatures.retain(|id, _| in_use.contains(id));
+        let kept = Arc::make_mut(self.service.signatures.entry(release.clone()).or_default());
+        let agent = proposer.split('/').next().unwrap_or_default().to_owned();
+        let new = Submitted { signature: signature.clone(), caller: by.caller.clone(), agent };
+        if kept.contains(&new) {
+            return Ok(Reply::Done);
+        }
+        kept.push(new);
+        make_room(kept);
+        let what = format!("signature added to {release}");
+        self.note(self.rollout_with(release), None, EventKind::Asked { what, by: by.clone() });
+        Ok(Reply::Done)
+    }
+}
+
+/// Drops the oldest signature of the source that has most. The fleet cannot tell a valid one from junk, but it knows where each came from.
+fn make_room(kept: &mut Vec<Submitted>) {
+    if kept.len() <= SIGNATURES_KEPT {
+        return;
+    }
+    let share = |one: &Submitted| -> usize {
+        kept.iter()
+            .map(|other| usize::from(other.caller == one.caller) + usize::from(other.agent == one.agent))
+            .sum()
+    };
+    if let Some(at) = (0..kept.len()).max_by_key(|at| (share(&kept[*at]), Reverse(*at))) {
+        kept.remove(at);
+    }
+}

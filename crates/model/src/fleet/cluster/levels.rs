@@ -1,0 +1,153 @@
+//! Which behaviour of `apply` is switched on, and who may take part in it.
+//!
+//! Promise: no two replicas apply the same entry under different rules. A new rule applies from the entry on that raised the level, which
+//! is refused while any host present runs an agent that does not know it; whoever comes later without knowing it is refused too, and a
+//! replica that finds itself past what it knows stops.
+
+use crate::{
+    HostId,
+    fleet::{
+        Act, ChannelWord, EventKind, Fleet, Found, HANDS_OFF, Refusal, Reply, Report, Request,
+        access::signatures::CARRIES_SIGNATURES, context::EventWriter, slots::overlap::OVERLAPS,
+        supported_level,
+    },
+};
+
+/// The `fleet_level` that this release supports. Raised by one with every release that brings new behaviour of `apply`.
+pub const SUPPORTED_LEVEL: u32 = 3;
+/// The level of release 0.3.0. Its rules: requests with a [basis](crate::fleet::Basis), `stop` and `start`, drains of several services at once,
+/// first overlaps, bans, gates, and the changes that name this constant.
+pub const LEVEL_3: u32 = 3;
+
+/// The fleet has moved on to rules that this build does not know.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "this agent supports fleet level {knows}, but the cluster is at {at}: install the version of \
+     deployinatord that the other hosts run, or a newer one"
+)]
+pub struct Outgrown {
+    /// What this build knows.
+    pub knows: u32,
+    /// What is switched on.
+    pub at: u32,
+}
+
+impl Request {
+    fn level_3_feature(&self) -> Option<&'static str> {
+        Some(match self {
+            Self::Push { release, .. }
+            | Self::Follow(ChannelWord { found: Found::Release { release, .. }, .. })
+                if release.schema.is_some() =>
+            {
+                "releases with a deployinator.toml"
+            }
+            Self::Push { options, .. } if !crate::is_default(options) => {
+                "pushes with downtime or to several services"
+            }
+            Self::SetPolicy { policy } | Self::Push { policy: Some(policy), .. }
+                if policy.has_database_keys() =>
+            {
+                "the policy keys downtime, contract_after and schema_of"
+            }
+            Self::SetPolicy { policy } | Self::Push { policy: Some(policy), .. }
+                if *policy != policy.for_hosts() =>
+            {
+                "gates, alarms, percentages and the order by zone"
+            }
+            Self::Approve { .. } | Self::OpenGate { .. } => "gates",
+            Self::Quarantine { .. } | Self::RollbackAndQuarantine => "manual quarantines",
+            Self::Contract | Self::SetSchema { .. } => "contract and schema set",
+            _ => return None,
+        })
+    }
+}
+
+impl Act {
+    /// What in it older agents cannot read, and the level from which on all can.
+    #[must_use]
+    pub fn needs(&self) -> Option<(&'static str, u32)> {
+        match self {
+            Self::Ask { service, .. } | Self::Report { service, .. } if service.is_system() => {
+                Some(("system releases", LEVEL_3))
+            }
+            Self::Ask { request: Request::Reboot(_) | Request::AllowLevel, .. }
+            | Self::Report { report: Report::System(_), .. } => Some(("system releases", LEVEL_3)),
+            Self::Enrol(enrolment) if enrolment.declares.keys().any(crate::ServiceName::is_system) => {
+                Some(("system releases", LEVEL_3))
+            }
+            Self::Ask { request, .. } if let Some(what) = request.level_3_feature() => Some((what, LEVEL_3)),
+            Self::Ask { request: Request::Sign { .. }, .. } => Some(("signatures", CARRIES_SIGNATURES)),
+            Self::Ask {
+                request: Request::SetPolicy { policy } | Request::Push { policy: Some(policy), .. },
+                ..
+            } => (!policy.beside).then_some(("policies with beside = false", OVERLAPS)),
+            Self::Ask { request: Request::Stop | Request::Start, .. } => Some(("stop and start", LEVEL_3)),
+            Self::Freeze { .. } | Self::Thaw { .. } => Some(("freeze and thaw", LEVEL_3)),
+            Self::Outbox(_) => Some(("notifications", LEVEL_3)),
+            Self::Ban { .. } | Self::LiftBan { .. } => Some(("bans", LEVEL_3)),
+            Self::DrainHost { .. } | Self::ParkHost { .. } => {
+                Some(("drains of several services at once", LEVEL_3))
+            }
+            Self::Report { report: Report::Overlap(_), .. } => Some(("overlapping releases", OVERLAPS)),
+            Self::Report { report: Report::HandedOff { .. }, .. } => Some(("handoffs", HANDS_OFF)),
+            _ => None,
+        }
+    }
+}
+
+impl Fleet {
+    /// Whether all agents can read this act. Ask before it is put into the log: an older voter would stop at it.
+    ///
+    /// # Errors
+    /// The fleet's level is too low; names the hosts to upgrade.
+    pub fn check_readable(&self, act: &Act) -> Result<(), Refusal> {
+        let Some((what, level)) = act.needs().filter(|(_, level)| self.level < *level) else { return Ok(()) };
+        let behind = self.present().filter(|(_, host)| host.level < level);
+        let behind: Vec<&str> = behind.map(|(host, _)| host.as_str()).collect();
+        let next = match behind.is_empty() {
+            true => "it is about to be raised, try again".to_owned(),
+            false => format!("upgrade the agents of {}", behind.join(", ")),
+        };
+        Err(Refusal::NotNow(format!("{what} need fleet level {level}: {next}")))
+    }
+
+    /// Whether this build knows the rules under which this fleet goes on.
+    ///
+    /// # Errors
+    /// It does not, and must apply nothing more.
+    pub fn is_known(&self) -> Result<(), Outgrown> {
+        let knows = supported_level();
+        if knows < self.level {
+            return Err(Outgrown { knows, at: self.level });
+        }
+        Ok(())
+    }
+
+    /// A host whose agent does not know what is switched on would be the next leader's replica, or hold the next level off for ever.
+    pub(in crate::fleet) fn check_level(&self, host: &HostId, knows: u32) -> Result<(), Refusal> {
+        if knows < self.level {
+            return Err(Refusal::AgentTooOld { host: host.clone(), knows, at: self.level });
+        }
+        Ok(())
+    }
+
+    pub(in crate::fleet) fn raise_level(
+        &mut self,
+        level: u32,
+        writer: &mut EventWriter,
+    ) -> Result<Reply, Refusal> {
+        if level <= self.level {
+            return Ok(Reply::Done);
+        }
+        let present = self.hosts.iter().filter(|(_, host)| host.departed.is_none());
+        if let Some((host, behind)) = present.clone().find(|(_, host)| host.level < level) {
+            return Err(Refusal::NotNow(format!("host {host} supports level {} only", behind.level)));
+        }
+        if self.level_limit() < level {
+            return Err(Refusal::NotNow("a host may have to go back to a system with an older agent".into()));
+        }
+        self.level = level;
+        writer.note(None, None, None, EventKind::LevelRaised { level });
+        Ok(Reply::Done)
+    }
+}

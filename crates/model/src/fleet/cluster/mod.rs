@@ -1,0 +1,6 @@
+//! Changes to the cluster as a whole: upgrades and disaster recovery.
+
+pub(super) mod levels;
+pub(super) mod mock_upgrade;
+pub(super) mod recovery;
+mod replacement;

@@ -1,0 +1,293 @@
+//! Notifications that have not been delivered yet, and the problems that each target has been told of.
+//!
+//! The leader writes the messages. Every change can be applied twice, so a new leader may repeat the work of the old one.
+//! A target is known by its name only: its address and secret stay in the hosts' files.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
+};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    ReleaseId, Revision, RolloutId, ServiceName,
+    fleet::{EventKind, Fleet, Outcome, Reply, context::EventWriter},
+    time::WallTime,
+};
+
+/// The limit for undelivered messages, and for ended rollouts without a message. The oldest are dropped first.
+pub const MESSAGES_KEPT: usize = 256;
+
+/// The replicated state of notifications. It is empty while there is no target.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Outbox {
+    /// The targets, by name.
+    pub targets: BTreeMap<String, Target>,
+    /// Ended rollouts that have no message yet, oldest first.
+    pub endings: VecDeque<Ending>,
+    messages: VecDeque<Arc<Queued>>,
+}
+
+/// The state of one receiver.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Target {
+    /// Replicated, so that a leader without this target in its files still queues its messages.
+    pub subscription: Subscription,
+    /// The reported problems that have not ended.
+    pub open: BTreeSet<(ServiceName, Problem)>,
+    /// The total of its messages that were dropped because the outbox was full.
+    pub dropped: u64,
+    /// The part of `dropped` that it has been told of.
+    pub dropped_reported: u64,
+    /// The log entry that last dropped one.
+    pub last_drop: Stamp,
+    /// It is done with all messages up to this revision.
+    cursor: Revision,
+}
+
+/// The messages that a target wants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Subscription {
+    /// Holds that need a person.
+    pub needs_person: bool,
+    /// Ended rollouts.
+    pub ended: bool,
+    /// Services that are down, and their recovery.
+    pub down: bool,
+    /// How long a problem must last before it is reported.
+    pub after_ms: u64,
+}
+
+/// A state of a service that is reported once, however long it lasts.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Problem {
+    /// No host serves.
+    Down,
+    /// Holds of one name need a person, on any number of hosts.
+    Hold {
+        /// Their name.
+        name: String,
+        /// The rollout that waits.
+        rollout: Option<RolloutId>,
+    },
+}
+
+/// An ended rollout.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ending {
+    /// Its service.
+    pub service: ServiceName,
+    /// Its id.
+    pub rollout: RolloutId,
+    /// Copied, because the rollout may leave the history before its message is written.
+    pub outcome: Outcome,
+}
+
+/// Identifies a log entry. The time distinguishes entries of different clusters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Stamp {
+    /// Its revision.
+    pub revision: Revision,
+    /// When it was proposed.
+    pub at: WallTime,
+}
+
+/// A message that some target has not accepted yet.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Queued {
+    /// The entry that queued it. An entry queues at most one message.
+    pub stamp: Stamp,
+    /// Its content.
+    pub message: Message,
+    to: BTreeSet<String>,
+}
+
+/// The content of a notification, independent of its format.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Message {
+    /// Its type for receivers, such as `ended`. It is text, so that a new type needs no fleet level.
+    pub kind: String,
+    /// Several for a joint push.
+    pub services: Vec<ServiceName>,
+    /// The rollout, if it is about one.
+    pub rollout: Option<RolloutId>,
+    /// The rollout's release, or else the last completed one.
+    pub release: Option<ReleaseId>,
+    /// The outcome of an ended rollout.
+    pub outcome: Option<String>,
+    /// The names of the holds that need a person.
+    pub holds: BTreeSet<String>,
+    /// One line that says what happened. It has no text from users except service names.
+    pub title: String,
+    /// The reasons.
+    pub details: Vec<String>,
+    /// The next steps, with their commands.
+    pub next: Vec<String>,
+}
+
+/// A change of the outbox. Only the leader proposes one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OutboxChange {
+    /// Adds a target, which gets no earlier messages, or changes its subscription.
+    Subscribe(String, Subscription),
+    /// Removes a target and its messages.
+    Unsubscribe(String),
+    /// Queues the message for the endings of its rollout and services.
+    Ended(Box<Message>),
+    /// Opens problems, and queues the message for each target to which one of them is new.
+    Open {
+        /// The targets.
+        to: BTreeSet<String>,
+        /// The service.
+        service: ServiceName,
+        /// Its problems.
+        problems: BTreeSet<Problem>,
+        /// Their description.
+        message: Box<Message>,
+    },
+    /// Closes a problem.
+    Close {
+        /// The service.
+        service: ServiceName,
+        /// Its problem.
+        problem: Problem,
+        /// For the targets that were told of the problem.
+        message: Option<Box<Message>>,
+    },
+    /// Moves a target's cursor to this message.
+    Advance(String, Revision),
+    /// A target has been told of this total of dropped messages.
+    DropsReported(String, u64),
+}
+
+impl Subscription {
+    /// Whether the target wants to be told of the problem.
+    #[must_use]
+    pub fn covers(&self, problem: &Problem) -> bool {
+        match problem {
+            Problem::Down => self.down,
+            Problem::Hold { .. } => self.needs_person,
+        }
+    }
+}
+
+impl Target {
+    fn awaits(&self, name: &str, queued: &Queued) -> bool {
+        self.cursor < queued.stamp.revision && queued.to.contains(name)
+    }
+
+    fn count_drop(&mut self, stamp: Stamp) {
+        self.dropped += 1;
+        self.last_drop = stamp;
+    }
+}
+
+impl Outbox {
+    /// The undelivered messages of a target, oldest first.
+    pub fn pending<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Queued> {
+        let target = self.targets.get(name);
+        self.messages.iter().map(|it| &**it).filter(move |it| target.is_some_and(|to| to.awaits(name, it)))
+    }
+
+    fn wants_endings(&self) -> bool {
+        self.targets.values().any(|target| target.subscription.ended)
+    }
+
+    fn apply(&mut self, change: &OutboxChange, stamp: Stamp) {
+        match change {
+            OutboxChange::Subscribe(name, subscription) => {
+                let new = Target { cursor: stamp.revision, ..Target::default() };
+                let target = self.targets.entry(name.clone()).or_insert(new);
+                target.subscription = *subscription;
+                target.open.retain(|(_, problem)| subscription.covers(problem));
+            }
+            OutboxChange::Unsubscribe(name) => drop(self.targets.remove(name)),
+            OutboxChange::Ended(message) => {
+                let before = self.endings.len();
+                self.endings.retain(|it| {
+                    Some(it.rollout) != message.rollout || !message.services.contains(&it.service)
+                });
+                let is_new = self.endings.len() < before;
+                self.queue(Some(message), stamp, |_, target| is_new && target.subscription.ended);
+            }
+            OutboxChange::Open { to, service, problems, message } => {
+                self.queue(Some(message), stamp, |name, target| {
+                    let before = target.open.len();
+                    if to.contains(name) {
+                        target.open.extend(problems.iter().map(|problem| (service.clone(), problem.clone())));
+                    }
+                    before < target.open.len()
+                });
+            }
+            OutboxChange::Close { service, problem, message } => {
+                let key = (service.clone(), problem.clone());
+                self.queue(message.as_deref(), stamp, |_, target| target.open.remove(&key));
+            }
+            OutboxChange::Advance(name, revision) => {
+                if let Some(target) = self.targets.get_mut(name) {
+                    target.cursor = target.cursor.max(*revision);
+                }
+            }
+            OutboxChange::DropsReported(name, total) => {
+                if let Some(target) = self.targets.get_mut(name) {
+                    target.dropped_reported = (*total).clamp(target.dropped_reported, target.dropped);
+                }
+            }
+        }
+        self.trim(stamp);
+    }
+
+    /// Calls `update` for every target, and queues the message for those for which it returns true.
+    fn queue(&mut self, message: Option<&Message>, stamp: Stamp, update: impl Fn(&str, &mut Target) -> bool) {
+        let to =
+            self.targets.iter_mut().filter_map(|(name, it)| update(name, it).then(|| name.clone())).collect();
+        self.messages.extend(message.map(|message| Arc::new(Queued { stamp, message: message.clone(), to })));
+    }
+
+    fn trim(&mut self, stamp: Stamp) {
+        if !self.wants_endings() {
+            self.endings.clear();
+        }
+        let Self { targets, endings, messages } = self;
+        messages.retain(|queued| targets.iter().any(|(name, target)| target.awaits(name, queued)));
+        for oldest in messages.drain(..messages.len().saturating_sub(MESSAGES_KEPT)) {
+            let waiting = targets.iter_mut().filter(|(name, target)| target.awaits(name, &oldest));
+            waiting.for_each(|(_, target)| target.count_drop(stamp));
+        }
+        for _ in endings.drain(..endings.len().saturating_sub(MESSAGES_KEPT)) {
+            targets.values_mut().filter(|it| it.subscription.ended).for_each(|it| it.count_drop(stamp));
+        }
+    }
+}
+
+impl Fleet {
+    pub(in crate::fleet) fn change_outbox(&mut self, change: &OutboxChange, writer: &EventWriter) -> Reply {
+        Arc::make_mut(&mut self.outbox).apply(change, Stamp { revision: writer.revision, at: writer.at });
+        Reply::Done
+    }
+
+    /// Records ended rollouts in the entry that ends them, so that no change of leader can lose one.
+    pub(super) fn record_endings(&mut self, writer: &EventWriter) {
+        for event in &writer.events {
+            let (EventKind::RolloutEnded { outcome }, Some(service), Some(rollout)) =
+                (&event.kind, &event.service, event.rollout)
+            else {
+                continue;
+            };
+            // An automatic rollback ends together with the push that caused it, whose outcome covers both.
+            let known = self.services.get(service).and_then(|it| it.rollouts.get(&rollout));
+            if self.outbox.wants_endings() && !known.is_some_and(|it| it.is_rollback()) {
+                let outbox = Arc::make_mut(&mut self.outbox);
+                outbox.endings.push_back(Ending {
+                    service: service.clone(),
+                    rollout,
+                    outcome: outcome.clone(),
+                });
+                outbox.trim(Stamp { revision: writer.revision, at: writer.at });
+            }
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! Tracks whether each host is in service, and which release it runs between changes.
+
+use std::sync::Arc;
+
+use crate::{
+    HostId, Release, ReleaseId, ServiceName,
+    fleet::{
+        Availability, Cause, EventKind, Failure, Fleet, PartState, PhaseKind, Refusal, Reply, RolloutPhase,
+        context::{EventWriter, ServiceContext},
+    },
+};
+
+impl Fleet {
+    /// Silence is no evidence: locks and slots stay where they are, and the host counts as out.
+    pub(in crate::fleet) fn fall_silent(
+        &mut self,
+        host: &HostId,
+        writer: &mut EventWriter,
+    ) -> Result<Reply, Refusal> {
+        let record = self.hosts.get_mut(host).filter(|record| record.departed.is_none());
+        let record = record.ok_or_else(|| Refusal::UnknownHost { host: host.clone() })?;
+        for (name, here) in &mut Arc::make_mut(record).services {
+            if here.availability == Availability::Unknown {
+                continue;
+            }
+            here.availability = Availability::Unknown;
+            here.out_reason = Some("silent".into());
+            if let Some(service) = self.services.get_mut(name) {
+                service.changed = writer.revision;
+            }
+            let kind = EventKind::Availability {
+                availability: Availability::Unknown,
+                reason: "silent".into(),
+                tail: "".into(),
+            };
+            writer.note(Some(name), None, Some(host), kind);
+        }
+        let names: Vec<ServiceName> = record.services.keys().cloned().collect();
+        for name in names {
+            self.context(&name, writer)?.recall_unaffordable();
+        }
+        Ok(Reply::Done)
+    }
+}
+
+impl ServiceContext<'_> {
+    pub(in crate::fleet) fn runs(&mut self, host: &HostId, release: Option<&Release>) -> Result<(), Refusal> {
+        let has_completed = self.service.last_completed().is_some();
+        let here = self.host_mut(host)?;
+        if let Some(change) = &here.change {
+            let (assumed, actual) = ("no change is under way".into(), change.phase.to_string());
+            return Err(Refusal::Outdated { assumed, actual });
+        }
+        here.current = release.cloned();
+        // Before anything has completed, nothing is missed where nothing runs.
+        here.counted &= release.is_some() || has_completed;
+        release.into_iter().for_each(|release| self.learn_from_running(host, release));
+        self.review_part(host, release);
+        Ok(())
+    }
+
+    pub(in crate::fleet) fn availability(
+        &mut self,
+        host: &HostId,
+        availability: Availability,
+        (cause, of): (Cause, Option<&ReleaseId>),
+        reason: &str,
+        tail: &Arc<str>,
+    ) -> Result<(), Refusal> {
+        let here = self.host(host)?;
+        // In the middle of a change the phases speak; before it has begun the host may still fall out.
+        if let Some(change) = here.change.as_ref().filter(|change| change.phase != PhaseKind::Granted) {
+            let (assumed, actual) = ("no change is under way".into(), change.phase.to_string());
+            return Err(Refusal::Outdated { assumed, actual });
+        }
+        let (current, known) = (here.current.clone(), here.availability == availability);
+        let changed_by = self.service.active().filter(|active| {
+            let part = active.parts.get(host).map(|part| part.state);
+            part == Some(PartState::Changed)
+                && active.target == current
+                && active.phase == RolloutPhase::Rolling
+        });
+        let changed_by = changed_by.map(|active| active.id);
+        // A host that is out already may find out later that its release is to blame. That counts once.
+        let of_this = of.is_none() || of == current.as_ref().map(|current| &current.id);
+        let condemns = availability == Availability::Out && cause == Cause::Release && of_this;
+        if known && !(condemns && changed_by.is_some()) {
+            return Ok(());
+        }
+        self.set_availability(host, availability);
+        if availability != Availability::In {
+            self.host_mut(host)?.out_reason = Some(reason.to_owned());
+        }
+        let kind = EventKind::Availability { availability, reason: reason.to_owned(), tail: tail.clone() };
+        self.note(changed_by, Some(host), kind);
+        if let Some(rollout) = changed_by.filter(|_| condemns) {
+            let reason = format!("left service after its change: {reason}");
+            let failure = Failure { phase: PhaseKind::Steady, cause, reason, tail: tail.clone() };
+            self.count_failure(rollout, host, &failure);
+        } else if condemns {
+            self.suspect_system(host, reason);
+        }
+        self.already_there(host);
+        self.recall_unaffordable();
+        Ok(())
+    }
+
+    pub(in crate::fleet) fn set_availability(&mut self, host: &HostId, availability: Availability) {
+        if let Ok(here) = self.host_mut(host) {
+            here.availability = availability;
+            if availability == Availability::In {
+                here.counted = true;
+                here.out_reason = None;
+            }
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Hosts that join, come back, or fall silent.
+
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Fence, HostId, Incarnation, Release, ServiceName,
+    fleet::{
+        Declaration, EventKind, Evidence, Fleet, Host, HostService, LEVEL_3, PhaseKind, Refusal, Reply,
+        context::EventWriter,
+    },
+};
+
+/// A host as it describes itself.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Enrolment {
+    /// The host.
+    pub host: HostId,
+    /// Identity of its state directory; another one under the same name is another host.
+    pub state: String,
+    /// Where its agent listens.
+    pub address: SocketAddr,
+    /// Its failure domain.
+    pub zone: Option<String>,
+    /// The services that its configuration declares.
+    pub declares: BTreeMap<ServiceName, Declaration>,
+    /// The `fleet_level` that its agent supports.
+    pub level: u32,
+    /// The newest incarnation that it has obeyed. A cluster that is older, as where two were rebuilt from one, becomes newer by it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub obeyed: Option<Incarnation>,
+    /// The last migration that it was granted of each service, as it has noted.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub migrated: BTreeMap<ServiceName, (Fence, Release)>,
+    /// Those that it was granted before that one, as far as it remembers, oldest first.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub migrated_before: BTreeMap<ServiceName, Vec<(Fence, Release)>>,
+    /// Its declaration of `@system`. It is not in `declares`, because agents below fleet level 3 cannot read that name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub system: Option<Declaration>,
+}
+
+impl Enrolment {
+    fn declarations(&self, level: u32) -> BTreeMap<ServiceName, Declaration> {
+        let system = self.system.clone().filter(|_| LEVEL_3 <= level).map(|it| (ServiceName::system(), it));
+        self.declares.clone().into_iter().chain(system).collect()
+    }
+}
+
+impl Fleet {
+    /// As `by`, a run of the host's agent, says.
+    pub(in crate::fleet) fn enrol(
+        &mut self,
+        enrolment: &Enrolment,
+        by: &str,
+        writer: &mut EventWriter,
+    ) -> Result<Reply, Refusal> {
+        let Enrolment { host, state, address, zone, level, obeyed, migrated, migrated_before, .. } =
+            enrolment;
+        self.check_level(host, *level)?;
+        let declares = &enrolment.declarations(self.level);
+        if let Some(known) = self.hosts.get(host)
+            && known.departed.is_none()
+            && known.state != *state
+        {
+            return Err(Refusal::AnotherHost {
+                host: host.clone(),
+                enrolled: known.state.clone(),
+                offered: state.clone(),
+            });
+        }
+        if let Some(known) = self.hosts.get(host)
+            && known.departed == Some(Evidence::Terminated)
+            && known.state == *state
+        {
+            return Err(Refusal::Terminated { host: host.clone() });
+        }
+        // A host that departed and is back under its name is a new host: nothing of the old record speaks for it.
+        if self.hosts.get(host).is_some_and(|known| known.departed.is_some() && known.state != *state) {
+            self.forget_migrated(host, writer);
+        }
+        self.hosts.retain(|id, known| id != host || known.departed.is_none());
+        let enrolled = writer.revision;
+        let record = self.hosts.entry(host.clone()).or_insert_with(|| {
+            Arc::new(Host {
+                state: state.clone(),
+                address: *address,
+                zone: zone.clone(),
+                enrolled,
+                introduced_by: String::new(),
+                level: *level,
+                departed: None,
+                services: Default::default(),
+            })
+        });
+        let record = Arc::make_mut(record);
+        record.introduced_by = by.to_owned();
+        record.address = *address;
+        record.zone.clone_from(zone);
+        record.level = *level;
+        // A service that is no longer declared stays while a change or a migration of it is under way.
+        let services = &self.services;
+        let migrates = |name: &ServiceName| {
+            let lock = services.get(name).and_then(|service| service.migration_lock.as_ref());
+            lock.is_some_and(|lock| lock.host == *host)
+        };
+        let forgets_parked = LEVEL_3 <= self.level;
+        let stays = |name: &ServiceName, here: &HostService| {
+            let changes =
+                here.change.as_ref().is_some_and(|it| !(forgets_parked && it.phase == PhaseKind::Parked));
+            declares.contains_key(name) || changes || migrates(name)
+        };
+        let gone = record.services.iter().filter(|(name, here)| !stays(name, here));
+        let gone: Vec<ServiceName> = gone.map(|(name, _)| name.clone()).collect();
+        record.services.retain(|name, _| !gone.contains(name));
+        for (name, declaration) in declares {
+            let here = record
+                .services
+                .entry(name.clone())
+                .or_insert_with(|| Box::new(HostService::new(declaration.clone())));
+            // Older voters drop the field. The host enrols again when the level has risen.
+            here.declaration = Declaration {
+                backs_up: declaration.backs_up && LEVEL_3 <= self.level,
+                ..declaration.clone()
+            };
+            self.services.entry(name.clone()).or_default();
+        }
+        for service in self.services.values_mut() {
+            service.changed = writer.revision;
+        }
+        let before = migrated_before.iter().flat_map(|(name, all)| all.iter().map(move |one| (name, one)));
+        for (name, (fence, release)) in before.chain(migrated) {
+            self.context(name, writer)?.doubt_noted(host, *fence, release);
+        }
+        for name in gone {
+            self.context(&name, writer)?.without(host, "the host no longer declares the service");
+        }
+        if self.level == 0 {
+            self.level = 1;
+        }
+        // Otherwise this host would refuse every grant as older than what it knows.
+        if let Some(newer) = obeyed.filter(|obeyed| self.incarnation < *obeyed) {
+            self.incarnation = newer.next(self.incarnation.drawn());
+        }
+        writer.note(None, None, Some(host), EventKind::Enrolled);
+        self.tell_services_of(host, writer);
+        Ok(Reply::Done)
+    }
+}

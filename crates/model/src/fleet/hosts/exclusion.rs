@@ -1,0 +1,29 @@
+//! Excludes a host from rollouts and from the capacity count (P1), and includes it again.
+
+use crate::{
+    HostId,
+    fleet::{EventKind, Operator, PartState, Refusal, Reply, context::ServiceContext},
+};
+
+impl ServiceContext<'_> {
+    pub(in crate::fleet) fn exclude(&mut self, host: &HostId, by: &Operator) -> Result<Reply, Refusal> {
+        self.host_mut(host)?.excluded = Some(by.clone());
+        self.revoke(host);
+        for id in [self.service.active, self.service.next].into_iter().flatten() {
+            if self.part(id, host).is_some_and(|part| part != PartState::Changed) {
+                self.set_part(id, host, PartState::Dropped);
+            }
+        }
+        self.recall_after_shrinking();
+        self.note(None, Some(host), EventKind::Asked { what: "exclude".into(), by: by.clone() });
+        Ok(Reply::Done)
+    }
+
+    pub(in crate::fleet) fn include(&mut self, host: &HostId, by: &Operator) -> Result<Reply, Refusal> {
+        self.host_mut(host)?.excluded = None;
+        self.goes_back_too(host);
+        self.recall_unaffordable();
+        self.note(None, Some(host), EventKind::Asked { what: "include".into(), by: by.clone() });
+        Ok(Reply::Done)
+    }
+}

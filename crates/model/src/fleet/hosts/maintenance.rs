@@ -1,0 +1,168 @@
+//! Takes hosts and whole services out of service for an operator, and brings them back.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    HostId, Release, ServiceName,
+    fleet::{
+        EventKind, Fleet, HostService, Operator, PartState, PhaseKind, Purpose, Refusal, Reply, Service,
+        context::{EventWriter, ServiceContext},
+    },
+};
+
+impl HostService {
+    /// Whether an operator wants it out of service: by a drain of the host, or a stop of the service.
+    #[must_use]
+    pub fn is_wanted_out(&self, service: &Service) -> bool {
+        self.parked.is_some() || service.stopped.is_some()
+    }
+
+    /// Whether it still needs a slot to leave service for a drain.
+    pub(crate) fn awaits_drain(&self, service: &Service) -> bool {
+        let has_slot = self.change.as_ref().is_some_and(|change| change.purpose == Purpose::Park);
+        self.parked.is_some() && service.stopped.is_none() && !has_slot
+    }
+
+    /// Whether a stop of the service has to give it a grant now. A stuck host still tries to run a release, so it gets a new one.
+    pub(crate) fn awaits_stop(&self) -> bool {
+        self.change.as_ref().map_or(self.current.is_some(), |change| change.phase == PhaseKind::Stuck)
+    }
+}
+
+impl Fleet {
+    /// The services of a host that wait for a slot to drain.
+    pub(crate) fn awaiting_drain(&self, host: &HostId) -> Vec<&ServiceName> {
+        let services = self.hosts.get(host).into_iter().flat_map(|record| &record.services);
+        let awaits =
+            |name, here: &HostService| self.services.get(name).is_some_and(|it| here.awaits_drain(it));
+        services.filter(|(name, here)| awaits(*name, here)).map(|(name, _)| name).collect()
+    }
+
+    pub(in crate::fleet) fn drain_host(
+        &mut self,
+        host: &HostId,
+        services: &BTreeSet<ServiceName>,
+        by: &Operator,
+        writer: &mut EventWriter,
+    ) -> Result<Reply, Refusal> {
+        for name in services {
+            self.context(name, writer)?.host(host)?;
+        }
+        for name in services.iter().filter(|name| !name.is_system()) {
+            self.context(name, writer)?.drain(host, by)?;
+        }
+        Ok(Reply::Done)
+    }
+
+    /// All slots or none: two hosts that each held one of two slots would wait for each other for ever.
+    pub(in crate::fleet) fn park_host(
+        &mut self,
+        host: &HostId,
+        writer: &mut EventWriter,
+    ) -> Result<Reply, Refusal> {
+        let services: Vec<ServiceName> = self.awaiting_drain(host).into_iter().cloned().collect();
+        for name in &services {
+            self.context(name, writer)?.check_park(host)?;
+        }
+        for name in &services {
+            self.context(name, writer)?.park(host)?;
+        }
+        Ok(Reply::Done)
+    }
+}
+
+impl ServiceContext<'_> {
+    pub(in crate::fleet) fn drain(&mut self, host: &HostId, by: &Operator) -> Result<Reply, Refusal> {
+        self.host_mut(host)?.parked = Some(by.clone());
+        self.revoke(host);
+        // A host in mid-step finishes first; one whose turn has not come gets none.
+        for id in [self.service.active, self.service.next].into_iter().flatten() {
+            if self.part(id, host) == Some(PartState::Pending) {
+                self.set_part(id, host, PartState::Dropped);
+            }
+        }
+        self.note(None, Some(host), EventKind::Asked { what: "drain".into(), by: by.clone() });
+        Ok(Reply::Done)
+    }
+
+    pub(in crate::fleet) fn admit(&mut self, host: &HostId, by: &Operator) -> Result<Reply, Refusal> {
+        self.host_mut(host)?.parked = None;
+        if self.service.stopped.is_none() {
+            self.bring_back(host)?;
+        }
+        self.note(None, Some(host), EventKind::Asked { what: "admit".into(), by: by.clone() });
+        Ok(Reply::Done)
+    }
+
+    /// Turns the slot under which a host is out into one under which it starts again.
+    fn bring_back(&mut self, host: &HostId) -> Result<(), Refusal> {
+        if self.host(host)?.change.as_ref().is_some_and(|change| change.purpose == Purpose::Park) {
+            self.revoke(host);
+        }
+        let to = self.host(host)?.change.as_ref().and_then(|change| change.to.as_ref());
+        let condemned = to.is_some_and(|to| self.service.quarantine.contains_key(&to.id));
+        let is_barred = to.is_some_and(|to| {
+            self.service.keeps_down(to) || !self.service.allows(to) || self.service.is_forgotten(to)
+        });
+        let back = self.service.active().filter(|active| active.is_rollback());
+        let taken_back = back.is_some_and(|back| back.target.as_ref() != to);
+        let here = self.host_mut(host)?;
+        if let Some(change) = here.change.as_mut().filter(|change| change.purpose == Purpose::Park) {
+            change.purpose = Purpose::Converge;
+            // A quarantined release is not started again (P6), nor one that is being rolled back (P12) or too old (P14). The host then gets the completed
+            // release under a new slot.
+            change.to.take_if(|_| condemned || taken_back || is_barred);
+        }
+        self.goes_back_too(host);
+        Ok(())
+    }
+
+    /// The planner then gives every host a grant to leave, whatever the budget: an exception to P1.
+    pub(in crate::fleet) fn stop(&mut self, by: &Operator) -> Result<Reply, Refusal> {
+        self.abort_before_gates();
+        self.check_idle()?;
+        if self.service.stopped.is_none() {
+            self.service.stopped = Some(by.clone());
+            self.note(None, None, EventKind::Asked { what: "stop".into(), by: by.clone() });
+            let hosts: Vec<HostId> = self.members().map(|(host, _)| host.clone()).collect();
+            hosts.iter().for_each(|host| self.revoke(host));
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Drained hosts stay out.
+    pub(in crate::fleet) fn start(&mut self, by: &Operator) -> Reply {
+        if self.service.stopped.take().is_some() {
+            self.note(None, None, EventKind::Asked { what: "start".into(), by: by.clone() });
+            let hosts = self.members().filter(|(_, here)| here.parked.is_none());
+            for host in hosts.map(|(host, _)| host.clone()).collect::<Vec<_>>() {
+                let _ = self.bring_back(&host);
+            }
+            self.recall_unaffordable();
+        }
+        Reply::Done
+    }
+
+    /// Refuses a rollback or the push of `release` to a stopped service, unless it goes back after `schema set`. That ends the stop,
+    /// because a separate `start` would migrate the restored database again.
+    pub(in crate::fleet) fn start_if_restored(
+        &mut self,
+        release: Option<&Release>,
+        by: &Operator,
+    ) -> Result<(), Refusal> {
+        let undone = self.service.last_completed().filter(|it| self.service.is_forgotten(it));
+        let is_way_back = |it: &Release| {
+            let is_restored = it.generation() <= self.service.database.floor.generation || it.migrates;
+            self.service.release(&it.id).is_some() && !self.service.will_migrate(it) && is_restored
+        };
+        if undone.is_some() && release.is_none_or(is_way_back) {
+            self.start(by);
+        }
+        self.check_not_stopped()
+    }
+
+    pub(in crate::fleet) fn check_not_stopped(&self) -> Result<(), Refusal> {
+        let Some(Operator { name, reason, .. }) = &self.service.stopped else { return Ok(()) };
+        Err(Refusal::Stopped { service: self.name.clone(), by: name.clone(), reason: reason.clone() })
+    }
+}

@@ -1,0 +1,151 @@
+//! P2 and P3: a release's migration is started once, and its outcome is a fact.
+
+use std::sync::Arc;
+
+use crate::{
+    Fence, HostId, Release, ReleaseId, RolloutId,
+    fleet::{
+        Advance, EventKind, MigrationEnd, MigrationLock, MigrationState, Migrations, Refusal, RolloutPhase,
+        Service, Task, context::ServiceContext,
+    },
+};
+
+impl Service {
+    /// Whether the lock's holder has reported the start. It is not recorded for a backup, which may run twice.
+    pub(in crate::fleet) fn has_started(&self, lock: &MigrationLock) -> bool {
+        let state = match lock.task {
+            Task::Migrate => self.migrations.get(&lock.release.id).map(|known| known.of(&lock.host)),
+            Task::Contract => self.contract.as_ref().map(|contract| &contract.state),
+            Task::BackupForMigrate | Task::BackupForContract => None,
+        };
+        matches!(state, Some(MigrationState::Running { started: true, .. }))
+    }
+}
+
+impl ServiceContext<'_> {
+    /// Gives `host` the migration lock for `release`, if its migration was never started and nobody has the lock.
+    pub(in crate::fleet) fn grant_migration(
+        &mut self,
+        host: &HostId,
+        release: &ReleaseId,
+        backed_up: bool,
+    ) -> Result<(), Refusal> {
+        self.check_not_stopped()?;
+        let (release, rollout) = self.migratable(release)?;
+        let refuse = |reason: String| Refusal::MigrationLocked { release: release.id.clone(), reason };
+        if self.service.quarantine.contains_key(&release.id) {
+            return Err(refuse("it is quarantined".into()));
+        }
+        if let Some(lock) = &self.service.migration_lock {
+            return Err(refuse(format!("{} has the lock", lock.host)));
+        }
+        let here = self.host(host)?;
+        if here.excluded.is_some() {
+            return Err(Refusal::HostNotFree { host: host.clone(), state: "excluded".into() });
+        }
+        if !here.staged.contains(&release.id) {
+            return Err(Refusal::NotStaged { host: host.clone(), release: release.id.clone() });
+        }
+        match self.service.migration(&release, host) {
+            MigrationState::Never => (),
+            known => return Err(refuse(format!("it is {known}"))),
+        }
+        // A new host's migration for the completed release does not start a restart.
+        let starting = rollout.filter(|_| !self.is_good(&release.id) || self.service.is_forgotten(&release));
+        starting.map_or(Ok(()), |id| self.check_gates(id, Advance::Start))?;
+        let is_granted = self.lock_for(Task::Migrate, host, &release, backed_up)?;
+        if let Some(id) = starting {
+            self.mark_started(id);
+        }
+        if !is_granted {
+            return Ok(());
+        }
+        self.commit_downtime(&release);
+        let per = self.service.policy.migrate;
+        let known = self.service.migrations.entry(release.id.clone());
+        let known = known.or_insert_with(|| Arc::new(Migrations::of_release(&release, per)));
+        let state = MigrationState::Running { host: host.clone(), started: false };
+        Arc::make_mut(known).set(host, state.clone());
+        self.note(rollout, Some(host), EventKind::Migration { release: release.id, state });
+        Ok(())
+    }
+
+    /// The release of this id that may be migrated to now: the target of the rollout under way, or what joiners get.
+    fn migratable(&self, id: &ReleaseId) -> Result<(Release, Option<RolloutId>), Refusal> {
+        let active = self.service.active().filter(|active| {
+            let phase = matches!(active.phase, RolloutPhase::Migrating | RolloutPhase::Rolling);
+            phase && active.paused.is_none()
+        });
+        let target = active.and_then(|active| Some((active.target.clone()?, Some(active.id))));
+        let completed = self.service.last_completed().map(|release| (release.clone(), None));
+        let found = [target, completed].into_iter().flatten().find(|(release, _)| release.id == *id);
+        found.ok_or(Refusal::NoRollout)
+    }
+
+    pub(in crate::fleet) fn migration_started(&mut self, host: &HostId, fence: Fence) -> Result<(), Refusal> {
+        let lock = self.lock_of(host, fence)?.clone();
+        let release = lock.release.id.clone();
+        let state = MigrationState::Running { host: host.clone(), started: true };
+        if lock.task != Task::Migrate {
+            if lock.task == Task::Contract {
+                self.contract_became(state.clone());
+            }
+            self.note_task(&lock, state);
+            return Ok(());
+        }
+        if let Some(known) = self.service.migrations.get_mut(&release) {
+            if *known.of(host) == state {
+                return Ok(());
+            }
+            Arc::make_mut(known).set(host, state.clone());
+        }
+        let rollout = self.rollout_to(&release).map(|rollout| rollout.id);
+        self.note(rollout, Some(host), EventKind::Migration { release, state });
+        Ok(())
+    }
+
+    pub(in crate::fleet) fn migration_ended(
+        &mut self,
+        host: &HostId,
+        fence: Fence,
+        end: &MigrationEnd,
+        output: &Arc<str>,
+    ) -> Result<(), Refusal> {
+        let lock = self.lock_of(host, fence)?.clone();
+        let started = self.service.has_started(&lock);
+        self.service.migration_lock = None;
+        let tail = output.clone();
+        let state = match end {
+            // It cannot be both; the doubt is for the operator.
+            MigrationEnd::NotStarted { reason } if started => {
+                MigrationState::Unknown { host: host.clone(), reason: reason.clone(), tail }
+            }
+            MigrationEnd::NotStarted { reason } if lock.task.is_backup() => {
+                MigrationState::Failed { reason: reason.clone(), tail }
+            }
+            MigrationEnd::Succeeded => MigrationState::Succeeded,
+            MigrationEnd::Failed { reason } => MigrationState::Failed { reason: reason.clone(), tail },
+            MigrationEnd::Unknown { reason } => {
+                MigrationState::Unknown { host: host.clone(), reason: reason.clone(), tail }
+            }
+            MigrationEnd::NotStarted { reason } => {
+                // Not at once again: a host that cannot start it would be asked without end.
+                let here = self.host_mut(host)?;
+                here.abandoned = here.abandoned.saturating_add(1);
+                here.abandoned_reason = Some(reason.clone());
+                MigrationState::Never
+            }
+        };
+        self.task_ended(&lock, state, output);
+        Ok(())
+    }
+
+    fn lock_of(&self, host: &HostId, fence: Fence) -> Result<&MigrationLock, Refusal> {
+        let lock = self.service.migration_lock.as_ref();
+        let actual = lock.map_or("free".to_owned(), |lock| format!("{} at fence {}", lock.host, lock.fence));
+        lock.filter(|lock| lock.host == *host && lock.fence == fence).ok_or_else(|| Refusal::Outdated {
+            assumed: format!("the migration lock is with {host} at fence {fence}"),
+            actual,
+        })
+    }
+}

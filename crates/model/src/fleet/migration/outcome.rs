@@ -1,0 +1,73 @@
+//! Records a migration's outcome, and halts or fails the rollout that depends on it.
+
+use std::sync::Arc;
+
+use crate::{
+    HostId, Release, ReleaseId,
+    fleet::{
+        EventKind, Halt, Halting, MigrationState, Outcome, PartState, Rollout, RolloutPhase,
+        context::ServiceContext,
+    },
+};
+
+impl ServiceContext<'_> {
+    /// Records the result for this service and its partners.
+    pub(in crate::fleet) fn migration_became(
+        &mut self,
+        release: &Release,
+        host: &HostId,
+        state: MigrationState,
+    ) {
+        self.share_result(release, host, &state);
+        self.record_migration(release, host, state);
+    }
+
+    /// Writes down what became of a migration, and what follows from it for the rollout that needs it.
+    pub(in crate::fleet) fn record_migration(
+        &mut self,
+        release: &Release,
+        host: &HostId,
+        state: MigrationState,
+    ) {
+        if let Some(known) = self.service.migrations.get_mut(&release.id) {
+            Arc::make_mut(known).set(host, state.clone());
+        }
+        let id = self.rollout_to(&release.id).map(|rollout| rollout.id);
+        self.note(id, Some(host), EventKind::Migration { release: release.id.clone(), state: state.clone() });
+        match state {
+            MigrationState::Failed { reason, .. } => self.migration_failed(&release.id, host, &reason),
+            MigrationState::Unknown { .. } => {
+                let phase = self.rollout_to(&release.id).map(|rollout| (rollout.id, rollout.phase.clone()));
+                if let Some((id, RolloutPhase::Migrating | RolloutPhase::Rolling)) = phase {
+                    self.halt(id, Halting::Migrating, Halt::MigrationUnknown { host: host.clone() });
+                }
+            }
+            _ => (),
+        }
+        self.let_next_stage();
+    }
+
+    /// P6: a release whose migration failed is condemned, also when its rollout was given up meanwhile. One that completed before is
+    /// not: the host that joined late goes without it.
+    pub(super) fn migration_failed(&mut self, release: &ReleaseId, host: &HostId, reason: &str) {
+        let rollout = self.rollout_to(release).map(|rollout| (rollout.id, rollout.phase.clone()));
+        if !self.is_good(release) {
+            let id = rollout.as_ref().map(|(id, _)| *id);
+            self.quarantine(release, id, &format!("its migration failed on {host}: {reason}"));
+        }
+        let Some((id, phase)) = rollout else { return };
+        if matches!(phase, RolloutPhase::Halted { during: Halting::Rolling, why: Halt::Failed { .. } }) {
+            return;
+        }
+        if self.rollout(id).is_ok_and(Rollout::is_rollback) {
+            self.set_part(id, host, PartState::Failed);
+            if phase != RolloutPhase::Rolling {
+                self.set_phase(id, RolloutPhase::Rolling);
+            }
+        } else if self.has_touched(id) {
+            self.undo(id, host);
+        } else {
+            self.finish(id, &Outcome::FailedInMigration);
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! An operator's decisions about migration results and quarantined releases.
+
+use std::sync::Arc;
+
+use crate::{
+    ReleaseId,
+    fleet::{EventKind, LEVEL_3, MigrationState, Operator, Refusal, Reply, Verdict, context::ServiceContext},
+};
+
+impl ServiceContext<'_> {
+    /// The verdict is for the release's migration if that needs one, and otherwise for its contract.
+    pub(in crate::fleet) fn resolve(
+        &mut self,
+        release: &ReleaseId,
+        verdict: Verdict,
+        by: &Operator,
+    ) -> Result<Reply, Refusal> {
+        if let Err(refusal) = self.resolve_migration(release, verdict, by) {
+            return self.resolve_contract(release, verdict, by).unwrap_or(Err(refusal));
+        }
+        self.for_partners(|partner| drop(partner.resolve_migration(release, verdict, by)));
+        Ok(Reply::Done)
+    }
+
+    fn resolve_migration(
+        &mut self,
+        release: &ReleaseId,
+        verdict: Verdict,
+        by: &Operator,
+    ) -> Result<Reply, Refusal> {
+        let verdict_text = self.verdict_of(by);
+        let known = self.service.migrations.get_mut(release).map(Arc::make_mut);
+        let known =
+            known.ok_or_else(|| Refusal::NotNow(format!("no migration of {release} was ever started")))?;
+        let open = |state: &MigrationState| match state {
+            MigrationState::Unknown { .. } => true,
+            MigrationState::Failed { .. } => verdict == Verdict::Retry,
+            _ => false,
+        };
+        let new = match verdict {
+            Verdict::Succeeded => MigrationState::Succeeded,
+            Verdict::Failed => MigrationState::Failed { reason: verdict_text.clone(), tail: "".into() },
+            Verdict::Retry => MigrationState::Never,
+        };
+        let states = std::iter::once(&mut known.fleet).chain(known.hosts.values_mut());
+        let mut hosts = Vec::new();
+        let mut resolved = false;
+        for state in states.filter(|state| open(state)) {
+            if let MigrationState::Unknown { host, .. } = std::mem::replace(state, new.clone()) {
+                hosts.push(host);
+            }
+            resolved = true;
+        }
+        if !resolved {
+            return Err(Refusal::NotNow(format!("no migration of {release} waits for a word")));
+        }
+        let id = self.rollout_to(release).map(|rollout| rollout.id);
+        self.note(id, None, EventKind::Migration { release: release.clone(), state: new });
+        let what = format!("resolve the migration as {verdict:?}").to_lowercase();
+        self.note(id, None, EventKind::Asked { what, by: by.clone() });
+        if verdict == Verdict::Failed {
+            for host in &hosts {
+                self.migration_failed(release, host, &verdict_text);
+            }
+        }
+        // A migration that a recovery has put in doubt was never granted, so the floor may not have risen.
+        if verdict == Verdict::Succeeded
+            && let Some(release) = self.service.release(release).cloned()
+        {
+            self.raise_floor(release.tolerates(), &release, None);
+        }
+        self.goes_on_migrating(release);
+        Ok(Reply::Done)
+    }
+
+    /// The stored reason of a migration that an operator has declared failed.
+    pub(in crate::fleet) fn verdict_of(&self, by: &Operator) -> String {
+        let name = if LEVEL_3 <= self.level { by.attribution() } else { by.name.clone() };
+        format!("{name} said so")
+    }
+}

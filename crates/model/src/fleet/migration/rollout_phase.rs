@@ -1,0 +1,81 @@
+//! Moves a rollout into and out of the *migrating* phase.
+
+use crate::{
+    Release, ReleaseId, RolloutId,
+    fleet::{
+        Availability, Halt, Halting, LEVEL_3, MigrationState, PartState, Refusal, Rollout, RolloutPhase,
+        context::ServiceContext,
+    },
+};
+
+impl ServiceContext<'_> {
+    /// Whether a rollout passes through the phase *migrating*. A roll back or a restart that did would seem to change the schema.
+    pub(in crate::fleet) fn has_to_migrate(&self, id: RolloutId, target: &Release) -> bool {
+        let Some(rollout) = self.rollout(id).ok().filter(|_| LEVEL_3 <= self.level) else {
+            return target.migrates;
+        };
+        let mut pending = rollout.parts.iter().filter(|(_, part)| part.state == PartState::Pending);
+        pending.any(|(host, _)| !self.service.migration(target, host).lets_start())
+    }
+
+    /// A migration whose end nobody saw, in an earlier attempt, waits for an operator's word in this one too.
+    pub(in crate::fleet) fn halt_on_unknown_migration(&mut self, id: RolloutId) {
+        let Ok(rollout) = self.rollout(id) else { return };
+        let Some(target) = rollout.target.as_ref().filter(|_| rollout.phase == RolloutPhase::Migrating)
+        else {
+            return;
+        };
+        let pending = rollout.parts.iter().filter(|(_, part)| part.state == PartState::Pending);
+        let unknown =
+            pending.map(|(host, _)| self.service.migration(target, host)).find_map(|state| match state {
+                MigrationState::Unknown { host, .. } => Some(host),
+                _ => None,
+            });
+        if let Some(host) = unknown {
+            self.halt(id, Halting::Migrating, Halt::MigrationUnknown { host });
+        }
+    }
+
+    /// Resumes a rollout that waits for a verdict, once all migration results of this release are known.
+    pub(in crate::fleet) fn goes_on_migrating(&mut self, release: &ReleaseId) {
+        let unknown = |(_, state): (_, &MigrationState)| matches!(state, MigrationState::Unknown { .. });
+        if self.service.migrations.get(release).is_some_and(|known| known.states().any(unknown)) {
+            return;
+        }
+        if let Some(rollout) = self.rollout_to(release).filter(|it| !it.downtime.stopped) {
+            self.review_downtime(rollout.id);
+        }
+        let waits = |rollout: &&Rollout| {
+            matches!(rollout.phase, RolloutPhase::Halted { why: Halt::MigrationUnknown { .. }, .. })
+        };
+        if let Some(id) = self.rollout_to(release).filter(waits).map(|rollout| rollout.id) {
+            self.set_phase(id, RolloutPhase::Migrating);
+        }
+    }
+
+    pub(in crate::fleet) fn end_migrating(&mut self, id: RolloutId) -> Result<(), Refusal> {
+        self.in_phase(id, &RolloutPhase::Migrating)?;
+        let rollout = self.rollout(id)?;
+        if rollout.downtime.requested {
+            self.view().check_stopped()?;
+        }
+        if let Some(target) = &rollout.target {
+            self.view().check_contracted(target)?;
+            for (host, _) in rollout.parts.iter().filter(|(_, part)| part.state == PartState::Pending) {
+                let state = self.service.migration(target, host);
+                let silent = self.host(host)?.availability == Availability::Unknown;
+                if !state.lets_start() && !silent {
+                    return Err(Refusal::NotMigrated {
+                        release: target.id.clone(),
+                        state: state.word().into(),
+                    });
+                }
+            }
+        }
+        if rollout.downtime.requested {
+            self.reopen_parts(id)?;
+        }
+        self.set_phase(id, RolloutPhase::Rolling);
+        Ok(())
+    }
+}

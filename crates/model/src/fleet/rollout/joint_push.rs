@@ -1,0 +1,90 @@
+//! One push to several services. Each gets a rollout with the same id. They roll in order and complete in the same log entry, so the
+//! failure of any of them can still roll all back.
+
+use crate::{
+    RolloutId, ServiceName,
+    fleet::{
+        Fleet, Halt, Halting, Obstacle, Operator, Outcome, PartState, Refusal, Rollout, RolloutPhase,
+        Service, View,
+        context::{EventWriter, ServiceContext},
+    },
+};
+
+impl Rollout {
+    /// Whether all its hosts are through, and at least one runs the release.
+    fn is_rolled_out(&self) -> bool {
+        self.is_proven()
+            && !self.parts.values().any(|part| matches!(part.state, PartState::Pending | PartState::Changing))
+    }
+}
+
+impl<'a> View<'a> {
+    /// The rollouts of a joint push in their order; none for a single service.
+    pub(crate) fn joint_members(&self, rollout: &Rollout) -> impl Iterator<Item = &'a Rollout> {
+        rollout.joint.iter().filter_map(|name| Some(&**self.named(name)?.1.rollouts.get(&rollout.id)?))
+    }
+
+    /// Whether it is this rollout's turn to change hosts.
+    pub(crate) fn check_turn(&self, rollout: &Rollout) -> Result<(), Obstacle> {
+        let mut earlier = self.joint_members(rollout).take_while(|it| it.service != rollout.service);
+        let held =
+            self.joint_members(rollout).find(|it| it.phase != RolloutPhase::Rolling || it.paused.is_some());
+        let first = held.or_else(|| earlier.find(|it| !it.is_rolled_out()));
+        first.map_or(Ok(()), |it| Err(Obstacle::OtherService { service: it.service.clone() }))
+    }
+
+    /// The last service completes the push.
+    pub(crate) fn check_completes(&self, rollout: &Rollout) -> Result<(), Obstacle> {
+        match rollout.joint.last() {
+            Some(last) if *last != rollout.service => Err(Obstacle::OtherService { service: last.clone() }),
+            _ => self.check_turn(rollout),
+        }
+    }
+}
+
+impl Fleet {
+    /// Takes back the other rollouts of a push of which one has failed. It runs after each command, because many can cause that.
+    pub(in crate::fleet) fn follow_failures(&mut self, writer: &mut EventWriter) {
+        let failed = |(name, service): (&ServiceName, &Service)| {
+            let active = service.active().filter(|active| !active.joint.is_empty())?;
+            let is_over = |it: &&Rollout| {
+                matches!(it.phase, RolloutPhase::RollingBack { .. } | RolloutPhase::Ended { .. })
+            };
+            let cause = self.view(name, service).joint_members(active).find(is_over)?;
+            Some((name.clone(), active.id, format!("the rollout of {} is {}", cause.service, cause.phase)))
+        };
+        for (name, id, cause) in self.services.iter().filter_map(failed).collect::<Vec<_>>() {
+            if let Ok(mut context) = self.context(&name, writer) {
+                context.follow_failure(id, cause);
+            }
+        }
+    }
+}
+
+impl ServiceContext<'_> {
+    /// Runs `work` for each service of the rollout's push, in order, until one fails.
+    pub(super) fn for_joint(
+        &mut self,
+        id: RolloutId,
+        mut work: impl FnMut(&mut Self) -> Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
+        match self.rollout(id)?.joint.clone().as_slice() {
+            [] => work(self),
+            names => names.iter().try_for_each(|name| self.switch_to(name, &mut work)?),
+        }
+    }
+
+    fn follow_failure(&mut self, id: RolloutId, cause: String) {
+        if !self.has_touched(id) {
+            self.finish(id, &Outcome::Failed);
+        } else if self.rollout(id).is_ok_and(|it| self.service.may_undo(it)) {
+            self.roll_back(id, false, &Operator::default());
+        } else if let Ok(rollout) = self.rollout_mut(id) {
+            // From here on, the operator decides for this service alone.
+            rollout.joint.clear();
+            if !matches!(rollout.phase, RolloutPhase::Halted { .. }) {
+                self.halt(id, Halting::Rolling, Halt::NoWayBack { cause });
+            }
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! How rollouts begin, fail and end.
+
+use std::sync::Arc;
+
+use crate::{
+    Release, RolloutId,
+    fleet::{
+        Advance, COMPLETED_KEPT, Downtime, EventKind, Gating, Halt, Halting, Host, Operator, Outcome,
+        PartState, Provenance, ROLLOUTS_KEPT, Refusal, Rollout, RolloutKind, RolloutPhase, Timer,
+        context::ServiceContext,
+    },
+};
+
+impl ServiceContext<'_> {
+    /// Writes down a new rollout in `phase`. Hosts that have nothing to do in it are done already.
+    pub(in crate::fleet) fn begin(
+        &mut self,
+        target: Option<Release>,
+        kind: RolloutKind,
+        by: &Operator,
+        phase: RolloutPhase,
+    ) -> RolloutId {
+        let id = RolloutId(self.writer.revision.0);
+        let rollout = Rollout {
+            id,
+            service: self.name.clone(),
+            before: self.service.last_completed().cloned(),
+            kind,
+            by: by.clone(),
+            provenance: Provenance::default(),
+            phase,
+            paused: None,
+            parts: self.parts(target.as_ref(), kind),
+            waves: 0,
+            wave_soaked: true,
+            failures: Vec::new(),
+            elapsed: Vec::new(),
+            began: self.writer.at,
+            ended: None,
+            joint: Vec::new(),
+            downtime: Downtime::default(),
+            reboot: None,
+            gating: Gating::default(),
+            quarantines: None,
+            target,
+        };
+        let release = rollout.target.as_ref().map(|release| release.id.clone());
+        self.service.rollouts.insert(id, Arc::new(rollout));
+        self.note(Some(id), None, EventKind::RolloutBegan { release, why: kind, by: by.clone() });
+        self.forget_old();
+        id
+    }
+
+    fn forget_old(&mut self) {
+        while ROLLOUTS_KEPT < self.service.rollouts.len() {
+            let ended = self.service.rollouts.values().find(|rollout| rollout.outcome().is_some());
+            let Some(oldest) = ended.map(|rollout| rollout.id) else { return };
+            let gone = self.service.rollouts.remove(&oldest).and_then(|rollout| rollout.target.clone());
+            let Some(gone) = gone else { continue };
+            // A release has an outcome for good; sixteen KiB of output for each would grow without end.
+            let kept = self.service.rollouts.values().any(|rollout| rollout.target.as_ref() == Some(&gone));
+            if let Some(migrations) = self.service.migrations.get_mut(&gone.id).filter(|_| !kept) {
+                Arc::make_mut(migrations).forget_output();
+            }
+        }
+    }
+
+    pub(in crate::fleet) fn set_phase(&mut self, id: RolloutId, phase: RolloutPhase) {
+        if let Ok(rollout) = self.rollout_mut(id) {
+            rollout.phase = phase.clone();
+            self.note(Some(id), None, EventKind::RolloutMoved { phase });
+        }
+        self.let_next_stage();
+    }
+
+    pub(in crate::fleet) fn halt(&mut self, id: RolloutId, during: Halting, why: Halt) {
+        self.revoke_unbegun(id);
+        self.set_phase(id, RolloutPhase::Halted { during, why });
+    }
+
+    pub(in crate::fleet) fn halt_step(&mut self, id: RolloutId, why: &Halt) -> Result<(), Refusal> {
+        let (phase, during) = match why {
+            Halt::Trial { .. } => (RolloutPhase::Rolling, Halting::Rolling),
+            _ => (RolloutPhase::Staging, Halting::Staging),
+        };
+        self.in_phase(id, &phase)?;
+        match why {
+            Halt::Trial { host, reason } if self.rollout(id)?.is_rollback() => {
+                self.skip_in_rollback(id, host, reason)?;
+            }
+            _ => self.halt(id, during, why.clone()),
+        }
+        Ok(())
+    }
+
+    pub(in crate::fleet) fn elapsed(
+        &mut self,
+        id: RolloutId,
+        timer: Timer,
+        elapsed_ms: u64,
+    ) -> Result<(), Refusal> {
+        let rollout = self.rollout_mut(id)?;
+        rollout.elapsed.retain(|(other, _)| *other != timer);
+        rollout.elapsed.push((timer, elapsed_ms));
+        self.touch();
+        Ok(())
+    }
+
+    pub(in crate::fleet) fn complete(&mut self, id: RolloutId) -> Result<(), Refusal> {
+        self.in_phase(id, &RolloutPhase::Rolling)?;
+        let rollout = self.rollout(id)?;
+        let open = rollout
+            .parts
+            .iter()
+            .find(|(_, part)| matches!(part.state, PartState::Pending | PartState::Changing));
+        if let Some((host, part)) = open {
+            return Err(Refusal::HostNotFree { host: host.clone(), state: part.state.word().into() });
+        }
+        let failed = rollout.parts.values().any(|part| part.state == PartState::Failed);
+        if failed && rollout.is_rollback() {
+            return Err(Refusal::NotNow("not every host came back".into()));
+        }
+        // P7: what never ran anywhere must not become what joiners get.
+        if !rollout.is_proven() && !rollout.is_rollback() {
+            return Err(Refusal::NotNow("no host has changed".into()));
+        }
+        self.view().check_completes(rollout)?;
+        self.check_gates(id, Advance::Done)?;
+        self.for_joint(id, |context| {
+            context.finish(id, &Outcome::Completed);
+            Ok(())
+        })
+    }
+
+    /// Ends a rollout, and with a roll back also the one that it took back; then the next one has its turn.
+    pub(in crate::fleet) fn finish(&mut self, id: RolloutId, outcome: &Outcome) {
+        self.revoke_unbegun(id);
+        let at = self.writer.at;
+        let Ok(rollout) = self.rollout_mut(id) else { return };
+        rollout.phase = RolloutPhase::Ended { outcome: outcome.clone() };
+        rollout.ended = Some(at);
+        let (kind, target) = (rollout.kind, rollout.target.clone());
+        self.note(Some(id), None, EventKind::RolloutEnded { outcome: outcome.clone() });
+        if *outcome == Outcome::Completed {
+            self.completed(id, kind, target);
+        }
+        if let RolloutKind::RollbackOf { rollout: cause, aborted } = kind {
+            let first = self.service.rollouts.get(&cause).is_some_and(|cause| cause.before.is_none());
+            self.finish(cause, &what_became_of_the_cause(outcome, aborted, first));
+        }
+        if self.service.active == Some(id) {
+            self.service.active = None;
+            self.forget_setbacks();
+            self.promote_next();
+        } else if self.service.next == Some(id) {
+            self.service.next = None;
+        }
+        self.forget_staged();
+    }
+
+    /// How often a host was set back counts within one rollout, however often what waits behind it is replaced.
+    pub(super) fn forget_setbacks(&mut self) {
+        let name = self.name;
+        let had = |record: &Arc<Host>| record.services.get(name).is_some_and(|here| here.setbacks != 0);
+        for record in self.hosts.values_mut().filter(|record| had(record)) {
+            if let Some(here) = Arc::make_mut(record).services.get_mut(name) {
+                here.setbacks = 0;
+            }
+        }
+    }
+
+    fn completed(&mut self, id: RolloutId, kind: RolloutKind, target: Option<Release>) {
+        let Some(target) = target else { return };
+        self.service.mixed = false;
+        if matches!(kind, RolloutKind::Push | RolloutKind::Rollback | RolloutKind::Restart) {
+            self.schedule_contract(id, &target);
+            self.service.completed.retain(|release| release.id != target.id);
+            self.service.completed.push(target);
+            let surplus = self.service.completed.len().saturating_sub(COMPLETED_KEPT);
+            self.service.completed.drain(..surplus);
+            self.quarantine_predecessor(id);
+        }
+    }
+}
+
+fn what_became_of_the_cause(rollback: &Outcome, aborted: bool, first: bool) -> Outcome {
+    match rollback {
+        Outcome::Completed if aborted => Outcome::Aborted,
+        Outcome::Completed if first => Outcome::Failed,
+        Outcome::Completed => Outcome::RolledBack,
+        _ => Outcome::RollbackFailed,
+    }
+}

@@ -1,0 +1,111 @@
+//! Pauses a rollout, and resumes one that is paused or halted.
+
+use crate::{
+    HostId, RolloutId,
+    fleet::{
+        Change, EventKind, Halt, Halting, Operator, PartState, Refusal, Reply, Rollout, RolloutPhase,
+        context::ServiceContext,
+    },
+};
+
+impl ServiceContext<'_> {
+    pub(in crate::fleet) fn pause(&mut self, by: &Operator) -> Result<Reply, Refusal> {
+        let id = self.active_id()?;
+        self.revoke_unbegun(id);
+        self.rollout_mut(id)?.paused = Some(by.clone());
+        self.note(Some(id), None, EventKind::Paused { by: by.clone() });
+        Ok(Reply::Done)
+    }
+
+    /// What `resume` is about: the rollout under way, or the one behind it when only that one is halted.
+    fn resumable(&self) -> Result<RolloutId, Refusal> {
+        let halted = |rollout: &&Rollout| matches!(rollout.phase, RolloutPhase::Halted { .. });
+        let waits = |rollout: &&Rollout| rollout.paused.is_some() || halted(rollout);
+        let active = self.service.active().filter(waits);
+        let found = active.or_else(|| self.service.next().filter(halted));
+        found.map_or_else(|| self.active_id(), |rollout| Ok(rollout.id))
+    }
+
+    /// Resumes each paused or halted rollout of the push, or none of them.
+    pub(in crate::fleet) fn resume_all(&mut self, by: &Operator) -> Result<Reply, Refusal> {
+        let id = self.resumable()?;
+        let waits = |it: &Rollout| it.paused.is_some() || matches!(it.phase, RolloutPhase::Halted { .. });
+        if !self.view().joint_members(self.rollout(id)?).any(waits) {
+            return self.resume(id, by);
+        }
+        let resume = |context: &mut Self| {
+            if waits(context.rollout(id)?) { context.resume(id, by).map(drop) } else { Ok(()) }
+        };
+        self.atomically(|context| context.for_joint(id, resume)).map(|()| Reply::Done)
+    }
+
+    fn resume(&mut self, id: RolloutId, by: &Operator) -> Result<Reply, Refusal> {
+        let rollout = self.rollout(id)?;
+        let goes_on = match rollout.phase {
+            RolloutPhase::Halted { why: Halt::BackupFailed { .. }, .. } => {
+                Some(if rollout.waves == 0 { RolloutPhase::Staging } else { RolloutPhase::Rolling })
+            }
+            // These answers are a part of the replicated state, and stay as they were released.
+            RolloutPhase::Halted { during: Halting::Migrating, .. } => {
+                let release = rollout.target.as_ref().map_or("RELEASE", |target| target.id.as_str());
+                let of = self.name;
+                return Err(Refusal::NotNow(format!(
+                    "the end of the migration is unknown; say how it ended: \
+                     `deployinator migration resolve {release} succeeded|failed|retry --service {of} --reason WHY`"
+                )));
+            }
+            RolloutPhase::Halted { during: Halting::Rolling, .. } => {
+                let target = rollout.target.as_ref().map(|target| &target.id);
+                if let Some(release) = target.filter(|target| self.service.quarantine.contains_key(*target)) {
+                    let of = self.name;
+                    return Err(Refusal::NotNow(format!(
+                        "the release is quarantined; `deployinator abort --service {of}` rolls back, or release it first: \
+                         `deployinator quarantine release {release} --service {of} --reason WHY`"
+                    )));
+                }
+                // After a downtime, a failed or forgotten migration must run again with all hosts stopped.
+                let starts_over = rollout.waves == 0
+                    || rollout.target.as_ref().is_some_and(|it| self.service.will_migrate(it));
+                Some(if rollout.downtime.stopped && starts_over {
+                    RolloutPhase::Staging
+                } else {
+                    RolloutPhase::Rolling
+                })
+            }
+            RolloutPhase::Halted { during: Halting::Staging, .. } => Some(RolloutPhase::Staging),
+            _ if rollout.paused.is_none() => {
+                return Err(Refusal::NotNow("it is neither paused nor halted".into()));
+            }
+            _ => None,
+        };
+        let is_ours = |change: &Change| change.purpose.rollout() == Some(id);
+        if goes_on == Some(RolloutPhase::Staging)
+            && let Some((host, _)) =
+                self.members().find(|(_, here)| here.change.as_ref().is_some_and(is_ours))
+        {
+            return Err(Refusal::HostNotFree { host: host.clone(), state: "still changing".into() });
+        }
+        // Nothing was touched yet: who is there now takes part.
+        let anew = (goes_on == Some(RolloutPhase::Staging))
+            .then(|| self.parts(rollout.target.as_ref(), rollout.kind));
+        let rollout = self.rollout_mut(id)?;
+        rollout.paused = None;
+        if goes_on.is_some() {
+            rollout.reset_after_halt(anew);
+        }
+        let failed = rollout.parts.iter().filter(|(_, part)| part.state == PartState::Failed);
+        let failed: Vec<HostId> = failed.map(|(host, _)| host.clone()).collect();
+        for host in failed.iter().filter(|_| goes_on.is_some()) {
+            self.set_part(id, host, PartState::Changing);
+            // Who still goes back has its turn afterwards.
+            if !self.host(host).is_ok_and(|here| here.change.as_ref().is_some_and(is_ours)) {
+                self.turn_again(id, host);
+            }
+        }
+        self.note(Some(id), None, EventKind::Resumed { by: by.clone() });
+        if let Some(phase) = goes_on {
+            self.set_phase(id, phase);
+        }
+        Ok(Reply::Done)
+    }
+}

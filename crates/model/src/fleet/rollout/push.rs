@@ -1,0 +1,170 @@
+//! Accepts or refuses a push.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Policy, Release, RolloutId, ServiceName,
+    fleet::{
+        Downtime, Operator, Outcome, Provenance, Refusal, Reply, RolloutKind, RolloutPhase,
+        context::ServiceContext, database::per_host_refusal,
+    },
+    policy::MigratePer,
+};
+
+/// The options of a push that need fleet level 3.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct PushOptions {
+    /// Further services that get the release after the first, in this order.
+    pub also: Vec<ServiceName>,
+    /// Stop all hosts before the migration.
+    pub downtime: bool,
+}
+
+/// The parts of a push.
+pub(in crate::fleet) struct Push<'a> {
+    pub(in crate::fleet) release: &'a Release,
+    pub(in crate::fleet) policy: Option<&'a Policy>,
+    pub(in crate::fleet) provenance: &'a Provenance,
+    pub(in crate::fleet) options: &'a PushOptions,
+    pub(in crate::fleet) by: &'a Operator,
+}
+
+impl ServiceContext<'_> {
+    /// The checks of the database depend on the new policy, so a refusal must undo that.
+    pub(in crate::fleet) fn push(&mut self, push: &Push<'_>) -> Result<Reply, Refusal> {
+        self.atomically(|context| {
+            let names: Vec<ServiceName> =
+                [context.name].into_iter().chain(&push.options.also).cloned().collect();
+            for (at, name) in names.iter().enumerate() {
+                if names[..at].contains(name) {
+                    return Err(Refusal::NotNow(format!("{name} is named twice")));
+                }
+                context.switch_to(name, |context| context.prepare_push(push))??;
+            }
+            // One migration for several services means that they have one database.
+            for name in
+                push.options.also.iter().filter(|_| push.release.migrates || 0 < push.release.generation())
+            {
+                context.share_with(name)?;
+            }
+            match context.joins(push, &names)? {
+                Some(rollout) => Ok(Reply::Joined(rollout)),
+                None => context.accept(push, &names).map(Reply::Accepted),
+            }
+        })
+    }
+
+    fn prepare_push(&mut self, Push { release, policy, options, by, .. }: &Push<'_>) -> Result<(), Refusal> {
+        self.start_if_restored(Some(release), by)?;
+        if self.members().next().is_none() {
+            return Err(Refusal::UnknownService { service: self.name.clone(), declared: Vec::new() });
+        }
+        if let Some(quarantine) = self.service.quarantine.get(&release.id) {
+            return Err(Refusal::Quarantined {
+                release: release.id.clone(),
+                reason: quarantine.reason.clone(),
+            });
+        }
+        if release.generation() < release.tolerates() {
+            return Err(Refusal::NotNow(format!(
+                "[schema] tolerates is {}, which is above generation {}",
+                release.tolerates(),
+                release.generation()
+            )));
+        }
+        if let Some(policy) = policy {
+            self.set_policy(policy, by)?;
+        }
+        let needs_one_migration =
+            0 < release.generation() || release.migrates && !crate::is_default(*options);
+        if needs_one_migration
+            && [self.service.policy.migrate, self.service.migrates_per(release)].contains(&MigratePer::Host)
+        {
+            return Err(per_host_refusal(self.name));
+        }
+        Ok(())
+    }
+
+    /// The rollout that does this already.
+    fn joins(&mut self, push: &Push<'_>, names: &[ServiceName]) -> Result<Option<RolloutId>, Refusal> {
+        let mut found = Vec::new();
+        for name in names {
+            let moving = |context: &mut Self| {
+                context.check_floor(push.release).map(|()| context.already_moving_to(push.release))
+            };
+            found.push(self.switch_to(name, moving)??);
+        }
+        let Some(id) = found[0].filter(|_| found.iter().all(|other| *other == found[0])) else {
+            return Ok(None);
+        };
+        let target = self.service.rollouts.get(&id).and_then(|it| it.target.as_ref());
+        if push.release.schema.is_some() && target.is_some_and(|it| it.schema != push.release.schema) {
+            return Err(Refusal::NotNow(format!(
+                "{id} ignored this release's deployinator.toml; change the release so that it gets a new id, and push that"
+            )));
+        }
+        if push.options.downtime && self.rollout(id).is_ok_and(|open| !open.downtime.requested) {
+            return Err(Refusal::Busy {
+                rollout: id,
+                phase: "deploying this release without downtime".into(),
+            });
+        }
+        Ok(Some(id))
+    }
+
+    fn accept(&mut self, push: &Push<'_>, names: &[ServiceName]) -> Result<RolloutId, Refusal> {
+        let (view, release, forced) = (self.view(), push.release, push.options.downtime);
+        let will_migrate =
+            self.service.will_migrate(release) && self.service.migrates_per(release) == MigratePer::Fleet;
+        // A partner's key counts too, or the first of two separate pushes would migrate while that partner serves.
+        let by_policy = view.sharing().any(|(_, it)| it.policy.downtime);
+        let downtime =
+            Downtime { requested: forced || by_policy && will_migrate, forced, ..Downtime::default() };
+        self.check_no_contract_skipped(release)?;
+        if will_migrate || !release.migrates {
+            self.check_tolerated(release, if downtime.requested { names } else { &[] })?;
+        }
+        let joint = if names.len() == 1 { &[] } else { names };
+        joint
+            .iter()
+            .try_for_each(|name| self.switch_to(name, |context| context.check_free_for_joint())?)?;
+        let begin = |context: &mut Self| {
+            let id = context.enqueue(release.clone(), RolloutKind::Push, push.by);
+            let rollout = context.rollout_mut(id)?;
+            (rollout.provenance, rollout.downtime, rollout.joint) =
+                (push.provenance.clone(), downtime, joint.to_vec());
+            if let Some(older) = context.replaced_at_once(id) {
+                context.inherit_downtime(older, id);
+                context.finish(older, &Outcome::Superseded { by: id });
+            }
+            Ok::<_, Refusal>(id)
+        };
+        let id = begin(self)?;
+        push.options.also.iter().try_for_each(|name| self.switch_to(name, begin)?.map(drop))?;
+        Ok(id)
+    }
+
+    /// The active rollout, if the push `id` takes its place without staging first.
+    fn replaced_at_once(&self, id: RolloutId) -> Option<RolloutId> {
+        let (active, new) = (self.service.active().filter(|active| active.id != id)?, self.rollout(id).ok()?);
+        (!new.joint.is_empty() || active.joint.is_empty() && self.is_before_gates(active))
+            .then_some(active.id)
+    }
+
+    /// A joint push does not queue, because its rollouts would get their turns at different times. It replaces a push that is
+    /// halted, or that has not passed its start gates.
+    fn check_free_for_joint(&self) -> Result<(), Refusal> {
+        let Some(active) = self.service.active() else { return Ok(()) };
+        let view = self.view();
+        let is_halted = view
+            .joint_members(active)
+            .chain([active])
+            .any(|it| matches!(it.phase, RolloutPhase::Halted { .. }));
+        if is_halted && active.paused.is_none() && self.service.is_replaceable(active)
+            || self.is_before_gates(active)
+        {
+            return Ok(());
+        }
+        Err(Refusal::Busy { rollout: active.id, phase: format!("{} in {}", active.phase, self.name) })
+    }
+}

@@ -1,0 +1,160 @@
+//! Quarantines a release that a person has found bad.
+//!
+//! The last completed release is never quarantined, because new hosts and failed changes depend on it.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    HostId, ReleaseId, RolloutId,
+    fleet::{
+        EventKind, MigrationState, Operator, Outcome, Refusal, Reply, Rollout, RolloutKind,
+        context::ServiceContext,
+    },
+};
+
+/// Why a release is kept from use.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Quarantine {
+    /// The rollout in which it failed.
+    pub rollout: Option<RolloutId>,
+    /// How.
+    pub reason: String,
+}
+
+fn reason(by: &Operator) -> String {
+    let separator = if by.reason.is_empty() { "" } else { ": " };
+    format!("marked as bad by {}{separator}{}", by.attribution(), by.reason)
+}
+
+impl ServiceContext<'_> {
+    pub(in crate::fleet) fn quarantine(
+        &mut self,
+        release: &ReleaseId,
+        rollout: Option<RolloutId>,
+        reason: &str,
+    ) {
+        if self.service.quarantine.contains_key(release) {
+            return;
+        }
+        self.service.quarantine.insert(release.clone(), Quarantine { rollout, reason: reason.to_owned() });
+        self.note(
+            rollout,
+            None,
+            EventKind::Quarantined { release: release.clone(), reason: reason.to_owned() },
+        );
+        let waits =
+            self.service.next().filter(|next| next.target.as_ref().is_some_and(|it| it.id == *release));
+        if let Some(next) = waits.map(|next| next.id) {
+            self.finish(next, &Outcome::Failed);
+        }
+    }
+
+    /// Whether the release is what hosts get and go back to: it has completed, so that a failure on one host does not condemn it.
+    pub(in crate::fleet) fn is_good(&self, release: &ReleaseId) -> bool {
+        self.service.last_completed().is_some_and(|good| good.id == *release)
+    }
+
+    /// The release may be used again, which includes another try of a migration that failed.
+    pub(in crate::fleet) fn release_quarantine(
+        &mut self,
+        release: &ReleaseId,
+        by: &Operator,
+    ) -> Result<Reply, Refusal> {
+        if self.service.quarantine.remove(release).is_none() {
+            return Err(Refusal::NotNow(format!("{release} is not quarantined")));
+        }
+        if let Some(known) = self.service.migrations.get_mut(release).map(Arc::make_mut) {
+            let states = std::iter::once(&mut known.fleet).chain(known.hosts.values_mut());
+            for state in states.filter(|state| matches!(state, MigrationState::Failed { .. })) {
+                *state = MigrationState::Never;
+            }
+        }
+        let hosts: Vec<HostId> = self.members().map(|(host, _)| host.clone()).collect();
+        for host in hosts {
+            let here = self.host_mut(&host)?;
+            here.failed.take_if(|(failed, _)| failed == release);
+        }
+        self.note(None, None, EventKind::QuarantineReleased { release: release.clone(), by: by.clone() });
+        Ok(Reply::Done)
+    }
+
+    pub(in crate::fleet) fn add_quarantine(
+        &mut self,
+        release: &ReleaseId,
+        by: &Operator,
+    ) -> Result<Reply, Refusal> {
+        if self.service.quarantine.contains_key(release) {
+            return Ok(Reply::Done);
+        }
+        let active =
+            self.service.active().filter(|it| it.target.as_ref().is_some_and(|target| target.id == *release));
+        if let Some(active) = active.filter(|it| it.kind != RolloutKind::Push) {
+            return Err(Refusal::Busy { rollout: active.id, phase: format!("deploying {release}") });
+        }
+        if active.is_some() || self.is_good(release) {
+            return Err(Refusal::NotNow(format!(
+                "{release} is the current release or is being rolled out; use `deployinator rollback --quarantine --service {} --reason WHY`",
+                self.name
+            )));
+        }
+        self.note(None, None, EventKind::Asked { what: format!("quarantine {release}"), by: by.clone() });
+        self.quarantine(release, None, &reason(by));
+        self.forget_staged();
+        Ok(Reply::Done)
+    }
+
+    /// Rolls back, and quarantines the release that the hosts leave. The caller undoes it all after a refusal.
+    pub(in crate::fleet) fn go_back_and_quarantine(&mut self, by: &Operator) -> Result<Reply, Refusal> {
+        let under_way = self
+            .service
+            .active
+            .and(self.service.meant())
+            .and_then(|id| self.service.rollouts.get(&id))
+            .cloned();
+        let is_returning = self.service.active().is_none_or(|active| active.kind == RolloutKind::Rollback);
+        let is_waiting = under_way.as_ref().is_some_and(|it| self.is_gated_and_untried(it));
+        let reply = self.go_back(by)?;
+        if let Some(rollout) = under_way.filter(|_| !is_returning) {
+            let Some(target) = rollout
+                .target
+                .as_ref()
+                .filter(|target| !self.is_good(&target.id) && !self.service.is_exempt(&rollout))
+            else {
+                return Err(Refusal::NotNow(format!(
+                    "{} deploys no new release; abort it, and then roll back",
+                    rollout.id
+                )));
+            };
+            if is_waiting {
+                return Err(Refusal::NotNow(format!(
+                    "{} has not deployed {} to any host; abort it, and then roll back or quarantine the bad release",
+                    rollout.id, target.id
+                )));
+            }
+            self.quarantine(&target.id, Some(rollout.id), &reason(by));
+        } else if let Some(id) = self.service.active {
+            self.rollout_mut(id)?.quarantines = Some(reason(by));
+            self.touch();
+        }
+        Ok(reply)
+    }
+
+    /// Such a push can wait for days, so the caller may well mean the release that serves.
+    fn is_gated_and_untried(&self, rollout: &Rollout) -> bool {
+        let view = self.view();
+        let members = || view.joint_members(rollout).chain([rollout]);
+        members().any(|it| view.is_gated(it))
+            && members().all(|it| it.waves == 0 && !it.downtime.stopped)
+            && self.members().all(|(_, here)| here.current != rollout.target)
+    }
+
+    /// Called when a rollout has completed, so that its predecessor is no longer needed.
+    pub(super) fn quarantine_predecessor(&mut self, id: RolloutId) {
+        let rollout = self.service.rollouts.get(&id);
+        if let Some((reason, before)) = rollout.and_then(|it| it.quarantines.clone().zip(it.before.clone())) {
+            self.quarantine(&before.id, Some(id), &reason);
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! The queue behind the active rollout. It holds one rollout, which waits for the active one or supersedes it.
+
+use crate::{
+    Release, RolloutId,
+    fleet::{
+        EventKind, LEVEL_3, Operator, Outcome, PartState, Refusal, RolloutKind, RolloutPhase,
+        context::ServiceContext,
+    },
+};
+
+impl ServiceContext<'_> {
+    /// The rollout that has this release as its target: under way, waiting, or completed with nothing left to do.
+    pub(super) fn already_moving_to(&self, release: &Release) -> Option<RolloutId> {
+        let same = |other: Option<&Release>| other.is_some_and(|other| other.id == release.id);
+        let waiting = self.service.next().filter(|next| same(next.target.as_ref()));
+        if let Some(next) = waiting {
+            return Some(next.id);
+        }
+        let Some(active) = self.service.active() else {
+            let all_there = self.members().all(|(_, here)| {
+                same(here.current.as_ref()) && !here.needs_repair(false) || here.excluded.is_some()
+            });
+            let mut completed = self.service.rollouts.values().rev();
+            let last = completed.find(|rollout| rollout.outcome() == Some(&Outcome::Completed))?;
+            return (all_there && !self.service.is_forgotten(release) && same(last.target.as_ref()))
+                .then_some(last.id);
+        };
+        let moving = !active.is_rollback() && self.service.next.is_none();
+        (moving && same(active.target.as_ref())).then_some(active.id)
+    }
+
+    /// Begins a rollout: at once, staging behind one that it may supersede, or waiting. The queue has one place, for the newest.
+    pub(super) fn enqueue(&mut self, release: Release, kind: RolloutKind, by: &Operator) -> RolloutId {
+        let stages = self.service.may_be_superseded();
+        let phase = if stages { RolloutPhase::Staging } else { RolloutPhase::Queued };
+        let id = self.begin(Some(release), kind, by, phase);
+        if self.service.active.is_none() {
+            self.service.active = Some(id);
+        } else if let Some(older) = self.service.next.replace(id) {
+            self.finish(older, &Outcome::Superseded { by: id });
+        }
+        id
+    }
+
+    /// A push that waits may stage as soon as it may take the active rollout's place.
+    pub(in crate::fleet) fn let_next_stage(&mut self) {
+        let queued =
+            self.service.next().filter(|next| next.phase == RolloutPhase::Queued).map(|next| next.id);
+        if let Some(next) = queued.filter(|_| self.service.may_be_superseded())
+            && let Ok(rollout) = self.rollout_mut(next)
+        {
+            rollout.phase = RolloutPhase::Staging;
+            // How long it had tried before it was queued is past: who has to fetch it now has the whole time.
+            rollout.elapsed.clear();
+            self.note(Some(next), None, EventKind::RolloutMoved { phase: RolloutPhase::Staging });
+        }
+    }
+
+    /// The rollout that waited has its turn. What it found when it was pushed is looked up again.
+    pub(super) fn promote_next(&mut self) {
+        let Some(id) = self.service.next.take() else { return };
+        self.service.active = Some(id);
+        let before = self.service.last_completed().cloned();
+        let Ok(rollout) = self.rollout(id) else { return };
+        let (target, kind, queued) =
+            (rollout.target.clone(), rollout.kind, rollout.phase == RolloutPhase::Queued);
+        let parts = self.parts(target.as_ref(), kind);
+        if let Ok(rollout) = self.rollout_mut(id) {
+            rollout.before = before;
+            rollout.parts = parts;
+            if queued {
+                rollout.elapsed.clear();
+            }
+        }
+        if queued {
+            self.set_phase(id, RolloutPhase::Staging);
+        }
+        self.touch();
+    }
+
+    /// A newer push, staged everywhere, takes the place of the active rollout. Hosts in mid-step finish; no other starts.
+    pub(super) fn take_over(&mut self, id: RolloutId) -> Result<(), Refusal> {
+        let active = self.service.active.ok_or(Refusal::NoRollout)?;
+        if self.service.next != Some(id) || !self.service.may_be_superseded() {
+            let phase = self.rollout(active)?.phase.to_string();
+            return Err(Refusal::Busy { rollout: active, phase });
+        }
+        // A pause is an operator's word about the service: nobody else's push ends it.
+        if self.rollout(active)?.paused.is_some() {
+            return Err(Refusal::Busy { rollout: active, phase: "paused".into() });
+        }
+        // No host is added, as staging was checked against those that take part. How far they are is looked up again: the old
+        // rollout has moved them since the push.
+        self.service.next = None;
+        self.service.active = Some(id);
+        self.inherit_downtime(active, id);
+        self.finish(active, &Outcome::Superseded { by: id });
+        self.forget_setbacks();
+        let rollout = self.rollout(id)?;
+        let mut now = self.parts(rollout.target.as_ref(), rollout.kind);
+        let drops_absent = LEVEL_3 <= self.level;
+        for (host, part) in &mut self.rollout_mut(id)?.parts {
+            if let Some(now) = now.remove(host).filter(|_| part.state != PartState::Dropped) {
+                *part = now;
+            } else if drops_absent {
+                // An excluded or drained host may no longer run the release that it had at the push.
+                part.state = PartState::Dropped;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,106 @@
+//! Starts rollbacks: on request, or after a rollout has failed or was aborted.
+
+use std::sync::Arc;
+
+use crate::{
+    HostId, Release, RolloutId,
+    fleet::{
+        Host, HostService, LEVEL_3, Operator, Outcome, PartState, PhaseKind, Refusal, Reply, RolloutKind,
+        RolloutPhase, context::ServiceContext,
+    },
+};
+
+impl ServiceContext<'_> {
+    pub(in crate::fleet) fn go_back(&mut self, by: &Operator) -> Result<Reply, Refusal> {
+        if let Some(active) = self.service.active() {
+            let id = active.id;
+            // To abort an operator's roll back would go forward again.
+            if active.is_rollback() || (LEVEL_3 <= self.level && active.kind == RolloutKind::Rollback) {
+                return Ok(Reply::Joined(id));
+            }
+            self.for_joint(id, |context| context.check_way_back(id))?;
+            // The newest word counts: what was pushed before it and waits is not begun after it.
+            if let Some(next) = self.service.next {
+                self.finish(next, &Outcome::Aborted);
+            }
+            self.abort(false, by)?;
+            return Ok(Reply::Accepted(self.service.active.unwrap_or(id)));
+        }
+        let present = self.service.last_completed().map(|release| release.id.clone());
+        let mut earlier = self.service.completed.iter().rev();
+        let fits = |release: &&Release| {
+            Some(&release.id) != present.as_ref() && !self.service.quarantine.contains_key(&release.id)
+        };
+        let release = earlier.find(fits).cloned().ok_or(Refusal::NothingBefore)?;
+        self.check_floor(&release)?;
+        Ok(Reply::Accepted(self.enqueue(release, RolloutKind::Rollback, by)))
+    }
+
+    /// Whether there is something to take back. Where a release has completed, hosts that an older rollout left elsewhere go to it by
+    /// themselves; where none has, only a roll back takes them away.
+    pub(in crate::fleet) fn has_touched(&self, id: RolloutId) -> bool {
+        let Ok(rollout) = self.rollout(id) else { return false };
+        let left_over = |here: &HostService| {
+            let changing = here.change.as_ref().is_some_and(|change| change.purpose.rollout().is_some());
+            here.current.is_some() || changing
+        };
+        let first = rollout.before.is_none() && !self.service.mixed;
+        0 < rollout.waves
+            || rollout.downtime.stopped
+            || (first && self.members().any(|(_, here)| left_over(here)))
+    }
+
+    /// Starts the roll back that a failed or aborted rollout causes. It needs no staging: what it goes back to is pinned.
+    pub(in crate::fleet) fn roll_back(&mut self, id: RolloutId, aborted: bool, by: &Operator) {
+        self.revoke_unbegun(id);
+        let Ok(rollout) = self.rollout(id) else { return };
+        let before = rollout.before.clone();
+        self.turn_back(id);
+        let kind = RolloutKind::RollbackOf { rollout: id, aborted };
+        let rollback = self.begin(before, kind, by, RolloutPhase::Rolling);
+        self.inherit_downtime(id, rollback);
+        self.set_phase(id, RolloutPhase::RollingBack { by: rollback });
+        self.service.active = Some(rollback);
+        if let Some(next) = self.service.next {
+            // A roll back is never superseded; the push waits until it is over.
+            self.set_phase(next, RolloutPhase::Queued);
+        }
+    }
+
+    /// Tells the hosts in mid-step of a rollout to go back instead of finishing.
+    fn turn_back(&mut self, id: RolloutId) {
+        let name = self.name;
+        let busy = |record: &&mut Arc<Host>| {
+            let change = record.services.get(name).and_then(|here| here.change.as_ref());
+            change.is_some_and(|change| change.purpose.rollout() == Some(id))
+        };
+        for record in self.hosts.values_mut().filter(busy) {
+            let change = Arc::make_mut(record).services.get_mut(name).and_then(|here| here.change.as_mut());
+            if let Some(change) = change {
+                change.revert =
+                    !matches!(change.phase, PhaseKind::Reverting | PhaseKind::Stuck | PhaseKind::Aborting);
+            }
+        }
+    }
+
+    /// Who is let in again during a roll back takes part in it, if it serves what is taken back: else that would be said to be
+    /// rolled back (P12) while it serves. So does who is in mid-step: it may end there. And so does who turns out to serve it, as its slot
+    /// was broken in mid-step.
+    pub(in crate::fleet) fn goes_back_too(&mut self, host: &HostId) {
+        let Some(rollout) = self.service.active() else { return };
+        let takes_part = rollout.parts.get(host).is_some_and(|part| part.state != PartState::Dropped);
+        if takes_part || !matches!(rollout.kind, RolloutKind::RollbackOf { .. }) {
+            return;
+        }
+        let (id, kind, target) = (rollout.id, rollout.kind, rollout.target.clone());
+        let Some(part) = self.parts(target.as_ref(), kind).remove(host) else { return };
+        let change = self.host(host).ok().and_then(|here| here.change.as_ref());
+        let has_slot = change.is_some_and(|change| change.purpose.rollout() == Some(id));
+        if LEVEL_3 <= self.level && has_slot && part.state == PartState::Pending {
+            // The host was excluded during its turn, which is still going on.
+            self.set_part(id, host, PartState::Changing);
+        } else if let Ok(rollout) = self.rollout_mut(id) {
+            rollout.parts.insert(host.clone(), part);
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Records which releases the hosts have staged.
+
+use std::sync::Arc;
+
+use crate::{
+    HostId, ReleaseId, RolloutId,
+    fleet::{Advance, Availability, EventKind, PartState, Refusal, RolloutPhase, context::ServiceContext},
+};
+
+impl ServiceContext<'_> {
+    pub(in crate::fleet) fn staged(&mut self, host: &HostId, release: &ReleaseId) -> Result<(), Refusal> {
+        let here = self.host_mut(host)?;
+        here.stage_trouble.remove(release);
+        if here.staged.insert(release.clone()) {
+            let rollout = self.rollout_with(release);
+            self.note(rollout, Some(host), EventKind::Staged { release: release.clone() });
+        }
+        Ok(())
+    }
+
+    pub(in crate::fleet) fn not_staged(
+        &mut self,
+        host: &HostId,
+        release: &ReleaseId,
+        reason: &str,
+    ) -> Result<(), Refusal> {
+        let here = self.host_mut(host)?;
+        let was_staged = here.staged.remove(release);
+        let before = here.stage_trouble.insert(release.clone(), reason.to_owned());
+        // Troubles of releases that nobody wants any more would pile up.
+        while 16 < here.stage_trouble.len() {
+            here.stage_trouble.pop_first();
+        }
+        if was_staged || before.as_deref() != Some(reason) {
+            let rollout = self.rollout_with(release);
+            let kind = EventKind::NotStaged { release: release.clone(), reason: reason.to_owned() };
+            self.note(rollout, Some(host), kind);
+        }
+        Ok(())
+    }
+
+    /// P9: every host that takes part has the release; only hosts whose silence is a fact may be left behind.
+    pub(in crate::fleet) fn end_staging(&mut self, id: RolloutId, dropped: &[HostId]) -> Result<(), Refusal> {
+        self.in_phase(id, &RolloutPhase::Staging)?;
+        self.check_gates(id, Advance::Start)?;
+        let rollout = self.rollout(id)?;
+        let target = rollout.target.clone();
+        let mut left = false;
+        for (host, part) in &rollout.parts {
+            if part.state == PartState::Dropped {
+                continue;
+            }
+            let here = self.host(host)?;
+            if dropped.contains(host) {
+                if here.availability != Availability::Unknown {
+                    return Err(Refusal::HostNotFree { host: host.clone(), state: "not silent".into() });
+                }
+                continue;
+            }
+            left = true;
+            if let Some(target) = target.as_ref().filter(|target| !here.staged.contains(&target.id)) {
+                return Err(Refusal::NotStaged { host: host.clone(), release: target.id.clone() });
+            }
+        }
+        if !left {
+            return Err(Refusal::NotNow("no host is left in the rollout".into()));
+        }
+        if self.service.active != Some(id) {
+            self.take_over(id)?;
+        }
+        for host in dropped {
+            if self.part(id, host).is_none_or(|part| part == PartState::Dropped) {
+                continue;
+            }
+            self.set_part(id, host, PartState::Dropped);
+            self.note(
+                Some(id),
+                Some(host),
+                EventKind::Dropped { reason: "silent until the staging deadline".into() },
+            );
+        }
+        self.review_downtime(id);
+        let migrates = self.rollout(id)?.downtime.requested
+            || target.is_some_and(|target| {
+                self.has_to_migrate(id, &target) || self.view().check_contracted(&target).is_err()
+            });
+        self.set_phase(id, if migrates { RolloutPhase::Migrating } else { RolloutPhase::Rolling });
+        self.halt_on_unknown_migration(id);
+        Ok(())
+    }
+
+    /// Forgets that releases are staged which hosts no longer have to keep: they may collect them at any time (P9).
+    pub(in crate::fleet) fn forget_staged(&mut self) {
+        let wanted: Vec<ReleaseId> = self.service.wanted().into_iter().map(|release| release.id).collect();
+        for record in self.hosts.values_mut() {
+            let Some(here) = record.services.get(self.name) else { continue };
+            let changing = here.change.iter().flat_map(|change| [&change.to, &change.from]).flatten();
+            let own: Vec<&ReleaseId> = changing.chain(&here.current).map(|release| &release.id).collect();
+            let kept = |release: &&ReleaseId| wanted.contains(release) || own.contains(release);
+            if here.staged.iter().all(|release| kept(&release)) {
+                continue;
+            }
+            let staged = here.staged.iter().filter(kept).cloned().collect();
+            if let Some(here) = Arc::make_mut(record).services.get_mut(self.name) {
+                here.staged = staged;
+            }
+        }
+    }
+}

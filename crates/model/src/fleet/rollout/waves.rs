@@ -1,0 +1,68 @@
+//! Starts and ends the waves of a rollout.
+
+use crate::{
+    HostId, RolloutId,
+    fleet::{Availability, EventKind, Part, PartState, Refusal, RolloutPhase, context::ServiceContext},
+};
+
+impl ServiceContext<'_> {
+    pub(in crate::fleet) fn start_wave(&mut self, id: RolloutId, hosts: &[HostId]) -> Result<(), Refusal> {
+        self.in_phase(id, &RolloutPhase::Rolling)?;
+        self.check_wave_gates(id, hosts)?;
+        let rollout = self.rollout_mut(id)?;
+        let free = |part: Option<&Part>| part == Some(&Part { wave: None, state: PartState::Pending });
+        if !rollout.wave_soaked || hosts.is_empty() || !hosts.iter().all(|host| free(rollout.parts.get(host)))
+        {
+            let (assumed, actual) =
+                ("the last wave has soaked, and these hosts wait".into(), "not so".into());
+            return Err(Refusal::Outdated { assumed, actual });
+        }
+        let wave = rollout.waves;
+        rollout.waves += 1;
+        rollout.wave_soaked = false;
+        for host in hosts {
+            if let Some(part) = rollout.parts.get_mut(host) {
+                part.wave = Some(wave);
+            }
+        }
+        self.note(Some(id), None, EventKind::WaveStarted { wave, hosts: hosts.to_vec() });
+        self.mark_started(id);
+        self.arm_alarms(id)
+    }
+
+    pub(in crate::fleet) fn end_wave(&mut self, id: RolloutId) -> Result<(), Refusal> {
+        self.in_phase(id, &RolloutPhase::Rolling)?;
+        let rollout = self.rollout_mut(id)?;
+        let wave = rollout.waves.checked_sub(1);
+        let mut parts = rollout.parts.values().filter(|part| part.wave == wave);
+        if wave.is_none()
+            || rollout.wave_soaked
+            || parts.any(|part| matches!(part.state, PartState::Pending | PartState::Changing))
+        {
+            let (assumed, actual) = ("the wave is done".into(), "not so".into());
+            return Err(Refusal::Outdated { assumed, actual });
+        }
+        rollout.wave_soaked = true;
+        self.note(Some(id), None, EventKind::WaveSoaked { wave: wave.unwrap_or_default() });
+        Ok(())
+    }
+
+    /// Goes from one wave to the next within a handoff. It was planned earlier, so whatever has changed since leaves it to the planner.
+    pub(in crate::fleet) fn roll_on(&mut self, id: RolloutId, wave: &[HostId]) {
+        let policy = &self.service.policy;
+        let may = !wave.is_empty()
+            && wave
+                .iter()
+                .all(|host| self.host(host).is_ok_and(|here| here.availability != Availability::Unknown))
+            && policy.wave_soak.is_zero()
+            && self.rollout(id).is_ok_and(|rollout| {
+                rollout.paused.is_none()
+                    && rollout.is_proven()
+                    && rollout.wave_size(policy).is_none_or(|size| wave.len() <= size as usize)
+                    && !self.view().is_gated(rollout)
+            });
+        if may {
+            let _ = self.end_wave(id).and_then(|()| self.start_wave(id, wave));
+        }
+    }
+}

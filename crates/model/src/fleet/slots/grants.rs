@@ -1,0 +1,182 @@
+//! Who may be out of service: every grant is checked against P1, P3, P6 and P9 here, whoever proposes it.
+
+use crate::{
+    HostId, Release, RolloutId,
+    fleet::{
+        Advance, Availability, Change, EventKind, MigrationState, PartState, PhaseKind, Purpose, Refusal,
+        RolloutPhase, context::ServiceContext,
+    },
+};
+
+/// The level from which on a slot is granted in the entry that frees it.
+pub(crate) const HANDS_OFF: u32 = 2;
+
+impl ServiceContext<'_> {
+    /// A slot for the host's part of a rollout.
+    pub(in crate::fleet) fn grant(&mut self, id: RolloutId, host: &HostId) -> Result<(), Refusal> {
+        let rollout = self.rollout(id)?;
+        let wave = rollout.waves.checked_sub(1);
+        let part = rollout.parts.get(host).map(|part| (part.wave, part.state));
+        let in_turn = part == Some((wave, PartState::Pending)) && wave.is_some();
+        if rollout.phase != RolloutPhase::Rolling
+            || self.service.active != Some(id)
+            || rollout.paused.is_some()
+            || !in_turn
+        {
+            return Err(Refusal::Outdated {
+                assumed: format!("{id} rolls and it is the turn of {host}"),
+                actual: format!("{}, wave {wave:?}, part {part:?}", rollout.phase),
+            });
+        }
+        self.view().check_turn(rollout)?;
+        self.check_gates(id, Advance::Turn)?;
+        let to = rollout.target.clone();
+        let slots = rollout.slots(&self.service.policy, self.max_unavailable());
+        self.give_slot(host, Purpose::Rollout(id), to, slots)?;
+        self.set_part(id, host, PartState::Changing);
+        Ok(())
+    }
+
+    /// A slot for the first of these hosts that may have one. They were named some entries ago; if none may, the planner looks again.
+    pub(in crate::fleet) fn hand_off(&mut self, id: RolloutId, next: &[HostId]) {
+        // Only the planner knows whether the alarms are still quiet.
+        if !self.service.policy.alarms.is_empty()
+            && self.rollout(id).is_ok_and(|it| !self.service.is_exempt(it))
+        {
+            return;
+        }
+        for host in next {
+            let heard = self.host(host).is_ok_and(|here| here.availability != Availability::Unknown);
+            if heard && self.grant(id, host).is_ok() {
+                return;
+            }
+        }
+    }
+
+    /// A slot for a host outside any rollout to reach the last completed release (P7).
+    pub(in crate::fleet) fn converge(&mut self, host: &HostId) -> Result<(), Refusal> {
+        let to = self.service.last_completed().cloned().ok_or(Refusal::NothingBefore)?;
+        if self.service.is_down() {
+            return Err(Refusal::NotNow("the service was stopped for a migration".into()));
+        }
+        let part = self.service.active.and_then(|active| self.part(active, host));
+        // A gate can hold the rollout for days, and a new host must serve meanwhile.
+        let view = self.view();
+        let is_new_at_gate = self.service.active().is_some_and(|it| {
+            self.host(host).is_ok_and(|here| it.leaves_empty(host, here))
+                && (it.gating.fired.is_some() || view.companions(it).iter().any(|it| view.is_gated(it)))
+        });
+        if matches!(part, Some(PartState::Pending | PartState::Changing | PartState::Changed))
+            && !is_new_at_gate
+        {
+            return Err(Refusal::HostNotFree {
+                host: host.clone(),
+                state: "part of the rollout under way".into(),
+            });
+        }
+        self.check_not_stopped()?;
+        self.give_slot(
+            host,
+            Purpose::Converge,
+            Some(to),
+            self.service.converge_slots(self.host(host)?, self.max_unavailable()),
+        )
+    }
+
+    /// A slot to leave service for a drain or a stop.
+    pub(in crate::fleet) fn park(&mut self, host: &HostId) -> Result<(), Refusal> {
+        self.check_park(host)?;
+        let to = self.host(host)?.current.clone();
+        self.record_slot(host, Purpose::Park, to)
+    }
+
+    pub(in crate::fleet) fn check_park(&self, host: &HostId) -> Result<(), Refusal> {
+        let here = self.host(host)?;
+        if self.service.stopped.is_some() && here.awaits_stop() {
+            return Ok(());
+        }
+        if here.parked.is_none() {
+            return Err(Refusal::NotNow(format!("nobody asked to drain {host}")));
+        }
+        self.check_free(host, Purpose::Park)?;
+        self.check_budget(host, self.max_unavailable())
+    }
+
+    fn give_slot(
+        &mut self,
+        host: &HostId,
+        purpose: Purpose,
+        to: Option<Release>,
+        limit: u32,
+    ) -> Result<(), Refusal> {
+        self.check_not_stopped()?;
+        self.check_free(host, purpose)?;
+        self.check_budget(host, limit)?;
+        if let Some(to) = &to {
+            self.check_release(host, to)?;
+        }
+        if self.name.is_system() {
+            return self.give_host_slot(host, purpose, to);
+        }
+        self.record_slot(host, purpose, to)
+    }
+
+    pub(in crate::fleet) fn record_slot(
+        &mut self,
+        host: &HostId,
+        purpose: Purpose,
+        to: Option<Release>,
+    ) -> Result<(), Refusal> {
+        let fence = self.writer.fence();
+        let order = self.order(self.host(host)?, purpose, to.as_ref());
+        let first_overlap = self.is_first_overlap(self.host(host)?, order);
+        let here = self.host_mut(host)?;
+        let (from, phase) = (here.current.clone(), PhaseKind::Granted);
+        let release = to.as_ref().map(|release| release.id.clone());
+        here.change = Some(Change {
+            fence,
+            purpose,
+            to,
+            from,
+            phase,
+            revert: false,
+            order,
+            first_overlap,
+            ran_twice: false,
+        });
+        self.note(purpose.rollout(), Some(host), EventKind::Granted { fence, to: release });
+        Ok(())
+    }
+
+    fn check_free(&self, host: &HostId, purpose: Purpose) -> Result<(), Refusal> {
+        let here = self.host(host)?;
+        let state = match (&here.change, &here.excluded, &here.parked) {
+            (Some(change), _, _) => format!("{} already", change.phase),
+            (None, Some(_), _) if purpose != Purpose::Park => "excluded".into(),
+            (None, _, Some(_)) if purpose != Purpose::Park => "drained for maintenance".into(),
+            _ => return self.check_no_system_change(host),
+        };
+        Err(Refusal::HostNotFree { host: host.clone(), state })
+    }
+
+    /// P3, P6, P9 and P14: migrated, not quarantined, staged, and not below the floor.
+    fn check_release(&self, host: &HostId, release: &Release) -> Result<(), Refusal> {
+        self.check_floor(release)?;
+        if let Some(quarantine) = self.service.quarantine.get(&release.id) {
+            return Err(Refusal::Quarantined {
+                release: release.id.clone(),
+                reason: quarantine.reason.clone(),
+            });
+        }
+        match self.service.migration(release, host) {
+            MigrationState::NotNeeded | MigrationState::Succeeded => (),
+            state => {
+                return Err(Refusal::NotMigrated { release: release.id.clone(), state: state.word().into() });
+            }
+        }
+        if !self.host(host)?.staged.contains(&release.id) {
+            return Err(Refusal::NotStaged { host: host.clone(), release: release.id.clone() });
+        }
+        Ok(())
+    }
+}
