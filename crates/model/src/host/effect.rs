@@ -1,4 +1,4 @@
-//! What the host machine wants done. Only [`Effect::Persist`] has an order: it is done before anything after it in the list begins.
+//! The outputs of the host machine: actions for the agent to execute.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -8,143 +8,116 @@ use crate::{
     fleet::{Report, TaskStep},
 };
 
-/// One thing to do. Those with a ticket may begin in any order, and are answered later by the event named; every one of them must be
-/// answered within a deadline of its own, with a fault if need be.
+/// An action to execute. Effects with a ticket may run in any order. The caller must respond to each with the named
+/// event and the same ticket, and must turn a timeout into a fault.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
     /// Write the ledger durably *before* anything after it in the list begins.
     Persist(Box<Ledger>),
-    /// Ask the supervisor what runs. Answered by `Observed`.
+    /// Query the supervisor for the state of the processes. Answered by `Observed`.
     Observe {
-        /// To answer with.
         ticket: Ticket,
     },
-    /// Ask the balancer. Answered by `StandingRead`. Never sent for a headless service.
+    /// Query the balancer for the target's health. Answered by `StandingRead`. Never sent for a headless service.
     QueryStanding {
-        /// To answer with.
         ticket: Ticket,
-        /// How old an answer may be that somebody else was given; zero where only one of now will do.
+        /// Maximum age of a cached response. Zero requires a new request.
         age: Duration,
     },
-    /// Ask the store what is staged. Answered by `StagedRead`.
+    /// List the staged releases. Answered by `StagedRead`.
     QueryStaged {
-        /// To answer with.
         ticket: Ticket,
     },
     /// Fetch, verify and pin. Answered by `StageEnded`.
     Stage {
-        /// To answer with.
         ticket: Ticket,
-        /// The release.
         release: Release,
-        /// Not before the balancer is known to be usable.
+        /// Check first that the balancer is usable.
         preflight: bool,
     },
-    /// Remove old releases, but none of these. Answered by `Collected`.
+    /// Remove old releases, except those in `keep`. Answered by `Collected`.
     Collect {
-        /// To answer with.
         ticket: Ticket,
-        /// What must stay.
         keep: BTreeSet<ReleaseId>,
     },
-    /// Look whether anything makes a start fail for certain, and change nothing. Answered by `LookedAhead`.
+    /// Run the read-only checks for conditions that are certain to fail a start. Answered by `LookedAhead`.
     LookAhead {
-        /// To answer with.
         ticket: Ticket,
         /// The releases that may be started; each is staged.
         releases: Vec<Release>,
-        /// Nothing of the service serves or runs here: whoever listens on its port is somebody else.
+        /// The service does not run here yet, so any listener on its port is another program.
         first: bool,
-        /// The start would be on the other side, beside what runs. What the balancer says about that may be so old.
+        /// Set if the start would be on the other side: the maximum age of the balancer's cached settings.
         beside: Option<Duration>,
     },
     /// Deregister. Answered by `Left`.
     Leave {
-        /// To answer with.
         ticket: Ticket,
-        /// What is to be started as soon as it has left: it is verified meanwhile.
+        /// The release to start next. It is verified during the drain.
         next: Option<ReleaseId>,
     },
     /// Register. Answered by `Joined`.
     Join {
-        /// To answer with.
         ticket: Ticket,
     },
     /// Stop the service's process. Answered by `Stopped`.
     Stop {
-        /// To answer with.
         ticket: Ticket,
-        /// The grant.
         fence: Fence,
-        /// From SIGTERM to SIGKILL.
+        /// The time between SIGTERM and SIGKILL.
         grace: Duration,
         /// No process follows, so clients must not wait at a held socket.
         close_socket: bool,
     },
-    /// Verify the staged release, unless that was done while the host left, and start its `bin/serve`; it is not restarted when it exits, until it is to be kept. Answered by `Started`.
+    /// Verify the staged release, unless that was done during the drain, and start its `bin/serve`. The keeper does not
+    /// restart the process until `KeepRunning` enables that. Answered by `Started`.
     VerifyAndStart {
-        /// To answer with.
         ticket: Ticket,
-        /// The grant.
         fence: Fence,
-        /// The release.
         release: Release,
     },
-    /// Have the keeper restart the process of this fence when it exits, or no longer. Answered by `Kept`.
+    /// Enable or disable automatic restarts of the process. Answered by `Kept`.
     KeepRunning {
-        /// To answer with.
         ticket: Ticket,
-        /// The grant the process was started under.
         fence: Fence,
-        /// Whether.
         keep: bool,
     },
-    /// Probe the service once. Answered by `Probed`. Never sent where no probe is configured.
+    /// Probe the service once. Answered by `Probed`. Never sent if no probe is configured.
     Probe {
-        /// To answer with.
         ticket: Ticket,
     },
     /// Verify the staged release and start its `bin/migrate`, unless it was started under this grant. Answered by `MigrateCalled`.
     Migrate {
-        /// To answer with.
         ticket: Ticket,
-        /// The grant.
         fence: Fence,
-        /// The release.
         release: Release,
         /// The program: the migration, the contract, or the backup before either.
         step: TaskStep,
     },
     /// Stop a running migration. Answered by `MigrationStopped`.
     StopMigration {
-        /// To answer with.
         ticket: Ticket,
-        /// The grant.
         fence: Fence,
-        /// From SIGTERM to SIGKILL.
+        /// The time between SIGTERM and SIGKILL.
         grace: Duration,
     },
-    /// Read the end of what was written under a grant, at most [`super::TAIL_LIMIT_BYTES`]. Answered by `TailRead`.
+    /// Read the last [`super::TAIL_LIMIT_BYTES`] of the output under a fence. Answered by `TailRead`.
     ReadTail {
-        /// To answer with.
         ticket: Ticket,
-        /// The grant.
         fence: Fence,
-        /// What `bin/migrate` wrote, not `bin/serve`.
+        /// Read the output of `bin/migrate` instead of `bin/serve`.
         migration: bool,
     },
-    /// Propose a report to the fleet, again and again until it is answered, by `ReportAnswered`. There is never more than one unanswered.
+    /// Propose a report, and retry until the fleet responds. At most one is in flight. Answered by `ReportAnswered`.
     Propose {
-        /// To answer with.
         id: ReportId,
-        /// What happened.
         report: Report,
     },
-    /// Tell whoever reads the agent's log.
+    /// Write a line to the agent's log.
     Log(String),
-    /// Do it with the ports, keepers and targets of side B. Answered like the effect itself.
+    /// Execute the inner effect with the ports, keepers and targets of side B.
     Beside(Box<Effect>),
-    /// Do it with the keepers and targets of these instances only. Answered like the effect itself; an observation covers all instances.
+    /// Execute the inner effect for these instances only. An observation in the response still covers all instances.
     Only(Instances, Box<Effect>),
 }
 
@@ -160,7 +133,7 @@ impl Effect {
         Self::Only(instances, Box::new(self))
     }
 
-    /// The instances that it is limited to, and what is to be done with them.
+    /// Unwraps [`Effect::Only`] into its instances and the inner effect.
     #[must_use]
     pub fn by_instances(self) -> (Option<Instances>, Self) {
         match self {
@@ -169,7 +142,7 @@ impl Effect {
         }
     }
 
-    /// The side that it is about, and what is to be done there.
+    /// Unwraps [`Effect::Beside`]. Any other effect applies to side A.
     #[must_use]
     pub fn by_side(self) -> (Side, Self) {
         match self {

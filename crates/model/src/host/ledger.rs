@@ -1,4 +1,4 @@
-//! What the host machine remembers over restarts of the agent and of the host. Observations are no part of it.
+//! The host machine's persistent state, which survives agent restarts and reboots. It contains no observations.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -13,41 +13,40 @@ use crate::{
     fleet::{COMPLETED_KEPT, Order, PhaseKind, Report, ServiceAssignment},
 };
 
-/// Releases whose migration is remembered, for the case that the cluster forgets it in a recovery.
+/// The number of migrations to remember, in case the cluster loses them in a recovery.
 const MIGRATIONS_KEPT: usize = 64;
 
-/// The durable memory of one service on one host.
+/// The persistent state of one service on one host.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Ledger {
-    /// The release last in soaked service: what is started after a reboot.
+    /// The last release that passed its soak. It is started after a reboot.
     pub serving: Option<Release>,
-    /// Those before it, oldest first, as far back as `rollback` goes.
+    /// Earlier releases, oldest first, as far back as `rollback` can go.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub served_before: VecDeque<ReleaseId>,
-    /// It was started again outside a change, and has not been in service since: it is joined without asking.
+    /// The service was restarted outside a change and is not in service yet. It joins the balancer without a grant.
     pub returning: bool,
-    /// How to wait, as the fleet said last.
+    /// The policy from the latest assignment.
     pub policy: Policy,
-    /// The newest grant that was begun.
+    /// The fence of the newest grant that was begun or declined.
     pub fence: Option<Fence>,
-    /// The change under way.
+    /// The change in progress.
     pub change: Option<Change>,
-    /// Which side serves and what is left on the other; none while side B is not in use.
+    /// `None` while side B is not in use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sides: Option<Sides>,
     /// The last migration granted to this host.
     pub migration: Option<MigrationNote>,
-    /// The grants of migrations before that, oldest first: one for each release, and no more than are needed after a recovery.
+    /// Earlier migration grants, oldest first and one for each release. Used for cluster recovery.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub migrated_before: VecDeque<(Fence, Release)>,
     /// Reports that the fleet has not answered yet, in order.
     pub reports: VecDeque<Unanswered>,
-    /// The last report's name.
     pub last_report: ReportId,
 }
 
 impl Ledger {
-    /// The newest incarnation that this host has obeyed here.
+    /// The newest cluster incarnation whose grants this host has acted on.
     #[must_use]
     pub fn obeyed(&self) -> Option<Incarnation> {
         let change = self.change.as_ref().map(|change| change.fence);
@@ -55,7 +54,7 @@ impl Ledger {
         [self.fence, change, migration].into_iter().flatten().max().map(|fence| fence.incarnation)
     }
 
-    /// The release that may be started after a reboot when nothing can be recorded: the one that served, unless a change or a drain is under way.
+    /// The release that may be started after a reboot if the ledger is not writable. `None` during a change or a drain.
     #[must_use]
     pub fn last_served(&self) -> Option<&Release> {
         self.serving.as_ref().filter(|_| self.change.is_none())
@@ -84,7 +83,7 @@ impl Ledger {
         self.served_before.iter().chain(self.serving.iter().chain(changing).map(|release| &release.id))
     }
 
-    /// Puts a new migration in the place of the one noted, which is remembered.
+    /// Records a new migration, and moves the previous one to `migrated_before`.
     pub(super) fn note(&mut self, note: MigrationNote) {
         if let Some(before) = self.migration.replace(note) {
             self.migrated_before.push_back((before.fence, before.release));
@@ -98,58 +97,55 @@ impl Ledger {
         self.migrated_before = kept;
     }
 
-    /// The last migration that was granted to this host, for the fleet.
+    /// The fence and release of the last migration granted to this host.
     #[must_use]
     pub fn migrated(&self) -> Option<(Fence, Release)> {
         self.migration.as_ref().map(|note| (note.fence, note.release.clone()))
     }
 }
 
-/// A change under way.
+/// A change in progress.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Change {
-    /// Its grant.
     pub fence: Fence,
-    /// The release to end with; none: nothing is to run.
+    /// The new release. `None` stops the service.
     pub goal: Option<Release>,
-    /// What the host had.
+    /// The old release, according to the grant.
     pub from: Option<Release>,
     /// Whether `from` may be started again.
     pub fallback: bool,
-    /// Stay out once stopped, until told otherwise.
+    /// Stay stopped until the host is admitted again.
     pub park: bool,
-    /// How far it is.
     pub phase: Phase,
-    /// How long the present wait had lasted when this was written.
+    /// The time spent in the current step, as of the last checkpoint.
     pub elapsed: Duration,
-    /// How long it will have lasted when the drain is over at the latest, by the balancer's account.
+    /// The value of `elapsed` by which the drain will be over, according to the balancer.
     #[serde(default, rename = "drained_by", skip_serializing_if = "Option::is_none")]
     pub drain_limit: Option<Duration>,
-    /// The phase that was reported last.
+    /// The last phase reported to the fleet.
     pub told: PhaseKind,
-    /// How often the host was frozen in the present wait.
+    /// The freezes during the current step.
     #[serde(default)]
     pub frozen: Freezes,
-    /// The order of its steps.
     #[serde(default, skip_serializing_if = "Order::replaces")]
     pub order: Order,
-    /// The grant of a process that joins again without a start.
+    /// The fence of a running process that rejoins the balancer without a restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rejoins: Option<Fence>,
-    /// It is done only when the new release has outlived the old process.
+    /// The change completes only after the new release has outlived the old process.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub first_overlap: bool,
-    /// Its progress through the instances; none if they change together.
+    /// `None` if all instances change together.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub batches: Option<Batches>,
-    /// It suspends the service for a system change, and is not reported to the fleet.
+    /// The change suspends the service for a system change, and is not reported to the fleet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub for_system: bool,
 }
 
 impl Change {
-    /// Whether it rests for a maintenance that is over, as an assignment of this revision says: its slot was taken from it, nobody
-    /// wants it out any more, and no other grant says what to do instead.
+    /// Whether the host is still parked although its slot was broken, the maintenance has ended, and it has no new grant.
+    /// An assignment from before the change proves none of this.
     pub(super) fn rests_for_nothing(&self, revision: Revision, assigned: &ServiceAssignment) -> bool {
         let newer = self.fence.revision <= revision;
         self.phase == Phase::Parked
@@ -159,40 +155,40 @@ impl Change {
             && !self.for_system
     }
 
-    /// Whether the host could not go back.
+    /// Whether the rollback has failed or is not allowed.
     #[must_use]
     pub fn is_stuck(&self) -> bool {
         matches!(self.phase, Phase::Stuck { .. })
     }
 
-    /// The grant under which the process runs that it is about.
+    /// The fence of the process that the change is putting in service.
     pub(super) fn under(&self) -> Fence {
         self.rejoins.unwrap_or(self.fence)
     }
 
-    /// The fence that its processes must run under. None in a rollback in batches, where untouched instances keep an older one.
+    /// The fence that the processes must run under. `None` in a batched rollback, where untouched instances keep an older one.
     pub(super) fn required_fence(&self) -> Option<Fence> {
         (self.batches.is_none() || self.phase.is_going()).then(|| self.under())
     }
 
-    /// Whether a process may join that is still draining.
+    /// Whether the change may register a target that is still draining.
     pub(super) fn may_rejoin(&self) -> bool {
         self.rejoins.is_some() || self.batches.is_some() && !self.phase.is_going()
     }
 
-    /// Begins the wait of another phase.
+    /// Enters `phase`, and resets the per-step fields.
     pub(super) fn enter(&mut self, phase: Phase) {
         (self.phase, self.elapsed) = (phase, Duration::ZERO);
         (self.drain_limit, self.frozen) = (None, Freezes::default());
     }
 
-    /// The fleet's word for a phase of it. To clear the empty side is part of starting there.
+    /// The phase as reported to the fleet. In an overlap, clearing the empty side counts as starting.
     pub(super) fn kind_of(&self, phase: &Phase) -> PhaseKind {
         phase.kind().max(self.order.first())
     }
 
-    /// Whether it lost a new process after joining and drains again, with no old release to restart. An abort would then leave
-    /// the other new processes running.
+    /// Whether the host lost a new process after joining and is draining again, with no old release to restart.
+    /// An abort would then leave the other new processes running.
     pub(super) fn must_finish_drain(&self, way_back: WayBack) -> bool {
         matches!(self.phase, Phase::Going { step } if step < Step::Stopping)
             && matches!(self.told, PhaseKind::Joining | PhaseKind::Soaking)
@@ -201,63 +197,55 @@ impl Change {
     }
 }
 
-/// How often a host was frozen, and for how long in all.
+/// The number and total duration of a host's freezes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Freezes {
-    /// How often.
     pub times: u32,
-    /// How long in all.
     pub length: Duration,
 }
 
-/// What was done about a migration grant.
+/// This host's progress on a migration grant.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct MigrationNote {
-    /// The grant.
     pub fence: Fence,
-    /// The release.
     pub release: Release,
-    /// How far it is.
     pub state: MigrationProgress,
-    /// How long it had been so when this was written.
+    /// The time spent in `state`, as of the last checkpoint.
     pub elapsed: Duration,
-    /// How often the host was frozen while it ran.
+    /// The freezes during the migration.
     #[serde(default)]
     pub frozen: Freezes,
 }
 
-/// How far a migration is, as this host reported it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MigrationProgress {
-    /// It may have been started; only the supervisor's record says so.
+    /// The migration may have started. Only the supervisor's record can confirm that.
     Called,
-    /// It was seen to be started.
+    /// The start is confirmed.
     Started,
-    /// Its deadline passed, and it is being stopped.
+    /// The migration has timed out and is being stopped.
     Overdue,
-    /// Its end was reported.
+    /// The result was reported, or the grant was withdrawn.
     Ended,
 }
 
-/// A report that waits for its answer.
+/// A report that the fleet has not acknowledged yet.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Unanswered {
-    /// Its name.
     pub id: ReportId,
-    /// What happened.
     pub report: Report,
 }
 
-/// A ledger as it lies on disk: tagged with its version.
+/// The versioned on-disk format of the ledger.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "version", rename_all = "snake_case")]
 pub enum Stored {
     /// The first format.
     V1(Box<Ledger>),
-    /// The same while side B is in use. An agent that knows one side only would start a second copy, so it must refuse the file.
+    /// Written while side B is in use. An agent without support for sides would start a second copy, so it must reject the file.
     V2(Box<Ledger>),
-    /// The same during a change in batches. An agent that knows no batches would stop instances that have not drained.
+    /// Written during a batched change. An agent without support for batches would stop instances that have not drained.
     V3(Box<Ledger>),
 }
 

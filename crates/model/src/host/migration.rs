@@ -1,4 +1,4 @@
-//! Runs `bin/migrate`, `bin/contract` or the backup under a grant: at most once, whatever the record of the supervisor leaves open.
+//! Runs `bin/migrate`, `bin/contract` or the backup at most once per grant, even if the supervisor's record is inconclusive.
 
 use std::time::Duration;
 
@@ -13,18 +13,18 @@ use crate::{
     fleet::{MigrationEnd, MigrationGrant, Report},
 };
 
-/// How often the length of a run is written down.
+/// How often the elapsed time is persisted.
 const CHECKPOINT: Duration = Duration::from_secs(10);
 
-/// The wait for a migration.
+/// The in-memory state of a migration.
 #[derive(Debug, Default)]
 pub(super) struct Run {
     since: Timestamp,
     before: Duration,
     checkpoint: Timestamp,
-    /// The ledger's note was read after a restart.
+    /// The elapsed time has been restored from the ledger.
     resumed: bool,
-    /// Why it is not started.
+    /// The reason why the migration cannot start yet.
     trouble: Option<String>,
 }
 
@@ -37,7 +37,6 @@ impl Run {
         self.before + now.since(self.since)
     }
 
-    /// Why it is not started.
     pub(super) fn trouble(&self) -> Option<&str> {
         self.trouble.as_deref()
     }
@@ -48,7 +47,7 @@ impl Host {
         self.assigned.as_ref()?.1.migrate.as_ref()
     }
 
-    /// What the supervisor's record says of the migration noted, under its own grant.
+    /// The supervisor's record of this migration. A record for another release or fence counts as not started.
     fn migration_record(&self, note: &MigrationNote) -> MigrationRun {
         match self.seen.observed.as_ref().and_then(|observed| observed.migration.as_ref()) {
             Some((release, seen)) if *release == note.release.id && under(*seen) == Some(note.fence) => *seen,
@@ -56,13 +55,13 @@ impl Host {
         }
     }
 
-    /// Whether one runs here, under whatever grant.
+    /// Whether a migration is running under any grant.
     fn migrates(&self) -> bool {
         let record = self.seen.observed.as_ref().and_then(|observed| observed.migration.as_ref());
         record.is_some_and(|(_, seen)| matches!(seen, MigrationRun::Running { .. }))
     }
 
-    /// Does what the grant and the record ask for.
+    /// Advances the migration according to its grant and the supervisor's record.
     pub(super) fn migrate(&mut self, now: Timestamp) {
         self.resume_migration(now);
         self.take_migration_grant(now);
@@ -89,7 +88,7 @@ impl Host {
         }
     }
 
-    /// So much time has passed in which the host was frozen, and `bin/migrate` with it. It does not count, unless that is too often.
+    /// Extends the migration's deadline by the duration of a freeze, unless the host has frozen too often.
     pub(super) fn thaw_migration(&mut self, gap: Duration) {
         let under_way = |state| matches!(state, MigrationProgress::Called | MigrationProgress::Started);
         let counts = self.ledger.migration.as_ref();
@@ -118,7 +117,7 @@ impl Host {
         let note = MigrationNote {
             fence: grant.fence,
             release: grant.release.clone(),
-            // The fleet was told that it was started: only the record can say how it went on.
+            // If the fleet already knows of a start, never start again: only the supervisor's record can give the result.
             state: if started { MigrationProgress::Started } else { MigrationProgress::Called },
             elapsed: Duration::ZERO,
             frozen: Freezes::default(),
@@ -142,8 +141,8 @@ impl Host {
         self.calls.stop_migration.plan(now);
     }
 
-    /// The fleet believes that a migration runs whose end it was told: that was lost, as after a cluster was rebuilt. The record still has it,
-    /// unless this host has obeyed another grant since.
+    /// Rebuilds the final report of a migration whose result the fleet has lost, for example in a cluster rebuild.
+    /// The result is unknown if this host has accepted another grant since.
     pub(super) fn migration_ended_unheard(&self) -> Option<Report> {
         let (grant, note) = (self.migration_grant()?, self.ledger.migration.as_ref()?);
         if note.fence < grant.fence {
@@ -159,7 +158,7 @@ impl Host {
             return None;
         }
         let end = match self.migration_record(note) {
-            // The deadline may have caused it, which the ledger does not keep.
+            // The signal may have come from a timeout, which the ledger does not record.
             MigrationRun::Ended { exit: Exit::Signal(signal), .. } => MigrationEnd::Unknown {
                 reason: format!("killed by signal {signal}, perhaps at its deadline"),
             },
@@ -174,19 +173,18 @@ impl Host {
         Some(Report::MigrationEnded { fence: note.fence, end, tail: "".into() })
     }
 
-    /// Starts it, if the fleet still wants that, and it is here, and nothing else runs.
+    /// Starts the migration once its release is staged and no other migration is running, if the grant still holds.
     fn call_migrate(&mut self, note: &MigrationNote, now: Timestamp) {
         let (fence, limit) = (note.fence, self.policy().deadlines.stage);
-        // A replica that was just started knows less than this host obeyed before: it does not say that the lock was taken away.
+        // A restarted replica may lag behind the grant. Its assignment does not prove that the lock was revoked.
         let since = self.assigned.as_ref().is_some_and(|(revision, _)| fence.revision <= *revision);
         let step = match self.migration_grant() {
             Some(grant) if grant.fence == fence && !grant.started => grant.step,
             Some(grant) if grant.fence == fence => return self.miss_record(now),
-            // Of no lock, or of an older one.
             _ if !since => return,
             _ => return self.note_migration(MigrationProgress::Ended, now),
         };
-        // There is no record of this one: what runs is another.
+        // This migration has no record, so any running migration is a different one.
         let waits_for = if self.migrates() {
             Some("another migration still runs here".to_owned())
         } else if !self.is_staged(&note.release.id) {
@@ -214,7 +212,7 @@ impl Host {
         }
     }
 
-    /// It was started, but there is no record of it. When the supervisor has said so on being asked, nobody knows how it ended.
+    /// Handles a started migration without a record. Once a direct query confirms that, the result is unknown.
     fn miss_record(&mut self, now: Timestamp) {
         if self.seen.asked {
             let reason = "it was started, and the supervisor has no record of it".to_owned();
@@ -246,7 +244,7 @@ impl Host {
         }
     }
 
-    /// It was stopped at its deadline. A database goes on with a statement whose client is gone, and may still commit it.
+    /// The result after a timeout is unknown, because a database may still commit a statement whose client is gone.
     fn overdue(&self, frozen: Freezes) -> MigrationEnd {
         let deadline = words(self.policy().deadlines.migrate);
         let is_backup = self.migration_grant().is_some_and(|grant| grant.step.task.is_backup());
@@ -304,7 +302,7 @@ impl Host {
         }
     }
 
-    /// Whether it was started, only the record says: the supervisor is asked before it is told again.
+    /// Schedules a retry, and queries the supervisor first: the failed call may have started the migration.
     fn migrate_again(&mut self, trouble: String, now: Timestamp) {
         self.seen.asked = false;
         self.calls.observe.plan(now);
@@ -332,7 +330,7 @@ impl Host {
         self.calls.stop_migration.failed(trouble, now, KEEPER_BACKOFF, self.setup.seed);
     }
 
-    /// What is to be looked at when, of a migration.
+    /// The migration's timeout and its next checkpoint.
     pub(super) fn migration_deadlines(&self) -> [Option<Timestamp>; 2] {
         let limit = match self.ledger.migration.as_ref().map(|note| note.state) {
             Some(MigrationProgress::Called) => self.policy().deadlines.stage,

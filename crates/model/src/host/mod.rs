@@ -1,9 +1,12 @@
-//! Changes one service on one host, and watches over it in between.
+//! The host machine: changes the release of one service on one host, and monitors the service between changes.
 //!
-//! Promise: P4's order in every change and on every way back; nothing is disturbed without a grant that the fleet has just
-//! confirmed; once begun, a change ends without any answer from the fleet; after a crash at any instruction it goes on from the
-//! [`Ledger`] and from what it observes, never from memory (P8).
-//! Absent on purpose: I/O, clocks, randomness, async. The agent calls [`Host::handle`] and carries out the [`Effect`]s.
+//! Guarantees:
+//! - Every change and every rollback takes its steps in the order of P4.
+//! - The service is disrupted only under a grant that the fleet has just confirmed.
+//! - A change that has begun finishes without any response from the fleet.
+//! - After a crash at any point, the machine resumes from the [`Ledger`] and from new observations (P8).
+//!
+//! Out of scope: I/O, clocks, randomness, async. The agent calls [`Host::handle`] and executes the [`Effect`]s.
 
 mod beside;
 mod change;
@@ -43,28 +46,28 @@ use self::{
 };
 use crate::{Policy, Release, Revision, Timestamp, fleet::ServiceAssignment};
 
-/// Most that is kept of a program's output in a report, in bytes.
+/// Maximum size of the program output attached to a report.
 pub const TAIL_LIMIT_BYTES: usize = 16 * 1024;
 
-/// Longest time between the proposal to begin a change and its acceptance; after that the fleet is asked again.
+/// Maximum time for the fleet to confirm a grant. After a slower response, the host requests confirmation again.
 pub const GRANT_FRESH: Duration = Duration::from_secs(3);
 
-/// What the host's configuration says of the service.
+/// The service's settings from the host's configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Setup {
-    /// It is behind a balancer.
+    /// The service is behind a load balancer.
     pub headful: bool,
-    /// There is a probe.
+    /// The service has a health probe.
     pub probe: bool,
-    /// It is asked to say that it is ready.
+    /// The service must send a readiness notification.
     pub asks_ready: bool,
-    /// How many instances it is to have from its next start on. At least 1.
+    /// The number of instances from the next start on. At least 1.
     pub instances: u32,
-    /// How many instances a change may take out of service at a time; none: all.
+    /// How many instances a change may take out of service at a time. `None` means all.
     pub instances_at_once: Option<u32>,
     /// The first port of side B, if new releases are to start beside old ones.
     pub beside: Option<u16>,
-    /// Any number drawn by the caller: it spreads retries, so that hosts do not call in step.
+    /// A random seed for retry jitter.
     pub seed: u64,
 }
 
@@ -73,11 +76,11 @@ pub struct Setup {
 pub struct Host {
     setup: Setup,
     ledger: Ledger,
-    /// The ledger was changed, and is written before the next effect.
+    /// The ledger has changed and must be persisted before the next effect.
     unsaved: bool,
     outbox: Vec<Effect>,
     last_ticket: u64,
-    /// When an event was handled last. What was due by then has been dealt with.
+    /// The time of the last event. All deadlines up to this time have been handled.
     at: Timestamp,
     assigned: Option<(Revision, ServiceAssignment)>,
     seen: Seen,
@@ -94,7 +97,7 @@ pub struct Host {
 }
 
 impl Host {
-    /// A machine that remembers `ledger` (an empty one when there is none). Hand it [`Event::Booted`] next.
+    /// Creates a machine from the stored ledger, or from an empty one. The first event must be [`Event::Booted`].
     #[must_use]
     pub fn new(setup: Setup, ledger: Ledger) -> Self {
         Self {
@@ -119,19 +122,17 @@ impl Host {
         }
     }
 
-    /// What it remembers.
     #[must_use]
     pub fn ledger(&self) -> &Ledger {
         &self.ledger
     }
 
-    /// What the host's configuration says.
     #[must_use]
     pub fn setup(&self) -> Setup {
         self.setup
     }
 
-    /// Takes note of what happened, and says what is to be done. What [`Effect::Persist`] comes before begins after it.
+    /// Handles an event and returns the effects to execute. [`Effect::Persist`] must finish before later effects begin.
     #[must_use]
     pub fn handle(&mut self, event: Event, now: Timestamp) -> Vec<Effect> {
         if self.was_frozen(now) {
@@ -150,7 +151,7 @@ impl Host {
         std::mem::take(&mut self.outbox)
     }
 
-    /// When [`Event::DeadlinePassed`] is to be handed in, if nothing happens before.
+    /// The time at which the caller must deliver [`Event::DeadlinePassed`], unless another event arrives first.
     #[must_use]
     pub fn deadline(&self) -> Option<Timestamp> {
         let monitors = self.monitors.values().flat_map(Monitor::calls);
@@ -181,7 +182,7 @@ impl Host {
             Event::Stopped { ticket, result } if self.calls.other_act.answered(ticket) => {
                 self.other_stopped(result, now);
             }
-            // Asked before the sides were swapped: the answer only lets the next call go out.
+            // The call was sent before the sides were swapped. Its response only unblocks the next call.
             Event::Joined { ticket, .. } | Event::Started { ticket, .. }
                 if self.calls.other_act.answered(ticket) => {}
             Event::StandingRead { ticket, age, result } => self.standing_read(ticket, age, result, now),
@@ -201,8 +202,8 @@ impl Host {
         }
     }
 
-    /// Asks what runs, before anything else. The balancer is asked by each step that needs it, so that what served before a
-    /// reboot is started without it.
+    /// Schedules the initial queries. The balancer is not among them, so a service can start after a reboot even if
+    /// the balancer is unreachable.
     fn boot(&mut self, now: Timestamp) {
         self.wait = Wait::new(now);
         self.calls.observe.plan(now);
@@ -220,7 +221,7 @@ impl Host {
         }
         if let (Some(mine), Some(theirs)) = (&self.ledger.change, &assignment.change)
             && mine.fence == theirs.fence
-            // Once it goes back, it goes back: what it goes back to is not taken from under it.
+            // The target of a rollback is fixed once the rollback has begun.
             && mine.phase.is_going()
             && (mine.fallback, mine.park) != (theirs.fallback, theirs.park)
         {
@@ -257,7 +258,7 @@ impl Host {
         }
     }
 
-    /// Whether it wants a release here that the one before did not, or one to be run: then the store is asked whether it has it still.
+    /// Whether the assignment has a new release to stage or different grants, so the store must be listed again.
     fn asks_for_more(&self, assignment: &ServiceAssignment) -> bool {
         let Some((_, before)) = &self.assigned else { return true };
         let is_new = |release: &Release| !before.stage.contains(release);
@@ -268,12 +269,12 @@ impl Host {
         assignment.stage.iter().any(is_new) || grants(assignment) != grants(before)
     }
 
-    /// Goes on as far as it can without anything else happening.
+    /// Advances the state as far as possible without another event.
     fn go_on(&mut self, now: Timestamp) {
         self.recover(now);
         self.follow_suspension(now);
         self.merge_for_maintenance(now);
-        // A change has at most a dozen steps, and none is passed twice in a moment.
+        // The bound is never reached: a change has at most a dozen steps, and takes none twice for one event.
         for _ in 0..32 {
             let Some(outcome) = self.judge(now) else { break };
             self.proceed(outcome, now);
@@ -288,7 +289,7 @@ impl Host {
         self.migrate(now);
     }
 
-    /// Makes the calls that have no precondition.
+    /// Sends the read-only calls that are due.
     fn call_out(&mut self, now: Timestamp) {
         if self.calls.observe.is_due(now) {
             let ticket = self.ticket();
@@ -323,7 +324,7 @@ impl Host {
         Ticket(self.last_ticket)
     }
 
-    /// The ledger, to be changed. It is written before the next effect, whichever that is.
+    /// Returns the ledger for modification, and marks it to be persisted before the next effect.
     fn remember(&mut self) -> &mut Ledger {
         self.unsaved = true;
         &mut self.ledger
@@ -346,14 +347,14 @@ impl Host {
     }
 }
 
-/// At most the last [`TAIL_LIMIT_BYTES`], from the start of a character.
+/// Returns at most the last [`TAIL_LIMIT_BYTES`] of `text`, cut at a character boundary.
 #[must_use]
 pub fn end_of(text: &str) -> &str {
     let from = text.len().saturating_sub(TAIL_LIMIT_BYTES);
     (from..=text.len()).find_map(|at| text.get(at..)).unwrap_or_default()
 }
 
-/// A duration for people: its two largest units.
+/// Formats a duration with its two largest units.
 pub(crate) fn words(duration: Duration) -> String {
     let ms = duration.as_millis();
     let (seconds, minutes, hours) = (ms / 1000, ms / 60_000, ms / 3_600_000);

@@ -1,4 +1,4 @@
-//! One kind of call to the outside: at most one is under way, and a failed one is made again after a growing pause.
+//! Schedules calls to external systems. At most one call of each kind is in flight; failed calls are retried with backoff.
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ pub(super) const BALANCER_BACKOFF: Backoff =
 pub(super) const KEEPER_BACKOFF: Backoff =
     Backoff { first: Duration::from_millis(200), max: Duration::from_secs(5) };
 
-/// The backoff's pause, up to a fifth longer or shorter by `seed`.
+/// The backoff delay with up to 20% jitter in either direction.
 pub(super) fn jittered(backoff: Backoff, failures: u32, seed: u64) -> Duration {
     backoff.pause(failures) * spread(seed, failures) / 100
 }
 
-/// A number from 80 to 120 that looks drawn, but is the same for the same input.
+/// A deterministic pseudo-random number from 80 to 120.
 fn spread(seed: u64, round: u32) -> u32 {
     let mixed =
         (seed ^ u64::from(round)).wrapping_add(0x9e37_79b9_7f4a_7c15).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -28,7 +28,7 @@ fn spread(seed: u64, round: u32) -> u32 {
     80 + u32::try_from((mixed >> 33) % 41).unwrap_or(20)
 }
 
-/// Longest wait for the answer to a call whose purpose is gone, before another one is made all the same.
+/// How long a superseded call may delay the next one.
 const SUPERSEDED_LIMIT: Duration = Duration::from_secs(180);
 
 #[derive(Debug, Clone, Default)]
@@ -37,7 +37,7 @@ enum State {
     Idle,
     Due(Timestamp),
     Out(Ticket),
-    /// Its answer no longer matters, but the next call must not overtake it.
+    /// The response will be ignored, but the next call must not overtake this one.
     Superseded {
         ticket: Ticket,
         until: Timestamp,
@@ -45,18 +45,18 @@ enum State {
     },
 }
 
-/// One kind of call.
+/// The schedule and retry state of one kind of call.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Call {
     state: State,
     failures: u32,
     trouble: Option<String>,
-    /// Since when it has not worked.
+    /// The time of the first of the consecutive failures.
     failing: Option<Timestamp>,
 }
 
 impl Call {
-    /// Makes the call at `at`, unless one is under way or due already.
+    /// Schedules the call for `at`, unless it is already scheduled or in flight.
     pub(super) fn plan(&mut self, at: Timestamp) {
         match &mut self.state {
             State::Idle => self.state = State::Due(at),
@@ -65,14 +65,14 @@ impl Call {
         }
     }
 
-    /// Makes a call that is planned for later at `at`; plans none.
+    /// Moves an already scheduled call forward to `at`.
     pub(super) fn advance(&mut self, at: Timestamp) {
         if let State::Due(due) = &mut self.state {
             *due = (*due).min(at);
         }
     }
 
-    /// Makes the call at `at` at the latest, unless one is under way.
+    /// Schedules the call for `at` at the latest, unless it is in flight.
     pub(super) fn hasten(&mut self, at: Timestamp) {
         match &mut self.state {
             State::Due(due) => *due = (*due).min(at),
@@ -80,12 +80,12 @@ impl Call {
         }
     }
 
-    /// Forgets the call; an answer to one that is under way is dropped.
+    /// Cancels the call. A response to a call in flight will be dropped.
     pub(super) fn reset(&mut self) {
         *self = Self::default();
     }
 
-    /// Forgets the call, but lets the next one wait until the one under way was answered.
+    /// Cancels the call, and delays the next one until the call in flight has returned.
     pub(super) fn supersede(&mut self, now: Timestamp) {
         let state = match self.state {
             State::Out(ticket) => State::Superseded { ticket, until: now + SUPERSEDED_LIMIT, then: None },
@@ -95,7 +95,6 @@ impl Call {
         *self = Self { state, ..Self::default() };
     }
 
-    /// Whether the call is to be made now.
     pub(super) fn is_due(&self, now: Timestamp) -> bool {
         self.deadline().is_some_and(|due| due <= now)
     }
@@ -104,12 +103,12 @@ impl Call {
         matches!(self.state, State::Out(_))
     }
 
-    /// Whether its answer has not come yet, whether that matters or not.
+    /// Whether a response is outstanding, even for a superseded call.
     pub(super) fn is_under_way(&self) -> bool {
         matches!(self.state, State::Out(_) | State::Superseded { .. })
     }
 
-    /// Whether it is under way or planned.
+    /// Whether the call is scheduled or in flight.
     pub(super) fn is_wanted(&self) -> bool {
         match self.state {
             State::Due(_) | State::Out(_) => true,
@@ -118,7 +117,7 @@ impl Call {
         }
     }
 
-    /// When the call is to be made.
+    /// The time at which the call is due.
     pub(super) fn deadline(&self) -> Option<Timestamp> {
         match self.state {
             State::Due(at) => Some(at),
@@ -127,12 +126,11 @@ impl Call {
         }
     }
 
-    /// The call was made.
     pub(super) fn sent(&mut self, ticket: Ticket) {
         self.state = State::Out(ticket);
     }
 
-    /// Whether an answer with this ticket is waited for. It no longer is from now on.
+    /// Records a response. Returns `false` if its ticket is unknown or superseded.
     pub(super) fn answered(&mut self, ticket: Ticket) -> bool {
         match self.state {
             State::Out(out) if out == ticket => {
@@ -147,12 +145,12 @@ impl Call {
         }
     }
 
-    /// The answer was a good one.
+    /// Resets the backoff.
     pub(super) fn worked(&mut self) {
         (self.failures, self.trouble, self.failing) = (0, None, None);
     }
 
-    /// The answer was a fault: the call is made again after a pause.
+    /// Records a failure and schedules a retry.
     pub(super) fn failed(&mut self, trouble: String, now: Timestamp, backoff: Backoff, seed: u64) {
         self.state = State::Due(now + jittered(backoff, self.failures, seed));
         self.failures += 1;
@@ -160,22 +158,21 @@ impl Call {
         self.failing.get_or_insert(now);
     }
 
-    /// The time in which it did not work counts from here on.
+    /// Measures the duration of the current failures from `now`.
     pub(super) fn fails_anew(&mut self, now: Timestamp) {
         self.failing = self.failing.map(|_| now);
     }
 
-    /// Since when it has not worked; none where it did the last time.
+    /// The time of the first of the consecutive failures, or `None` if the last call succeeded.
     pub(super) fn failing(&self) -> Option<Timestamp> {
         self.failing
     }
 
-    /// What went wrong last.
     pub(super) fn fault(&self) -> Option<&str> {
         self.trouble.as_deref()
     }
 
-    /// What went wrong last, and when it is tried again.
+    /// Describes the last error and the next retry.
     pub(super) fn trouble(&self, now: Timestamp) -> Option<String> {
         let trouble = self.trouble.as_ref()?;
         Some(match self.state {
@@ -185,13 +182,13 @@ impl Call {
     }
 }
 
-/// The calls that may be under way.
+/// One [`Call`] for each kind of call.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
     pub(super) observe: Call,
     pub(super) standing: Call,
     pub(super) probe: Call,
-    /// Leave, stop, start or join: never two of them at once.
+    /// Leave, stop, start or join. They share one entry so that they never run concurrently.
     pub(super) act: Call,
     /// Leave or stop, on the other side.
     pub(super) other_act: Call,

@@ -1,4 +1,4 @@
-//! Has wanted releases fetched, verified and pinned, one at a time, and old ones collected.
+//! Stages releases one at a time, and garbage-collects old ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,28 +8,24 @@ use super::{
 };
 use crate::{Release, ReleaseId, Timestamp, fleet::ServiceAssignment};
 
-/// What is being staged, and what could not be.
 #[derive(Debug, Default)]
 pub(super) struct Staging {
-    /// Under way.
+    /// The release that is being staged.
     pub(super) now: Option<ReleaseId>,
-    /// What the store has has changed while it was asked: its answer may be of before.
+    /// The store changed while it was being listed, so the response may be stale.
     outdated: bool,
-    /// A signature came during the attempt under way, which may have missed it.
+    /// A signature arrived during the current attempt, which may have missed it.
     signed_meanwhile: bool,
-    /// Tried in vain.
     pub(super) troubles: BTreeMap<ReleaseId, Trouble>,
 }
 
-/// A release that could not be staged.
+/// The retry state of a release that failed to stage.
 #[derive(Debug)]
 pub(super) struct Trouble {
     failures: u32,
-    /// Why.
     pub(super) reason: String,
-    /// When it is tried again.
     pub(super) again: Timestamp,
-    /// The fleet was told of this reason.
+    /// This reason has been reported to the fleet.
     pub(super) told: bool,
 }
 
@@ -69,7 +65,7 @@ impl Host {
         match result {
             Ok(()) => {
                 self.staging.troubles.remove(&release);
-                // Nothing else keeps it from starting what it is out without.
+                // The host is down until this release starts, so retry the start immediately.
                 if self.is_back(&release) {
                     self.calls.act.advance(now);
                 }
@@ -87,7 +83,7 @@ impl Host {
         }
     }
 
-    /// A release with a new signature is tried again at once: the signer is waiting to see it count.
+    /// Retries staging immediately when a release gets a new signature, because the signer is waiting for the result.
     pub(super) fn note_signatures(&mut self, assignment: &ServiceAssignment, now: Timestamp) {
         for (release, signatures) in &assignment.signatures {
             let before = self.assigned.as_ref().and_then(|(_, before)| before.signatures.get(release));
@@ -101,14 +97,13 @@ impl Host {
         }
     }
 
-    /// The releases that are to be here: the one that this host is to come back with, which the store may have lost and it is out without, and
-    /// those that the fleet wants.
+    /// The releases to stage: first the one that the host needs to recover, in case the store lost it, then the assigned ones.
     pub(super) fn wanted_here(&self) -> impl Iterator<Item = &Release> {
         let assigned = self.assigned.iter().flat_map(|(_, assigned)| &assigned.stage);
         self.comes_back_with().into_iter().chain(assigned)
     }
 
-    /// What it goes back to, or starts again after a reboot.
+    /// The release that the host is rolling back to, or restarting after a reboot.
     fn comes_back_with(&self) -> Option<&Release> {
         match &self.ledger.change {
             Some(change) if change.phase.is_going() => None,
@@ -121,7 +116,7 @@ impl Host {
         self.comes_back_with().is_some_and(|back| back.id == *release)
     }
 
-    /// The next release that is wanted, not here, and not waiting to be tried again.
+    /// The next required release that is neither staged nor in backoff.
     fn to_stage(&self, now: Timestamp) -> Option<&Release> {
         let staged = self.seen.staged.as_ref()?;
         let ready = |id| self.staging.troubles.get(id).is_none_or(|trouble| trouble.again <= now);
@@ -140,7 +135,7 @@ impl Host {
             let ticket = self.ticket();
             self.calls.stage.sent(ticket);
             self.staging.now = Some(release.id.clone());
-            // What it is out without serves nobody until it is here, whatever the balancer says now (P8).
+            // Recovery must not depend on the balancer being reachable (P8).
             let preflight = !self.is_back(&release.id);
             return self.emit(Effect::Stage { ticket, release, preflight });
         }
@@ -149,9 +144,9 @@ impl Host {
         }
     }
 
-    /// After a change, old releases go. None that the fleet or this host may still need is touched.
+    /// Removes old releases after a change, except those that the fleet or this host may still need.
     fn collect(&mut self) {
-        // Without the fleet's word nobody knows what is needed.
+        // Without an assignment, the releases to keep are unknown.
         let Some((_, assigned)) = &self.assigned else { return };
         let mut keep = assigned.keep.clone();
         keep.extend(assigned.stage.iter().map(|release| release.id.clone()));
@@ -189,7 +184,7 @@ impl Host {
         }
     }
 
-    /// When what could not be staged is tried again.
+    /// The retry times of the releases that failed to stage.
     pub(super) fn staging_deadlines(&self) -> impl Iterator<Item = Timestamp> {
         self.staging.troubles.values().map(|trouble| trouble.again)
     }

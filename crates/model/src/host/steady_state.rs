@@ -1,4 +1,4 @@
-//! Watches over the service between changes, and brings it back after a reboot.
+//! Monitors the service between changes, and restarts it after a reboot.
 
 use std::time::Duration;
 
@@ -12,34 +12,32 @@ use crate::{
     fleet::{Availability, Cause, Report},
 };
 
-/// Between two probes.
 const PROBE_EVERY: Duration = Duration::from_secs(1);
-/// The shortest pause between two probes of a process that has not been healthy yet.
+/// Minimum probe interval for a process that is not healthy yet.
 const PROBE_FIRST: Duration = Duration::from_millis(50);
-/// Probes that fail in a row before the host counts as out.
+/// The number of consecutive probe failures after which the host counts as unavailable.
 const PROBE_MISSES: u32 = 3;
-/// Between two readings of the standing.
 const STANDING_EVERY: Duration = Duration::from_secs(10);
-/// Between two readings when the last one was bad: one may be stale.
+/// The shorter interval after an out-of-service reading, which may be stale.
 const STANDING_AGAIN: Duration = Duration::from_secs(2);
-/// Between the answers that two readings go by, at the least: one answer that is read twice is no second one.
+/// Minimum time between the responses behind two readings, so that one cached response is not counted twice.
 const STANDING_APART: Duration = Duration::from_secs(1);
-/// Bad readings in a row before the host counts as out.
+/// The number of consecutive out-of-service readings after which the host counts as unavailable.
 const STANDING_MISSES: u32 = 2;
 
-/// What the host holds of its own availability.
+/// The host's own view of its availability.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
-    /// As it was told, or would have been if it differed from what the fleet believes; none until it has looked.
+    /// `None` until the first checks complete.
     pub(super) mine: Option<Availability>,
-    /// Why it is so.
+    /// The cause of the current availability, and its description.
     pub(super) why: Option<(Cause, String)>,
-    /// It was told to be out while nothing was held against its release, because the host had been frozen.
+    /// The host was reported unavailable, but a freeze excused the release.
     acquitted: bool,
     pub(super) restarts: Restarts,
 }
 
-/// How a steady service is found to be.
+/// The availability of a steady service, with its cause.
 #[derive(Debug)]
 struct Found {
     availability: Availability,
@@ -52,7 +50,7 @@ fn out(cause: Cause, reason: String) -> Option<Found> {
 }
 
 impl Host {
-    /// A change has ended: the fleet takes the host to be in service with what it runs.
+    /// Starts monitoring after a change. Like the fleet, assumes that a host with a release is in service.
     pub(super) fn begin_watch(&mut self, now: Timestamp) {
         self.enter(now);
         let serves = self.ledger.serving.is_some();
@@ -61,7 +59,7 @@ impl Host {
         self.plan_watch(now);
     }
 
-    /// The agent was restarted, or the machine: what ran is found again (P8), or started without asking anyone.
+    /// After an agent restart or a reboot, adopts the running process (P8), or starts the service without a grant.
     pub(super) fn resume_steady(&mut self, now: Timestamp) {
         self.plan_watch(now);
         let Some(serving) = &self.ledger.serving else { return };
@@ -88,13 +86,13 @@ impl Host {
         self.calls.act.hasten(now);
     }
 
-    /// The process of a returning service was started.
+    /// Enables automatic restarts and probes once a returning service has started.
     pub(super) fn returned(&mut self, now: Timestamp) {
         self.calls.keep.hasten(now);
         self.calls.probe.hasten(now);
     }
 
-    /// What a service that comes back needs next: a process, then its place behind the balancer.
+    /// The next action for a returning service: start it, then register it once it is healthy.
     pub(super) fn returning_act(&self, ticket: Ticket) -> Option<Effect> {
         let release = self.ledger.serving.clone().filter(|_| self.ledger.returning)?;
         if self.life(&release.id, None) == Life::Runs {
@@ -105,13 +103,14 @@ impl Host {
         Some(if lost.is_empty() { start } else { start.only(lost) })
     }
 
-    /// Stopped instances beside others that run under an older fence, as a rollback in batches leaves them. A start of all would be refused.
+    /// Instances that are stopped while others run under an older fence, as after a batched rollback. They must be started
+    /// separately, because the supervisor would refuse to start all instances.
     fn lost_instances(&self) -> Instances {
         let others_run = self.ledger.sides.is_none() && self.process().is_some_and(Process::is_running);
         self.instances_where(|process| others_run && *process == Process::Stopped)
     }
 
-    /// The newest fence that was used here: what is started under it is refused nowhere.
+    /// The newest fence used on this side, which no keeper rejects as stale.
     pub(super) fn newest_fence(&self, side: Side) -> Fence {
         let seen = self.seen.observed.as_ref().and_then(|observed| observed.of(side).fence);
         let never = Fence { incarnation: Incarnation::default(), revision: Revision(0) };
@@ -122,7 +121,7 @@ impl Host {
         !self.setup.probe || 0 < self.wait.passes
     }
 
-    /// Looks at what was observed, and tells the fleet when the host fell out of service or came back.
+    /// Updates the host's availability, and reports changes to the fleet.
     pub(super) fn watch_over(&mut self, now: Timestamp) {
         self.keep_running(now);
         let restarts = match self.process() {
@@ -137,7 +136,7 @@ impl Host {
         self.go_on_returning(now);
         let Some(Found { availability, cause, reason }) = self.look(now) else { return };
         let before = self.watch.mine.replace(availability);
-        // It has had its time to get well, and did not.
+        // The service did not recover within its grace period.
         let condemned = self.watch.acquitted && cause == Cause::Release;
         if before == Some(availability) && !condemned {
             return;
@@ -185,7 +184,7 @@ impl Host {
         }
     }
 
-    /// Whether the host is in service, whose doing that is, and why; none while it cannot tell.
+    /// Determines the host's availability, or returns `None` if the observations are inconclusive.
     fn look(&self, now: Timestamp) -> Option<Found> {
         let (frozen, limit) = (&self.wait.frozen, self.policy().deadlines.healthy);
         let Some(serving) = &self.ledger.serving else {
@@ -203,7 +202,7 @@ impl Host {
         if PROBE_MISSES <= self.wait.misses {
             let why = self.wait.miss.as_deref().unwrap_or("no answer");
             let text = format!("the probe failed {PROBE_MISSES} times in a row: {why}{}", frozen.words());
-            // What was started anew, after a reboot say, may take its time.
+            // A service that was restarted, for example after a reboot, may be slow to become healthy.
             let cause = if self.ledger.returning { Cause::Surroundings } else { Cause::Release };
             return out(frozen.blame(cause, limit, now), text);
         }
@@ -230,7 +229,7 @@ impl Host {
         Some(Found { availability: Availability::In, cause: Cause::Surroundings, reason })
     }
 
-    /// Has the keeper restart the process when it exits: what was in service, or is to come back.
+    /// Enables the keeper's automatic restarts on a steady or stuck host.
     fn keep_running(&mut self, now: Timestamp) {
         if !self.calls.keep.is_due(now) {
             return;
@@ -282,8 +281,8 @@ impl Host {
         }
     }
 
-    /// How old the balancer's answer may be. A host that changes, or did so just now, wants one of now. One at rest takes an answer that another
-    /// host was given, if it is newer than the last one here: all of them would ask for the same.
+    /// The maximum age of a cached balancer response. During and right after a change, the host needs a fresh one.
+    /// Steady hosts all make the same query, so they accept another host's response if it is newer than their last.
     pub(super) fn standing_age(&self, now: Timestamp) -> Duration {
         let rests = self.ledger.change.is_none() && !self.ledger.returning;
         let last = self.wait.read.filter(|_| rests).unwrap_or(now);

@@ -1,7 +1,7 @@
-//! Takes out and stops what is left on the other side: the old release, or a new one that failed.
+//! Drains and stops the release on the other side: the old release, or a new one that failed.
 //!
-//! Promise: it does not leave before the front side is in service, and is not stopped before it has drained. The old release is not
-//! stopped before the new one has soaked. The drain needs no slot, and outlasts its change.
+//! Guarantees: the other side is not deregistered before the front side is in service, and not stopped before it has
+//! drained. The old release is not stopped before the new one has soaked. The drain needs no slot, and can outlast its change.
 
 use std::time::Duration;
 
@@ -16,24 +16,22 @@ use crate::host::{
 };
 use crate::{ReleaseId, Timestamp, fleet::Availability};
 
-/// Both sides get requests for half of the soak, and this long at most. Each node of a balancer checks health for itself, so the
-/// first "in service" may be early for some of them.
+/// Both sides serve for half of the soak, up to this limit. Each node of a balancer runs its own health checks, so
+/// some nodes may lag behind the first in-service reading.
 const BOTH: Duration = Duration::from_secs(5);
 /// Time for the new release of a first overlap to notice that the old process has ended.
 const ALONE: Duration = Duration::from_secs(2);
 
-/// What is left on the other side.
+/// The release that remains on the other side.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Other {
-    /// Its release.
     pub release: ReleaseId,
-    /// How far it is on its way out.
     pub step: Retirement,
-    /// It has soaked here and ran when it left, so a change to its release may let it join again.
+    /// The release has soaked here and was running when it left the balancer, so it can rejoin without a restart.
     pub warm: bool,
 }
 
-/// The way out of the other side.
+/// The steps of retiring the other side.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Retirement {
@@ -41,16 +39,15 @@ pub enum Retirement {
     Serving,
     /// Deregisters.
     Leaving,
-    /// Gets no new requests; those in flight go on.
+    /// Receives no new requests while those in flight finish.
     Draining,
     /// Has drained, and waits for `settle` and the end of the soak.
     Idle,
-    /// Is being stopped.
     Stopping,
 }
 
 impl Retirement {
-    /// The word for it.
+    /// The display name.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -68,12 +65,12 @@ impl Host {
         self.ledger.other().map(|other| other.step)
     }
 
-    /// Whether the other side may still get new requests. Until that ends, no change is done (P12).
+    /// Whether the other side may still receive new requests. A change cannot complete until that ends (P12).
     pub(crate) fn other_is_registered(&self) -> bool {
         self.retirement().is_some_and(|step| step < Retirement::Draining)
     }
 
-    /// Whether the other side answers for the host.
+    /// Whether the old release on the other side keeps the host in service.
     pub(crate) fn other_serves(&self) -> bool {
         let stays = self.ledger.other().is_some_and(|other| other.warm && other.step == Retirement::Serving);
         stays && !self.other_is_dead() && self.watch.mine != Some(Availability::Out)
@@ -90,7 +87,7 @@ impl Host {
         }
     }
 
-    /// Starts the wait of the other side's step. Its call may have been made before, by an agent that died.
+    /// Enters the current retirement step. After an agent crash, this may repeat the step's call.
     pub(crate) fn enter_retirement(&mut self, now: Timestamp) {
         self.other_wait = Wait::new(now);
         self.calls.other_act.supersede(now);
@@ -103,7 +100,7 @@ impl Host {
         }
     }
 
-    /// A change that stops first takes out what a stuck one has left in service.
+    /// Retires a side that a stuck change left in service. Called when a stop-first change begins.
     pub(crate) fn dismiss_other(&mut self, now: Timestamp) {
         if self.retirement() == Some(Retirement::Serving)
             && let Some(other) = self.remember().sides.as_mut().and_then(|sides| sides.other.as_mut())
@@ -113,7 +110,7 @@ impl Host {
         }
     }
 
-    /// Whether the front side is known to get requests and to answer them.
+    /// Whether the front side is known to be healthy and in service.
     fn front_serves(&self) -> bool {
         let Some(change) = &self.ledger.change else { return true };
         let both = (self.policy().soak / 2).min(BOTH);
@@ -121,12 +118,12 @@ impl Host {
         change.phase.step() == Some(Step::Soaking) && seen && self.is_in_service() && self.is_healthy()
     }
 
-    /// Whether the change under way may yet go back to the other side.
+    /// Whether the current change may still roll back to the other side.
     fn may_step_back(&self) -> bool {
         self.ledger.change.as_ref().is_some_and(|change| !change.order.replaces() && change.phase.is_going())
     }
 
-    /// Whether the change under way is a first overlap on its way to the new release.
+    /// Whether the current change is a first overlap that has not turned back.
     pub(crate) fn is_first_overlap(&self) -> bool {
         self.ledger.change.as_ref().is_some_and(|change| change.first_overlap && change.phase.is_going())
     }
@@ -143,14 +140,14 @@ impl Host {
         self.ledger.other().is_none() && self.wait.alone.is_none_or(is_proven)
     }
 
-    /// Moves the other side on, and makes its calls.
+    /// Advances the retirement and sends its calls.
     pub(crate) fn retire(&mut self, now: Timestamp) {
         let Some(step) = self.retirement() else { return };
         let settled = self.policy().settle <= self.other_wait.elapsed(now);
         let next = match step {
             Retirement::Serving if self.front_serves() => Some(Retirement::Leaving),
             Retirement::Serving if self.other_is_dead() && !self.may_step_back() => Some(Retirement::Leaving),
-            // The balancer was taken out of the configuration meanwhile.
+            // The balancer has been removed from the configuration.
             Retirement::Leaving | Retirement::Draining if !self.setup.headful => Some(Retirement::Idle),
             Retirement::Idle if settled && (!self.may_step_back() || self.awaits_old_end(now)) => {
                 Some(Retirement::Stopping)
@@ -185,7 +182,7 @@ impl Host {
         }
     }
 
-    /// When the other side has settled.
+    /// The end of the other side's `settle` time.
     pub(crate) fn retirement_deadline(&self) -> Option<Timestamp> {
         (self.retirement()? == Retirement::Idle).then(|| self.other_wait.reaches(self.policy().settle))
     }
@@ -233,7 +230,7 @@ impl Host {
         self.calls.other_standing.plan(now + self.other_pause(draining, now));
     }
 
-    /// Many hosts drain at once, and share the balancer's API: they ask seldom while the known end is far.
+    /// Polls rarely while the end of the drain is far off, because many hosts drain at once and share the balancer's API.
     fn other_pause(&self, draining: bool, now: Timestamp) -> Duration {
         let wait = &self.other_wait;
         let elapsed = wait.elapsed(now);
@@ -267,7 +264,7 @@ impl Host {
         self.calls.other_act.failed(trouble, now, KEEPER_BACKOFF, self.setup.seed);
     }
 
-    /// A drain that outlasts its deadline is told, and not cut short: the process may still get requests.
+    /// Describes an overdue drain. The drain is not cut short, because the process may still receive requests.
     pub(crate) fn overdue_drain(&self, now: Timestamp) -> Option<String> {
         let other = self.ledger.other()?;
         let told = self.other_wait.drain_limit.unwrap_or_default().saturating_add(DRAIN_SEEN);

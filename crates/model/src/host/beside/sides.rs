@@ -1,7 +1,7 @@
 //! A service with two sides, each with its own ports, keepers and targets.
 //!
-//! Steps of a change, and the watch between changes, are always about the *front* side. A change that overlaps makes the empty side
-//! the front, and takes the usual steps there; to go back, it swaps the sides again. `retiring` looks after the other side.
+//! A change's steps and steady-state monitoring always apply to the *front* side. An overlap makes the empty side the
+//! front and runs the usual steps there. A rollback swaps the sides again. `retirement` handles the other side.
 
 use serde::{Deserialize, Serialize};
 
@@ -26,7 +26,6 @@ pub enum Side {
 }
 
 impl Side {
-    /// The opposite one.
     #[must_use]
     pub fn other(self) -> Self {
         match self {
@@ -36,14 +35,13 @@ impl Side {
     }
 }
 
-/// What the ledger holds while side B is in use.
+/// The persistent state of the two sides while side B is in use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sides {
-    /// The first port of side B, whatever the configuration says by now.
+    /// The first port of side B. Later configuration changes do not affect it.
     pub port: u16,
     /// The side that serves, or is about to.
     pub front: Side,
-    /// What is left on the other one.
     pub other: Option<Other>,
 }
 
@@ -54,7 +52,7 @@ impl Ledger {
         self.sides.as_ref().map_or(Side::A, |sides| sides.front)
     }
 
-    /// What is left on the other side.
+    /// The release that remains on the other side.
     #[must_use]
     pub fn other(&self) -> Option<&Other> {
         self.sides.as_ref()?.other.as_ref()
@@ -62,7 +60,7 @@ impl Ledger {
 }
 
 impl Change {
-    /// The way to a fresh start, if the old process turns out to be broken: its successor may have taken a file away from it.
+    /// The phase that restarts a rejoining process if it fails its probe. Its successor may have removed a file that it needs.
     pub(crate) fn restart_after(&self, outcome: &Outcome) -> Option<Phase> {
         self.rejoins
             .filter(|_| matches!(outcome, Outcome::Failed(failure) if failure.cause == Cause::Release))?;
@@ -75,7 +73,8 @@ impl Change {
         }
     }
 
-    /// The present step has failed. A service that cannot run twice fails just as a bad release does, so a trial blames none.
+    /// Builds the current step's failure. A service that cannot run twice fails like a bad release, so a trial does not
+    /// blame the release before the soak.
     pub(crate) fn failed(&self, cause: Cause, reason: String) -> Outcome {
         let phase = self.kind_of(&self.phase);
         let doubt = match phase {
@@ -98,7 +97,8 @@ impl Change {
 }
 
 impl Host {
-    /// The present step has failed. A release that fails when the old process ends may have used something of that process, which is no fault of its own.
+    /// Like [`Change::failed`], but does not blame a release that fails when the old process of a first overlap ends.
+    /// The release may have depended on a resource of that process.
     pub(crate) fn failed(&self, change: &Change, cause: Cause, reason: String) -> Outcome {
         if self.is_first_overlap() && self.is_other_ending() && cause == Cause::Release {
             let doubt =
@@ -114,17 +114,17 @@ impl Host {
         self.ledger.other().is_none_or(|old| old.step == Retirement::Stopping)
     }
 
-    /// What the supervisor said last of the front side.
+    /// The last observation of the front side.
     pub(crate) fn front(&self) -> Option<&Observation> {
         Some(self.seen.observed.as_ref()?.of(self.ledger.front()))
     }
 
-    /// The same of the other side.
+    /// The last observation of the other side.
     pub(crate) fn back(&self) -> Option<&Observation> {
         Some(self.seen.observed.as_ref()?.of(self.ledger.front().other()))
     }
 
-    /// Emits an effect for the processes that the present step applies to: the current batch, or the front side.
+    /// Emits an effect for the processes that the current step applies to: the current batch, or the front side.
     pub(crate) fn emit_front(&mut self, effect: Effect) {
         let effect = match self.batch() {
             Some(batch) => effect.only(batch.clone()),
@@ -133,7 +133,7 @@ impl Host {
         self.emit(effect);
     }
 
-    /// What the fleet should believe of the two sides.
+    /// The state of the sides to report to the fleet.
     pub(crate) fn overlap(&self) -> Overlap {
         let overlaps = self.ledger.change.as_ref().is_some_and(|change| !change.order.replaces());
         let reported = self.believed_overlap().and_then(|it| it.retiring.as_ref());
@@ -150,7 +150,7 @@ impl Host {
         }
     }
 
-    /// What it does believe; none where it cannot be told.
+    /// The fleet's view of the sides, or `None` if the fleet does not accept such reports.
     pub(crate) fn believed_overlap(&self) -> Option<&Overlap> {
         self.assigned.as_ref()?.1.overlap.as_ref()
     }
@@ -161,7 +161,7 @@ impl Host {
         may && self.ledger.serving.is_some() && self.ledger.other().is_none()
     }
 
-    /// The order in which this host takes a grant: a host that is stuck or parked has nothing to keep in service.
+    /// The order that this host uses for a grant. A stuck or parked host has nothing to keep in service, so it never overlaps.
     pub(crate) fn order_of(&self, grant: &ChangeGrant) -> Order {
         let serves = self.ledger.change.is_none() && self.ledger.serving.is_some();
         if serves && self.setup.beside.is_some() && self.policy().beside {
@@ -176,7 +176,7 @@ impl Host {
         !self.order_of(grant).replaces() && self.ledger.other().is_some() && self.warm(grant).is_none()
     }
 
-    /// The fence of the process that a change wants, if that is still draining here. A restart wants a new one.
+    /// The fence of a process of the grant's new release that can rejoin from the other side. A restart never reuses one.
     pub(crate) fn warm(&self, grant: &ChangeGrant) -> Option<Fence> {
         self.ledger.other().filter(|other| other.warm && other.step < Retirement::Stopping)?;
         self.runs_behind(grant.to.as_ref().filter(|_| grant.to != grant.from)?)
@@ -198,7 +198,7 @@ impl Host {
         self.swap(old, now);
     }
 
-    /// Brings the old side to the front again, where `next` turns an overlap back. Returns the phase to go on with there.
+    /// Swaps the old side back to the front if `next` reverses an overlap. Returns the phase in which that side continues.
     pub(crate) fn step_back(&mut self, change: &Change, next: Phase, now: Timestamp) -> Phase {
         let (Phase::Going { step }, Some(goal)) = (&change.phase, &change.goal) else {
             return next;
@@ -231,7 +231,7 @@ impl Host {
             Step::Stopping | Step::Starting | Step::Probing if change.rejoins.is_none() => {
                 Retirement::Stopping
             }
-            // What it answers, however badly, is more than nothing.
+            // Keep the failed release registered, because degraded service is better than none.
             Step::Joining | Step::Soaking if !old_serves => Retirement::Serving,
             _ => Retirement::Leaving,
         };
@@ -246,22 +246,22 @@ impl Host {
         if let Some(sides) = &mut self.remember().sides {
             (sides.front, sides.other) = (sides.front.other(), Some(other));
         }
-        // A call that is under way stays with its side, so that the next one there cannot overtake it.
+        // A call in flight stays with its side, so that the next call there cannot overtake it.
         std::mem::swap(&mut self.calls.act, &mut self.calls.other_act);
         self.calls.keep.reset();
         (self.seen.probe, self.seen.standing) = (None, None);
         self.enter_retirement(now);
     }
 
-    /// Whether a change that stops first has to see the other side empty, too. A host that fell out of service does not stay out for
-    /// a drain.
+    /// Whether a stop-first change must also wait for the other side to stop. If the releases may run side by side, a host
+    /// that is out of service does not wait for the old release's drain.
     pub(crate) fn awaits_other(&self, change: &Change) -> bool {
         let may_meet =
             self.setup.beside.is_some() && self.policy().beside && change.goal.is_some() && !change.park;
         change.order.replaces() && self.ledger.other().is_some_and(|other| !(may_meet && other.warm))
     }
 
-    /// Once `beside` is out of the configuration and both sides are empty, the service returns to `port`.
+    /// Moves the service back to `port` once `beside` is no longer configured and both sides are empty.
     pub(crate) fn go_home(&mut self, change: &Change) {
         if change.order.replaces()
             && self.setup.beside.is_none()

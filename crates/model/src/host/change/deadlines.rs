@@ -1,25 +1,23 @@
-//! The deadlines of a change's steps, and the pauses between its checks.
+//! The deadlines of a change's steps, and the intervals between its checks.
 
 use std::time::Duration;
 
 use crate::Timestamp;
 use crate::host::{Host, Phase, Step};
 
-/// How often the length of a wait is written down.
+/// How often a step's elapsed time is persisted.
 const CHECKPOINT: Duration = Duration::from_secs(5);
-/// Between two probes of a host that soaks.
 const PROBE_SOAKING: Duration = Duration::from_secs(1);
-/// Between two readings of the standing of a host that soaks, at the most.
+/// Maximum interval between balancer readings during a soak.
 const STANDING_SOAKING: Duration = Duration::from_secs(2);
-/// The same at the least.
 const STANDING_SOAKING_LEAST: Duration = Duration::from_millis(50);
-/// A soak is so many times as long as the pause between them, but for these limits: one reading may be from before the host had left.
+/// The target number of balancer readings per soak. A single one might be stale, from before the host deregistered.
 const SOAK_LOOKS: u32 = 4;
-/// The same while it gets well after it was frozen.
+/// Interval between balancer readings while a soaking host is recovering.
 const STANDING_RECOVERING: Duration = Duration::from_millis(500);
 
 impl Host {
-    /// Writes down how long the wait has lasted, so that a restarted agent goes on from there.
+    /// Persists the step's elapsed time, so that a restarted agent can resume from it.
     pub(crate) fn checkpoint(&mut self, now: Timestamp) {
         if self.checkpoint_due().is_some_and(|due| due <= now) {
             self.wait.checkpoint = now;
@@ -29,7 +27,7 @@ impl Host {
                     .change
                     .as_ref()
                     .is_some_and(|change| change.phase.step() == Some(Step::Soaking));
-            // Of a soak, what somebody has seen: it cannot be taken back later.
+            // Persist only the soak time that a reading has confirmed, because it cannot be subtracted later.
             let until = if soaks { self.wait.was_in_service() } else { now };
             let elapsed = self.wait.elapsed(until);
             if let Some(change) = &mut self.remember().change {
@@ -44,7 +42,7 @@ impl Host {
         (timed && !self.waits_for_registration()).then(|| self.wait.checkpoint + CHECKPOINT)
     }
 
-    /// How long the present step may last.
+    /// The timeout or duration of the current step.
     pub(crate) fn limit(&self) -> Option<Duration> {
         let change = self.ledger.change.as_ref()?;
         let deadlines = &self.policy().deadlines;
@@ -64,13 +62,13 @@ impl Host {
         }
     }
 
-    /// What is to be looked at when, of a change.
+    /// The step's deadline, the timeout of a probe that cannot run, and the next checkpoint.
     pub(crate) fn change_deadlines(&self) -> [Option<Timestamp>; 3] {
         let limit = self.limit().map(|limit| self.wait.reaches(limit));
         [limit, self.unasked_until(), self.checkpoint_due()]
     }
 
-    /// The pause before the next reading of the standing; none where something is awaited.
+    /// The interval until the next balancer reading. `None` selects adaptive polling.
     pub(crate) fn standing_pause(&self) -> Option<Duration> {
         match &self.ledger.change {
             None => self.watch_standing_pause(),
@@ -85,7 +83,6 @@ impl Host {
         }
     }
 
-    /// The pause before the next probe.
     pub(crate) fn probe_pause(&self, now: Timestamp) -> Duration {
         match &self.ledger.change {
             None => self.watch_probe_pause(now),

@@ -1,4 +1,4 @@
-//! How far a change is, and the one table that moves it.
+//! The phases and steps of a change, and their transition table.
 
 use std::fmt;
 
@@ -7,126 +7,112 @@ use serde::{Deserialize, Serialize};
 use super::WayBack;
 use crate::fleet::{Failure, PhaseKind};
 
-/// How far a change is. Steady is the absence of a change.
+/// The phase of a change. A steady host has no change, and so no phase.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
-    /// On the way to the release wanted.
+    /// Moving to the new release.
     Going {
-        /// What it does now.
         step: Step,
     },
-    /// On the way back to the release it had.
+    /// Rolling back to the old release.
     Reverting {
-        /// What it does now.
         step: Step,
-        /// Why it goes back.
         why: Why,
     },
-    /// Nothing was stopped; it joins again.
+    /// Cancelled before the old process was stopped. The host rejoins the balancer.
     Aborting {
-        /// Why it gave up.
         reason: String,
     },
     /// Out of service for maintenance.
     Parked,
-    /// It could not go back. The old release, where it may run, is kept running and given every chance.
+    /// The rollback has failed or is not allowed. If the old release may run, the host keeps trying to restore it.
     Stuck {
-        /// What it does now.
         step: Step,
-        /// What failed.
         failure: Failure,
     },
 }
 
-/// One step of the sequence, whichever way it goes.
+/// A step of an update or a rollback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Step {
-    /// Asks whether it is registered at all; if so, it leaves.
+    /// Queries whether the host is registered, and so has to leave.
     Checking,
     /// Deregisters and waits until the drain is over.
     Leaving,
-    /// Waits a little longer.
+    /// Waits for the policy's `settle` time after the drain.
     Settling,
-    /// Stops what runs.
     Stopping,
-    /// Starts what is wanted.
     Starting,
     /// Probes until healthy.
     Probing,
     /// Registers and waits until in service.
     Joining,
-    /// Stays in service for a while.
+    /// Stays in service for the policy's `soak` time.
     Soaking,
-    /// Nothing can be done here; only a new grant helps.
+    /// Waits for a new grant, because the host cannot recover by itself.
     Idle,
 }
 
-/// Why a host goes back.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Why {
     /// The new release failed here.
     Failed,
-    /// The fleet asked for it.
+    /// The fleet requested the rollback.
     Asked,
-    /// It was given up before anything was stopped, but the old process is gone.
+    /// The change was aborted before anything was stopped, but the old process is gone.
     Abandoned {
-        /// Why it was given up.
         reason: String,
     },
 }
 
-/// What became of a step.
+/// The result of a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// It reached its end.
     Done,
-    /// It turned out that the host is registered.
+    /// The balancer reports that the host is registered.
     Registered,
-    /// It failed, and the release with it.
     Failed(Failure),
-    /// Leaving is given up for a fault of the surroundings.
+    /// The drain was abandoned because of an infrastructure failure.
     GaveUp(String),
-    /// The fleet asks the host to go back.
+    /// The fleet requested a rollback.
     TurnBack,
-    /// The fleet ends the maintenance.
+    /// The fleet ended the maintenance.
     Admitted,
-    /// The process that should run does not, and was not seen to fail: the host was rebooted, say.
+    /// The expected process is missing without an observed failure, for example after a reboot.
     Gone,
-    /// Another one runs in its place.
+    /// A different process is running instead of the expected one.
     Occupied,
 }
 
-/// Where a step leads.
+/// The result of a transition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// To another phase of the change.
     Phase(Phase),
-    /// To its end.
     End(Ending),
 }
 
 /// How a change ends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Ending {
-    /// As wanted.
+    /// The host reached the change's goal.
     Changed,
-    /// On what it had before.
+    /// The host rolled back.
     Reverted,
-    /// On what it had before, which was never stopped by us.
+    /// The change was aborted before it stopped the old release.
     Abandoned(String),
 }
 
-/// What the table must know of the change.
+/// The properties of a change that its transitions depend on.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Terms {
-    /// Behind a balancer.
+    /// The service is behind a load balancer.
     pub(crate) headful: bool,
-    /// To stay out once stopped.
+    /// The host stays out of service once stopped.
     pub(crate) park: bool,
-    /// A release is wanted.
+    /// There is a new release to start.
     pub(crate) goal: bool,
     pub(crate) way_back: WayBack,
     /// An earlier batch of instances was stopped.
@@ -135,7 +121,7 @@ pub(crate) struct Terms {
     pub(crate) pending: bool,
 }
 
-/// An outcome that the phase cannot have. Nothing was changed.
+/// An outcome that is invalid in the current phase. The phase stays unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{outcome} is out of turn while {phase}")]
 pub(crate) struct OutOfTurn {
@@ -144,12 +130,11 @@ pub(crate) struct OutOfTurn {
 }
 
 impl Step {
-    /// The first step on the way out: what was registered by us leaves without being asked about.
+    /// The first step of a rollback from this step. A host that has tried to join deregisters without checking first.
     pub(crate) fn out(self) -> Self {
         if matches!(self, Self::Joining | Self::Soaking) { Self::Leaving } else { Self::Checking }
     }
 
-    /// The step after this one; none at the end.
     fn next(self, headful: bool, starts: bool) -> Option<Self> {
         match self {
             Self::Leaving => Some(Self::Settling),
@@ -173,7 +158,7 @@ impl Phase {
         Self::Going { step: if serving { Step::Leaving } else { Step::Checking } }
     }
 
-    /// Where `outcome` leads. The one table of transitions.
+    /// The transition table.
     pub(crate) fn after(&self, outcome: Outcome, terms: Terms) -> Result<Next, OutOfTurn> {
         use Outcome::{Admitted, Done, Failed, GaveUp, Gone, Occupied, Registered, TurnBack};
         let (restores, barred) = (terms.way_back.restores(), terms.way_back.is_barred());
@@ -208,16 +193,16 @@ impl Phase {
             (Self::Going { step }, TurnBack) if step.stops_nothing_yet() && !terms.touched => {
                 Self::Aborting { reason: "asked to go back before anything was stopped".to_owned() }
             }
-            // Where the old release may not run, the host goes on: the fleet decides what comes next.
+            // If the old release is barred, the update continues, and the fleet decides what follows.
             (Self::Going { step }, TurnBack) if !barred => reverting(step.out(), &Why::Asked),
             (Self::Going { step }, Failed(_)) if !barred => reverting(step.out(), &Why::Failed),
             (Self::Going { step }, Failed(failure)) => stuck(step.out(), &failure),
-            // The old release is left where it is: as soon as it is healthy, it is of use.
+            // Keep the old release running, so that it can serve as soon as it becomes healthy.
             (Self::Reverting { step, .. } | Self::Stuck { step, .. }, Failed(failure)) => {
                 stuck((*step).min(Step::Probing), &failure)
             }
 
-            // A host that may be registered leaves first: a probe comes before a join.
+            // A host that may be registered leaves first, because a new process must pass its probe before it joins.
             (Self::Going { step }, Gone) => {
                 going(if step.out() == Step::Leaving { Step::Leaving } else { Step::Starting })
             }
@@ -229,7 +214,7 @@ impl Phase {
                 reverting(Step::Starting, &Why::Abandoned { reason: reason.clone() })
             }
 
-            // What runs is stopped before the old release is started, and the host leaves before that.
+            // Drain and stop the unexpected process before starting the old release.
             (Self::Aborting { reason }, Occupied) if restores => {
                 reverting(Step::Leaving, &Why::Abandoned { reason: reason.clone() })
             }
@@ -246,7 +231,7 @@ impl Phase {
         Ok(Next::Phase(next))
     }
 
-    /// What it does now; none for a phase that is one wait.
+    /// The current step, or `None` for a phase without steps.
     #[must_use]
     pub fn step(&self) -> Option<Step> {
         match self {
@@ -263,13 +248,13 @@ impl Phase {
         self
     }
 
-    /// Whether it is on the way to the release wanted.
+    /// Whether the change is still heading for its goal, rather than rolling back or aborting.
     #[must_use]
     pub fn is_going(&self) -> bool {
         matches!(self, Self::Going { .. } | Self::Parked)
     }
 
-    /// Whether the release wanted was not started yet, so that another one may be wanted instead.
+    /// Whether the new release has not been started yet, so the goal can still change.
     pub(crate) fn has_started_nothing(&self) -> bool {
         match self {
             Self::Going { step } => *step <= Step::Stopping,
@@ -278,7 +263,7 @@ impl Phase {
         }
     }
 
-    /// The word that the fleet knows for it.
+    /// The phase as reported to the fleet.
     #[must_use]
     pub fn kind(&self) -> PhaseKind {
         match self {

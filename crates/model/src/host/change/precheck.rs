@@ -1,7 +1,9 @@
-//! Nothing is stopped before it is known that something can start: what stands in the way of a start is looked for ahead of it.
+//! Checks that a release can start before the running one is stopped.
 //!
-//! Promise: only what makes a start fail for certain holds anything, and it is held against the host, never against a release. A host that is
-//! out has nothing to lose: there the start itself is tried. Absent: what is looked at, which is the shell's.
+//! Guarantees: only an obstacle that is certain to fail the start blocks a change, and it counts against the host,
+//! never the release. A host that is already out of service attempts the start regardless.
+//!
+//! Out of scope: the individual checks, which the driver performs.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,28 +20,26 @@ use crate::{
     },
 };
 
-/// Between two looks where nothing was found.
+/// Interval between checks while there is no obstacle.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
-/// The same while something stands in the way: it may be put right at any moment.
+/// Interval while there is an obstacle. It is shorter so that a fix is noticed soon.
 const LOOK_AGAIN: Duration = Duration::from_secs(3);
-/// What was found longer ago says nothing about a start now.
+/// Maximum age of a result that allows a change to begin.
 const LOOK_FRESH: Duration = Duration::from_secs(2);
 
-/// How old the balancer's word on its health checks may be while no change is in sight.
+/// Maximum age of the balancer's cached health check settings while no change is pending.
 const CHECKS_FRESH: Duration = Duration::from_secs(3600);
 
-/// What is known ahead of a start.
 #[derive(Debug, Default)]
 pub(crate) struct Ahead {
-    /// The releases that the look under way is about.
+    /// The releases covered by the check in flight.
     asked: BTreeSet<ReleaseId>,
-    /// None before the first look, and from the beginning of a change on.
+    /// `None` before the first check, and after the result was invalidated.
     found: Option<Found>,
-    /// The obstacles that the fleet was told of, each with the release that does not count as staged for it.
+    /// The obstacles already reported to the fleet, by the release that each blocks.
     told: BTreeMap<ReleaseId, String>,
 }
 
-/// What the last look came to.
 #[derive(Debug)]
 struct Found {
     at: Timestamp,
@@ -61,25 +61,24 @@ impl Ahead {
             .or_else(|| outlook.releases.get(release))
     }
 
-    /// Whether the last look was about this release.
+    /// Whether the last check covered this release.
     fn knows(&self, release: &ReleaseId) -> bool {
         self.found.as_ref().is_some_and(|found| found.about.contains(release))
     }
 }
 
-/// Whether a change may begin, by what was found ahead of it.
+/// Whether the prestart check allows a change to begin.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Way {
-    /// Nothing is known to stand in its way.
     Clear,
-    /// That is being looked at.
+    /// There is no recent result yet.
     Unknown,
-    /// What it would start, or what would have to come back, cannot be started.
+    /// The new release or the rollback target cannot be started.
     Blocked(String),
 }
 
 impl Host {
-    /// Looks when it is time to, and at once where something waits for it. Not during a change: then the start itself tells.
+    /// Starts a check when it is due, or immediately if a grant or a report needs the result. Does nothing during a change.
     pub(crate) fn look_ahead(&mut self, now: Timestamp) {
         if self.seen.observed.is_none() || self.seen.staged.is_none() || self.ledger.change.is_some() {
             return;
@@ -101,14 +100,14 @@ impl Host {
         self.emit_front(Effect::LookAhead { ticket, releases, first, beside });
     }
 
-    /// Forgets the last look: it was about another order, or left out a side that is empty now.
+    /// Discards the last result and checks again. Needed when the order changes or the other side becomes empty.
     pub(crate) fn look_afresh(&mut self, now: Timestamp) {
         self.ahead.found = None;
         self.calls.look.supersede(now);
         self.calls.look.plan(now);
     }
 
-    /// What runs, what may come next and what would have to come back, as far as it is here.
+    /// The staged releases that might be started: the current one, those in the grant, and those assigned for staging.
     fn to_look_at(&self) -> Vec<Release> {
         let grant = self.grant_to_begin();
         let granted = grant.iter().flat_map(|grant| [&grant.to, &grant.from]).flatten();
@@ -122,7 +121,7 @@ impl Host {
         found
     }
 
-    /// Whether a release has come that the fleet is to hear of, and that nobody has looked at.
+    /// Whether a newly staged release must be checked before it is reported to the fleet.
     fn is_unlooked(&self) -> bool {
         let Some((_, assigned)) = &self.assigned else { return false };
         let mut news = assigned.stage.iter().map(|release| &release.id);
@@ -133,7 +132,7 @@ impl Host {
         if !self.calls.look.answered(ticket) {
             return;
         }
-        // A change has begun meanwhile: what was found may be its own doing.
+        // A change began during the check, and may itself have caused the obstacles.
         if self.ledger.change.is_some() {
             self.ahead.found = None;
             return;
@@ -141,7 +140,7 @@ impl Host {
         match (outlook == Outlook::default(), &self.ledger.serving) {
             (false, _) => self.calls.look.plan(now + LOOK_AGAIN),
             (true, Some(_)) => self.calls.look.plan(now + LOOK_EVERY),
-            // Until a release comes there is nothing to start.
+            // There is nothing to check until a release is staged.
             (true, None) => (),
         }
         let about = std::mem::take(&mut self.ahead.asked);
@@ -151,19 +150,19 @@ impl Host {
         self.ahead.told = told;
     }
 
-    /// What was found, unless a change is under way.
+    /// The last result, or `None` during a change.
     pub(crate) fn outlook(&self) -> Option<&Outlook> {
         self.ahead.found.as_ref().filter(|_| self.ledger.change.is_none()).map(|found| &found.outlook)
     }
 
-    /// What stands in the way of any start here, or of what serves here. What is wrong with another release alone is no matter of the next.
+    /// An obstacle to starting any release, or the current one. Obstacles specific to other releases are ignored.
     pub(crate) fn obstacle(&self) -> Option<String> {
         let outlook = self.outlook()?;
         let serving = self.ledger.serving.as_ref();
         outlook.host.as_ref().or_else(|| outlook.releases.get(&serving?.id)).cloned()
     }
 
-    /// All that was found, unless the fleet says it already of a release that it wants here.
+    /// The first obstacle found, unless it was already reported for an assigned release.
     pub(crate) fn untold_obstacle(&self) -> Option<String> {
         let outlook = self.outlook()?;
         let mut wanted = self.assigned.iter().flat_map(|(_, assigned)| &assigned.stage);
@@ -172,18 +171,18 @@ impl Host {
         found.filter(|why| !wanted.any(|release| self.ahead.told.get(&release.id) == Some(why))).cloned()
     }
 
-    /// Whether something is lost when nothing starts: the host serves, or it has yet to serve for the first time and can wait for that.
+    /// Whether obstacles block this host: it is in service, or is waiting for its first release.
     fn has_to_lose(&self) -> bool {
         let serves = self.ledger.serving.is_none() || self.watch.mine != Some(Availability::Out);
         serves && self.ledger.change.is_none() && !self.ledger.returning
     }
 
-    /// Whether a release that is here counts as staged for the fleet: the host could start it, or has nothing to lose.
+    /// Whether a release in the store may be reported as staged.
     pub(crate) fn is_startable(&self, release: &ReleaseId) -> bool {
         !self.has_to_lose() || self.ahead.knows(release) && self.ahead.obstacle(release).is_none()
     }
 
-    /// A release that is here, and does not count as staged, with the reason; once for each reason.
+    /// Returns a staged release that an obstacle blocks, with the reason. Each reason is returned once.
     pub(crate) fn blocked_news(&mut self) -> Option<(ReleaseId, String)> {
         let (_, assigned) = self.assigned.as_ref().filter(|_| self.has_to_lose())?;
         let ServiceAssignment { stage, staged, .. } = assigned;
@@ -196,10 +195,9 @@ impl Host {
         Some((release, why))
     }
 
-    /// What was found ahead of this change, just now.
     pub(crate) fn way_of(&self, grant: &ChangeGrant, now: Timestamp) -> Way {
         let Some(to) = grant.to.as_ref().filter(|_| self.is_at_stake(grant)) else { return Way::Clear };
-        // What a way back leaves is not gone back to.
+        // A rollback never returns to the release that it leaves, so that release needs no check.
         let back = grant.from.as_ref().filter(|_| !self.is_way_back(grant));
         let back = back.filter(|from| *from != to && self.is_staged(&from.id));
         let fresh = self.ahead.found.as_ref().is_some_and(|found| now.since(found.at) <= LOOK_FRESH);
@@ -218,12 +216,12 @@ impl Host {
         }
     }
 
-    /// Whether the host serves, and would be left with nothing if nothing started.
+    /// Whether a failed start would take a serving host out of service.
     fn is_at_stake(&self, grant: &ChangeGrant) -> bool {
         self.ledger.serving.is_some() && self.has_to_lose() && !grant.park
     }
 
-    /// Whether the change leaves a release that the fleet does not want here.
+    /// Whether the grant leaves a release that the fleet no longer wants on this host.
     fn is_way_back(&self, grant: &ChangeGrant) -> bool {
         let wanted = |from: &Release| {
             self.assigned.as_ref().is_some_and(|(_, assigned)| assigned.stage.contains(from))

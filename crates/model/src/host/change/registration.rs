@@ -1,4 +1,4 @@
-//! Leaving the balancer and joining it: what is asked for, what came of it, and how long that may take.
+//! Registration with the load balancer: handles the results of leave and join calls, and repeats those without effect.
 
 use std::time::Duration;
 
@@ -9,13 +9,13 @@ use crate::host::{
     retries::BALANCER_BACKOFF,
 };
 
-/// After so long without effect, leaving or joining is asked for again: another agent may have undone it.
+/// A leave or join call without effect is repeated after this long, because another agent may have undone it.
 pub(crate) const INSIST: Duration = Duration::from_secs(10);
-/// After a drain is over by the balancer's own account, so long is left for it to say so, and for us to be told.
+/// Extra time after a drain's expected end, for the balancer to report it.
 pub(crate) const DRAIN_SEEN: Duration = Duration::from_secs(30);
 
 impl Host {
-    /// What leaving or joining should have changed did not change for long: it is asked for again.
+    /// Repeats the leave or join call if the target's health still does not reflect it.
     pub(crate) fn act_again(&mut self, now: Timestamp) {
         let Some(acted) = self.wait.acted.filter(|acted| INSIST <= now.since(*acted)) else { return };
         let kind = self.ledger.change.as_ref().map(|change| &change.phase);
@@ -46,7 +46,7 @@ impl Host {
         if !self.calls.act.answered(ticket) {
             return;
         }
-        // What was told first: a target that is registered again and again by somebody else has its deadline all the same.
+        // Keep the first limit, so that the drain times out even if something keeps registering the target.
         if let (Ok(Some(drain)), None) = (&result, self.wait.drain_limit) {
             let by = Some(self.wait.elapsed(now).saturating_add(*drain));
             self.wait.drain_limit = by;
@@ -79,27 +79,27 @@ impl Host {
                     self.wait.denied = Some(Denial { release: false, reason: fault.text.clone() });
                 }
                 self.calls.act.failed(fault.text, now, BALANCER_BACKOFF, self.setup.seed);
-                // It may have worked, and only the answer was lost.
+                // The call may have succeeded even though its response was lost.
                 self.calls.standing.plan(now + POLL_LEAST);
             }
         }
     }
 
-    /// It joins, and the balancer has not taken note of it yet.
+    /// Whether the host is joining and its register call has not succeeded yet.
     pub(crate) fn waits_for_registration(&self) -> bool {
         let step = self.ledger.change.as_ref().and_then(|change| change.phase.step());
         step == Some(Step::Joining) && self.wait.acted.is_none()
     }
 
-    /// The balancer sends nothing here, whatever runs. That says nothing about the release, and the old one would get nothing either: the host
-    /// waits where it is. Afterwards the balancer has its time again to find it well.
+    /// Whether the target is unused, or was so within the join deadline. The host then waits instead of rolling back:
+    /// the release is not at fault, and the old one would receive no requests either.
     pub(crate) fn is_unused(&self, now: Timestamp) -> bool {
         let says_so = matches!(self.seen.standing, Some(TargetHealth::Unused { .. }));
         self.wait.unused.is_some_and(|last| says_so || now.since(last) < self.policy().deadlines.join)
     }
 
-    /// How long a drain may last: as long as the policy says, and not given up while it goes on by the balancer's own account. What does not
-    /// run has nothing to drain, and waits for an answer only.
+    /// The policy's drain deadline, extended to cover the drain time that the balancer reported. There is no extension
+    /// if no process is running.
     pub(crate) fn drain_limit(&self) -> Duration {
         let told =
             self.wait.drain_limit.filter(|_| !self.nothing_runs()).map(|by| by.saturating_add(DRAIN_SEEN));

@@ -1,4 +1,4 @@
-//! Carries a change from step to step.
+//! Runs a change: begins or resumes it, sends each step's call, and reports its progress.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use crate::{
 };
 
 impl Host {
-    /// The fleet has confirmed the grant just now: from here on it may not be asked any more.
+    /// Begins a change whose grant was just confirmed. From here on, the change does not depend on the fleet.
     pub(crate) fn begin(&mut self, grant: ChangeGrant, for_system: bool, now: Timestamp) {
-        // Whoever joins, or has joined, may be registered whatever the balancer says: what it is asked for may have its effect later. One that
-        // is stuck may have joined before.
+        // A registration can take effect late, so a host that has tried to join counts as registered regardless of what
+        // the balancer reports. A stuck host may have joined earlier.
         let admitted = match &self.ledger.change {
             Some(Change { phase: Phase::Stuck { step, .. }, .. }) => Step::Starting <= *step,
             Some(Change { phase: Phase::Aborting { .. }, .. }) => true,
@@ -64,7 +64,7 @@ impl Host {
         }
     }
 
-    /// Goes on after a restart of the agent, from the ledger and what runs.
+    /// Resumes after an agent restart, from the ledger and the observed processes.
     pub(crate) fn resume(&mut self, now: Timestamp) {
         self.resume_batches();
         self.enter_step(now);
@@ -109,7 +109,7 @@ impl Host {
         }
     }
 
-    /// Moves the change to where `outcome` leads.
+    /// Applies a step's outcome: enters the next phase, or ends the change.
     pub(crate) fn proceed(&mut self, outcome: Outcome, now: Timestamp) {
         let outcome = self.pause_rollback(&outcome, now).unwrap_or(outcome);
         let Some(change) = self.ledger.change.clone() else { return };
@@ -185,7 +185,7 @@ impl Host {
                 Report::Reverted { fence }
             }
             Ending::Abandoned(reason) => {
-                // It has restarted the grant's old release. After a broken slot, that may not be the one that it served.
+                // The host restarted the grant's old release. After a broken slot, that may differ from `ledger.serving`.
                 if matches!(change.phase, Phase::Reverting { .. }) && way_back.restores() {
                     ledger.serving = change.from;
                 }
@@ -193,7 +193,7 @@ impl Host {
             }
         };
         if !change.order.replaces() && self.believed_overlap() != Some(&self.overlap()) {
-            // Before the slot is free, so that the planner knows of the drain.
+            // Report this before the slot is released, so that the planner knows about the drain.
             self.push_report(Report::Overlap(self.overlap()), None, now);
         }
         if !change.for_system {
@@ -204,14 +204,14 @@ impl Host {
         self.begin_watch(now);
     }
 
-    /// Starts the wait of the present phase, and plans its calls.
+    /// Resets the per-step state and schedules the step's calls.
     pub(crate) fn enter_step(&mut self, now: Timestamp) {
         self.enter(now);
         let Some(change) = &self.ledger.change else { return };
         let stuck = matches!(change.phase, Phase::Stuck { .. });
         match change.phase.step() {
             Some(Step::Checking) => self.calls.standing.plan(now),
-            // A parked host finds nothing to do.
+            // For a parked host, `next_action` returns `None`.
             Some(Step::Leaving | Step::Stopping | Step::Starting | Step::Joining) | None => {
                 self.calls.act.plan(now);
             }
@@ -227,11 +227,11 @@ impl Host {
         }
     }
 
-    /// Makes the call that the present step is about, when it is due.
+    /// Sends the current step's leave, stop, start or join call when it is due.
     pub(crate) fn act(&mut self, now: Timestamp) {
         let starts =
             self.ledger.change.as_ref().is_some_and(|change| change.phase.step() == Some(Step::Starting));
-        // What the last program wrote is read first: the next one writes under the same grant.
+        // Read the previous process's output first, because the next process logs under the same fence.
         if !self.calls.act.is_due(now) || starts && self.reads_tail(now) {
             return;
         }
@@ -248,7 +248,7 @@ impl Host {
         let headful = self.setup.headful;
         match change.phase.step() {
             Some(Step::Leaving) => {
-                // One that is parked may rest for long, and is verified when it is to come back.
+                // A host can stay parked for a long time, so its release is verified when it is admitted.
                 let next = self.target(change).filter(|_| !change.park).map(|release| release.id.clone());
                 headful.then_some(Effect::Leave { ticket, next })
             }
@@ -299,7 +299,7 @@ impl Host {
         }
     }
 
-    /// The supervisor or the store refused. Some refusals end the step, others are tried again until its deadline.
+    /// Handles an error from the supervisor or the store. A permanent error fails the step; others are retried until its deadline.
     fn denied(&mut self, what: &str, denied: Denied, now: Timestamp) {
         let (release, last, reason) = match denied {
             Denied::Stale { newest } => {
@@ -319,7 +319,7 @@ impl Host {
     }
 }
 
-/// Whether the fleet is to be told of the phase. A step taken again after a reboot is not: for the fleet, phases only go on.
+/// Whether to report a phase. Steps repeated after a reboot are not reported, because the fleet's phases only advance.
 fn is_news(told: PhaseKind, kind: PhaseKind) -> bool {
     match (told, kind) {
         (_, PhaseKind::Stuck | PhaseKind::Parked) => false,

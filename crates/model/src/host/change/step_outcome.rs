@@ -1,4 +1,4 @@
-//! What became of the present step, judged from what was observed.
+//! Decides from the observations whether the current step has succeeded, has failed, or must keep waiting.
 
 use std::time::Duration;
 
@@ -14,18 +14,17 @@ use crate::{
     fleet::{assignment::ChangeGrant, command::Cause},
 };
 
-/// Probes that fail in a row before a host that soaks has failed.
+/// The number of consecutive probe failures that fail a soak.
 pub(crate) const SOAK_MISSES: u32 = 2;
-/// Readings in a row that do not say in service before a host that soaks has left it: five seconds' worth. A host may have stood still for a
-/// moment that was too short to be noticed; until its balancer has found it well again, and says so, it says nothing about the release.
+/// The number of consecutive out-of-service readings that fail a soak, about five seconds' worth. This gives the
+/// balancer time to see the host recover from a freeze that was too short to detect.
 const SOAK_READINGS: u32 = 10;
-/// Such readings in all before one that comes and goes has failed: its soak stands still meanwhile, and would have no end.
+/// The total number of out-of-service readings that fail a soak. Each pauses the timer, so a flapping host needs a limit.
 const SOAK_READINGS_IN_ALL: u32 = 60;
-/// What is said of probes that could not be made.
 const UNASKED: &str = "the probe could not be made";
 
 impl Host {
-    /// The process that should run now, and the grant it was started under where that matters.
+    /// The release that should be running now, and its fence if a specific one is required.
     pub(crate) fn expected(&self) -> Option<(ReleaseId, Option<Fence>)> {
         let Some(change) = &self.ledger.change else {
             return self.ledger.serving.as_ref().map(|release| (release.id.clone(), None));
@@ -39,12 +38,12 @@ impl Host {
         }
     }
 
-    /// The fleet's present word on the change under way.
+    /// The latest version of the change's grant.
     fn grant_of(&self, change: &Change) -> Option<&ChangeGrant> {
         self.assigned.as_ref()?.1.change.as_ref().filter(|grant| grant.fence == change.fence)
     }
 
-    /// What became of the present step; none while it goes on.
+    /// The outcome of the current step, or `None` while it is in progress.
     pub(crate) fn judge(&self, now: Timestamp) -> Option<Outcome> {
         let change = self.ledger.change.as_ref()?;
         if self.must_turn_back(change) {
@@ -79,7 +78,7 @@ impl Host {
         }
     }
 
-    /// The fleet asks to go back, and there is somewhere to go back to or nothing to keep.
+    /// Whether the fleet has requested a rollback that the host can perform now.
     fn must_turn_back(&self, change: &Change) -> bool {
         let way_back = self.way_back(change);
         if change.must_finish_drain(way_back) {
@@ -95,30 +94,30 @@ impl Host {
         limit <= self.wait.elapsed(now)
     }
 
-    /// The step's deadline has passed, and what was seen last is from before: that is no ground for a verdict. Where the balancer does not
-    /// answer there is nothing to look at. Where the service cannot be asked, that has an end of its own.
+    /// Whether the step's deadline has passed, but the last result predates it and so cannot decide the step.
+    /// A failing balancer API is not waited for. A probe that cannot run has its own timeout.
     fn must_look_again(&self, change: &Change, now: Timestamp) -> bool {
         let Some(limit) = self.limit().filter(|limit| self.over(*limit, now)) else { return false };
         match change.phase.step() {
-            // It is being verified, which takes as long as it is large, and has an end of its own; or the answer waits to be read.
+            // The call has its own timeout. Verifying a large release is slow, and the response may already be queued.
             Some(Step::Starting | Step::Stopping) => self.calls.act.is_out(),
             Some(Step::Probing) => !self.wait.seen_after(self.wait.probed, limit),
             Some(Step::Checking | Step::Leaving | Step::Joining) => {
                 self.calls.standing.fault().is_none() && !self.wait.seen_after(self.wait.read, limit)
             }
-            // One that is not in service is looked at in its time: so many such looks are a verdict, and are not to be of the same moment.
+            // Out-of-service readings keep their normal interval: they add up to a failure, so they must be spread over time.
             Some(Step::Soaking) => self.is_in_service() && !self.wait.seen_after(self.wait.read, limit),
             _ => false,
         }
     }
 
-    /// Looks once more where a verdict needs it.
+    /// Moves the next check forward if the step's outcome depends on it.
     pub(crate) fn look_again(&mut self, now: Timestamp) {
         let Some(change) = self.ledger.change.as_ref().filter(|change| !change.is_stuck()) else { return };
         if self.must_look_again(change, now) {
             let probing = change.phase.step() == Some(Step::Probing);
             let look = if probing { &mut self.calls.probe } else { &mut self.calls.standing };
-            // What the host could not do is tried again after its pause, and that is a look as well.
+            // A failing call keeps its backoff. The retry serves as the final check.
             if look.fault().is_none() {
                 look.advance(now);
             }
@@ -142,11 +141,11 @@ impl Host {
         }
         let drained = match &self.seen.standing {
             Some(TargetHealth::Absent) => true,
-            // With its process, whatever was in flight is gone.
+            // Without a process, there are no requests in flight.
             Some(TargetHealth::Draining) => self.nothing_runs(),
             _ => false,
         };
-        // The standing is read only after it has tried to leave, so a reading of this wait says that, too.
+        // Polling begins only after the attempt to deregister, so a reading in this step implies that attempt.
         if self.wait.standing_ok && drained {
             return Some(Outcome::Done);
         }
@@ -156,8 +155,8 @@ impl Host {
         self.judge_drain_deadline(change, now)
     }
 
-    /// On the way there, the old release is good enough to join again. On the way back nothing else is left than to wait, but
-    /// a process that is gone has nothing to drain.
+    /// Handles a drain timeout. An update aborts, because the old release can rejoin. A rollback keeps waiting,
+    /// unless no process is left to drain.
     fn judge_drain_deadline(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
         let limit = self.drain_limit();
         if !self.over(limit, now) || self.must_look_again(change, now) {
@@ -195,7 +194,7 @@ impl Host {
         self.judge_denial(change)
     }
 
-    /// How long stopping may take: the grace, and then as long as a service may take to be healthy. No more is known of how fast it is.
+    /// The grace period plus the health deadline, which is the only available measure of how slow the service may be.
     pub(crate) fn stop_limit(&self) -> Duration {
         self.policy().stop_grace + self.policy().deadlines.healthy
     }
@@ -228,14 +227,14 @@ impl Host {
         self.judge_denial(change)
     }
 
-    /// What a process that does not run means; `None` while it runs. The inner one: wait.
+    /// Returns `None` if the process is running, `Some(None)` to keep waiting, and otherwise the step's outcome.
     fn judge_life(&self, change: &Change, now: Timestamp) -> Option<Option<Outcome>> {
         let wanted = self.target(change)?;
         let probing = change.phase.step() == Some(Step::Probing);
         match self.life(&wanted.id, change.required_fence()) {
             Life::Runs => None,
             Life::Unsure => Some(self.judge_unsure(change, now)),
-            // The keeper starts it again.
+            // The keeper will restart the process.
             Life::Ended(_) if change.is_stuck() && probing => Some(None),
             Life::Ended(exit) => Some(Some(self.exited(change, exit, now))),
             Life::Gone if change.is_stuck() => Some(Some(Outcome::Gone)),
@@ -243,15 +242,14 @@ impl Host {
         }
     }
 
-    /// A process may end because its host was frozen: what it held outside was lost meanwhile, say.
+    /// The failure for an exit. A freeze can cause an exit, for example through a lost connection, and then excuses the release.
     fn exited(&self, change: &Change, exit: Exit, now: Timestamp) -> Outcome {
         let (frozen, limit) = (&self.wait.frozen, self.policy().deadlines.healthy);
         let reason = format!("{}{}", self.end_words(exit), frozen.words());
         self.failed(change, frozen.blame(exit.blames(), limit, now), reason)
     }
 
-    /// The host itself could not ask for as long as a service has to become healthy: that says nothing about it, and does not go on
-    /// for ever.
+    /// Reports an infrastructure failure once `call` has been failing for the length of the health deadline.
     fn judge_unasked(&self, change: &Change, call: &Call, what: &str, now: Timestamp) -> Option<Outcome> {
         let limit = self.policy().deadlines.healthy;
         let since = call.failing().filter(|_| !change.is_stuck())?;
@@ -263,7 +261,7 @@ impl Host {
         Some(change.failed(Cause::Surroundings, reason))
     }
 
-    /// When a step ends whose probes cannot be made; none where they can be, and where there are none to make.
+    /// The time at which the step fails because its probe cannot run. `None` if the probe runs or is not needed.
     pub(crate) fn unasked_until(&self) -> Option<Timestamp> {
         let change = self.ledger.change.as_ref().filter(|change| !change.is_stuck())?;
         let probes = matches!(change.phase.step(), Some(Step::Probing | Step::Soaking));
@@ -294,7 +292,7 @@ impl Host {
 
     fn judge_joining(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
         if !(self.wait.standing_ok && self.wait.acted.is_some()) {
-            // A fault of the balancer's API says nothing about the release. If it refuses a second port permanently, the first keeps serving.
+            // Balancer API errors do not count against the release. If the second port is rejected permanently, the first keeps serving.
             return self.judge_denial(change).filter(|_| self.other_serves() && change.rejoins.is_none());
         }
         let standing = self.seen.standing.as_ref()?;
@@ -333,7 +331,7 @@ impl Host {
             return Some(change.failed(frozen.blame(standing.blames(), deadlines.join, now), reason));
         }
         let healthy = !self.setup.probe || 0 < self.wait.passes && self.calls.probe.fault().is_none();
-        // The soak's end is looked at, too: what was read before may be from before the host had left at all.
+        // Require a reading from the end of the soak. Earlier ones may be stale, even from before the host deregistered.
         let looked = !self.setup.headful || self.wait.seen_after(self.wait.read, self.policy().soak);
         if self.has_soaked(now) && healthy && looked && self.is_in_service() {
             let is_proven = !self.is_first_overlap() || self.has_outlived_other(now);
@@ -347,17 +345,16 @@ impl Host {
         self.judge_unasked(change, &self.calls.probe, UNASKED, now)
     }
 
-    /// Whether a soak has lasted long enough.
     pub(crate) fn has_soaked(&self, now: Timestamp) -> bool {
         self.over(self.policy().soak, now)
     }
 
-    /// The last reading of this wait says in service, or there is no balancer to ask.
+    /// Whether the last reading in this wait was in service. Always true for a headless service.
     pub(crate) fn is_in_service(&self) -> bool {
         !self.setup.headful || self.wait.standing_ok && self.wait.not_in_service == 0
     }
 
-    /// What should run does not.
+    /// The outcome when the expected process is not running.
     pub(crate) fn gone(&self) -> Outcome {
         if self.nothing_runs() { Outcome::Gone } else { Outcome::Occupied }
     }
@@ -376,9 +373,9 @@ impl Host {
         if !self.setup.headful {
             return Some(Outcome::Done);
         }
-        // A host that was out before need not come into service now; its availability is reported afterwards.
+        // A host that was already out of service need not recover now. Its availability is reported afterwards.
         let waited = self.over(self.policy().deadlines.join, now) && self.wait.standing_ok;
-        // The standing is read only after it has tried to join.
+        // Polling begins only after the attempt to register.
         (waited || self.is_in_service()).then_some(Outcome::Done)
     }
 }

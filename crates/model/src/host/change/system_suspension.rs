@@ -1,4 +1,4 @@
-//! Takes the service down and brings it back for a change of the host's system.
+//! Stops the service for a change of the host's system, and restarts it afterwards.
 //!
 //! The system machine holds the service's slot and reports for it, so these changes need no answer from the fleet.
 
@@ -20,27 +20,26 @@ pub(crate) struct Suspension {
 /// A service's state, as far as it matters to a system change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Presence {
-    /// It has not been observed yet.
+    /// Not observed yet.
     #[default]
     Unknown,
-    /// It has no release here, or an operator has drained or stopped it.
+    /// The service has no release here, or an operator has drained or stopped it.
     Absent,
-    /// It is drained and stopped for the system.
+    /// Drained and stopped for the system change.
     Suspended,
-    /// It is leaving or starting.
+    /// Draining, stopping or starting.
     Changing,
-    /// It is in service, and has soaked.
+    /// In service, with its soak completed.
     Serving,
-    /// It should be in service, and is not.
+    /// Unexpectedly out of service.
     Unhealthy,
 }
 
-/// A service's answer to the system machine.
+/// A service's status, as reported to the system machine.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ServiceStatus {
     /// The request that this status refers to.
     pub suspension: Option<Fence>,
-    /// The service's state.
     pub presence: Presence,
     /// Why the service could not follow the request.
     pub failure: Option<String>,
@@ -112,7 +111,7 @@ impl Host {
         self.begin(grant, true, now);
     }
 
-    /// Whether the report is about a suspension, of which the fleet knows nothing.
+    /// Whether the report belongs to a suspension, which the fleet does not track.
     pub(crate) fn is_for_system(&self, report: &Report) -> bool {
         let is_step = matches!(
             report,

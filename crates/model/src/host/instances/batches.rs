@@ -17,7 +17,7 @@ use crate::{
     fleet::{Cause, ChangeGrant},
 };
 
-/// Numbers of instances, from 0.
+/// A set of zero-based instance numbers.
 pub type Instances = BTreeSet<u32>;
 
 /// The progress of a change that takes instances in batches.
@@ -25,11 +25,11 @@ pub type Instances = BTreeSet<u32>;
 pub struct Batches {
     /// The number of instances.
     pub count: u32,
-    /// The largest batch. Fixed when the change begins, whatever the configuration says later.
+    /// The maximum batch size. Fixed when the change begins; later configuration changes do not affect it.
     pub size: u32,
-    /// The instances that the present step applies to.
+    /// The instances that the current step applies to.
     pub current: Instances,
-    /// The instances that still have to take their turn in the present direction.
+    /// The instances that are still to be updated, or still to be rolled back.
     pub pending: Instances,
     /// The instances that may have lost their process of the old release. A rollback restarts these.
     pub touched: Instances,
@@ -44,7 +44,7 @@ impl Batches {
         self.current == self.all()
     }
 
-    /// The instances that have completed their turn on the way to the new release.
+    /// The instances that have finished updating to the new release.
     pub(crate) fn changed(&self) -> impl Iterator<Item = u32> {
         self.touched.difference(&self.pending).copied().filter(|number| !self.current.contains(number))
     }
@@ -68,12 +68,12 @@ impl Change {
         self.batches.as_ref().is_some_and(|batches| !batches.touched.is_empty())
     }
 
-    /// Whether another batch follows in the present direction.
+    /// Whether another batch follows in this update or rollback.
     pub(crate) fn has_pending(&self) -> bool {
         self.batches.as_ref().is_some_and(|batches| !batches.pending.is_empty())
     }
 
-    /// A drain that is given up after the new release was started fails the change, because that start has to be undone.
+    /// Turns an abandoned drain into a failure if the new release was already started, because that needs a rollback.
     pub(crate) fn escalate(&self, outcome: Outcome, way_back: WayBack) -> Outcome {
         match outcome {
             Outcome::GaveUp(reason) if self.has_touched() || self.must_finish_drain(way_back) => {
@@ -102,7 +102,7 @@ impl Host {
         self.ledger.change.as_ref()?.batches.as_ref()
     }
 
-    /// The instances that the present step applies to; none if it applies to all.
+    /// The instances that the current step applies to, or `None` if it applies to all.
     pub(crate) fn batch(&self) -> Option<&Instances> {
         self.batches().filter(|batches| !batches.is_whole()).map(|batches| &batches.current)
     }
@@ -113,7 +113,7 @@ impl Host {
         self.ledger.sides.is_none() && self.setup.instances_at_once.is_some_and(is_limit)
     }
 
-    /// The batches of a change that begins; none if its instances change together.
+    /// Plans the batches of a new change. Returns `None` if all instances change together.
     pub(crate) fn plan_batches(&mut self, grant: &ChangeGrant) -> Option<Batches> {
         let (size, from) = self.setup.instances_at_once.zip(grant.from.as_ref())?;
         let count = u32::try_from(self.processes().count()).ok()?;
@@ -133,7 +133,7 @@ impl Host {
         Some(batches)
     }
 
-    /// The instances that are known to be out when a change begins. A stuck change names the batch that it failed on.
+    /// The instances known to be unhealthy when a change begins, including the batch on which a previous change got stuck.
     fn unhealthy_at_start(&self) -> Instances {
         self.unhealthy().into_iter().chain(self.batch().into_iter().flatten().copied()).collect()
     }
@@ -183,7 +183,7 @@ impl Host {
             batches.touched.extend(&batches.current);
         }
         let next = next.at(if is_occupied { Some(Step::Leaving) } else { step });
-        // Once all instances are stopped, the change is an ordinary one.
+        // Once all instances are stopped, the change continues without batches.
         let ends = batches.is_whole() && (was_stopped || next.step() == Some(Step::Starting));
         self.set_batches((!ends).then_some(batches));
         next
@@ -236,7 +236,7 @@ impl Host {
         has_failed.then(|| change.failed(Cause::Release, "the batch did not come into service".to_owned()))
     }
 
-    /// Before a rollback takes its next batch, returns to instances that have failed on the old release. Gives their failure.
+    /// Before a rollback takes its next batch, returns to any restored instance that has failed, and returns that failure.
     pub(crate) fn pause_rollback(&mut self, outcome: &Outcome, now: Timestamp) -> Option<Outcome> {
         let change =
             self.ledger.change.as_ref().filter(|it| self.way_back(it).restores() && it.has_pending())?;

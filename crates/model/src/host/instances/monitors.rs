@@ -1,7 +1,7 @@
 //! Watches each instance outside the current batch, and each instance during the soak or while the host is unhealthy.
 //!
-//! A changed instance that fails while a later batch has its turn fails the change. The results also order the batches,
-//! and pause a rollback.
+//! If an updated instance fails during a later batch, the change fails. The results also determine the order of the
+//! batches, and can pause a rollback.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -15,7 +15,7 @@ use crate::{Timestamp, fleet::Cause};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const HEALTH_INTERVAL: Duration = Duration::from_secs(2);
-/// Consecutive readings without service after which an instance has failed. A balancer needs time to notice a recovery.
+/// The number of consecutive out-of-service readings that fail an instance. A balancer needs time to notice a recovery.
 const BAD_READINGS: u32 = 5;
 
 /// The monitors, by instance.
@@ -28,7 +28,7 @@ pub(crate) struct Monitor {
     health: Call,
     /// Consecutive failed probes, and the last one's reason.
     misses: Option<(u32, String)>,
-    /// Consecutive readings without service, and the last one.
+    /// The number of consecutive out-of-service readings, and the last one.
     bad_readings: Option<(u32, TargetHealth)>,
 }
 
@@ -38,7 +38,7 @@ impl Monitor {
     }
 }
 
-/// Counts one more bad result in a row.
+/// Extends a streak of failures.
 fn one_more<T>(before: Option<(u32, T)>, last: T) -> (u32, T) {
     (before.map_or(1, |(count, _)| count + 1), last)
 }
@@ -50,7 +50,7 @@ impl Host {
                 batches.all()
             }
             (Some(batches), _) => &batches.all() - &batches.current,
-            // The next change begins with the instance that is at fault.
+            // Find the unhealthy instance, so that the next change can begin with it.
             (None, None) if self.would_batch() && 0 < self.wait.misses + self.wait.not_in_service => {
                 self.instances_where(|_| true)
             }
@@ -58,7 +58,7 @@ impl Host {
         }
     }
 
-    /// Whether the current batch is on its way out. It keeps its last results, which tell a rollback whether it needs a restart.
+    /// Whether the current batch is draining. Its last results are kept, so that a rollback knows whether to restart it.
     fn is_batch_draining(&self) -> bool {
         let drains =
             |change: &Change| change.phase.is_going() && self.step().is_some_and(|it| it < Step::Stopping);
@@ -86,7 +86,7 @@ impl Host {
             if self.setup.headful && monitor.health.is_due(now) {
                 let ticket = self.ticket();
                 monitor.health.sent(ticket);
-                // An answer that is shared with other callers must still be newer than the previous one.
+                // A cached response must still be newer than the previous reading.
                 let age = if monitor.bad_readings.is_some() { Duration::ZERO } else { self.shared_age(now) };
                 self.emit(Effect::QueryStanding { ticket, age }.only([number].into()));
             }
@@ -94,7 +94,7 @@ impl Host {
         self.monitors = monitors;
     }
 
-    /// How old a shared answer of the balancer may be: not from before the previous batch had joined.
+    /// The maximum age of a cached balancer response. It must not predate the previous batch's join.
     fn shared_age(&self, now: Timestamp) -> Duration {
         now.since(self.wait.began).min(HEALTH_INTERVAL / 2)
     }
@@ -106,7 +106,7 @@ impl Host {
         }
     }
 
-    /// Takes the event if it answers a monitor's call.
+    /// Handles the event if it is the response to a monitor's call, and returns whether it was.
     pub(crate) fn answers_monitor(&mut self, event: &Event, now: Timestamp) -> bool {
         let seed = self.setup.seed;
         self.monitors.values_mut().any(|monitor| match event {
@@ -137,19 +137,19 @@ impl Host {
         })
     }
 
-    /// The instances that do not run, or whose last check was bad.
+    /// The instances that are down, or whose last probe or balancer reading was unhealthy.
     pub(crate) fn unhealthy(&self) -> Instances {
         let bad = self.monitors.iter().filter(|(_, it)| it.misses.is_some() || it.bad_readings.is_some());
         bad.map(|(number, _)| *number).chain(self.down()).collect()
     }
 
-    /// The instances that do not run, or whose last probe failed. Unlike a bad reading of the balancer, that calls for a restart.
+    /// The instances that need a restart: they are down, or their last probe failed. A balancer reading alone is not enough.
     pub(crate) fn broken(&self) -> Instances {
         let missed = self.monitors.iter().filter(|(_, it)| it.misses.is_some());
         missed.map(|(number, _)| *number).chain(self.down()).collect()
     }
 
-    /// Why an instance outside the current batch counts as failed; none if it does not.
+    /// The failure of an instance outside the current batch, if any.
     pub(crate) fn failure_of(&self, number: u32, now: Timestamp) -> Option<(Cause, String)> {
         let (cause, limit, reason) = match self.processes().nth(number as usize)?.1 {
             Process::Running { .. } => self.failed_checks(self.monitors.get(&number)?, now)?,
@@ -161,7 +161,7 @@ impl Host {
         Some((self.wait.frozen.blame(cause, limit, now), reason))
     }
 
-    /// The instances that have had their turn, each with the state of its new process.
+    /// The updated instances, each with the state of its new process.
     pub(crate) fn changed_lives(&self) -> Vec<(u32, Life)> {
         let Some(change) = self.ledger.change.as_ref().filter(|it| it.phase.is_going()) else {
             return Vec::new();
@@ -171,7 +171,7 @@ impl Host {
         batches.changed().map(|number| (number, life(number))).collect()
     }
 
-    /// The failure of an instance that has had its turn.
+    /// Fails the change if an already updated instance has failed.
     pub(crate) fn judge_changed(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
         let (frozen, deadlines) = (&self.wait.frozen, &self.policy().deadlines);
         self.changed_lives().into_iter().find_map(|(number, life)| {
@@ -186,7 +186,7 @@ impl Host {
         })
     }
 
-    /// The cause of an instance's failure, the time that it gets to recover from a freeze, and the reason.
+    /// If the instance has failed its checks, returns the cause, the grace period after a freeze, and the reason.
     fn failed_checks(&self, monitor: &Monitor, now: Timestamp) -> Option<(Cause, Duration, String)> {
         let (frozen, deadlines) = (&self.wait.frozen, &self.policy().deadlines);
         match (&monitor.misses, &monitor.bad_readings) {

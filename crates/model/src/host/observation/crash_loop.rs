@@ -1,19 +1,19 @@
-//! Detects a crash loop. A service in one can look healthy between two exits.
+//! Detects crash loops. A crash-looping service can look healthy between exits.
 
 use std::{collections::VecDeque, time::Duration};
 
 use crate::Timestamp;
 
-/// So many restarts within [`WINDOW`] are a crash loop.
+/// This many restarts within [`WINDOW`] count as a crash loop.
 const LOOP_RESTARTS: usize = 3;
 const WINDOW: Duration = Duration::from_secs(5 * 60);
-/// A crash loop is over when the service has run for so long.
+/// A crash loop ends after this long without a restart.
 const STABLE: Duration = Duration::from_secs(60);
 
 /// The times of the keeper's latest restarts of the service.
 #[derive(Debug, Default)]
 pub(crate) struct Restarts {
-    /// The keeper's count; none before it was read, as earlier restarts have no time.
+    /// The keeper's restart count. The first reading is only a baseline, because the times of earlier restarts are unknown.
     count: Option<u32>,
     times: VecDeque<Timestamp>,
 }

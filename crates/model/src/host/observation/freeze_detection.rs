@@ -1,43 +1,44 @@
-//! A host that was frozen: by its hypervisor, or its agent by a signal, or by a disk that did not answer.
+//! Detects that the agent was frozen, for example by the hypervisor, SIGSTOP or a hung disk. Unrelated to a fleet freeze.
 //!
-//! Promise: no such time counts. Whoever was watched meanwhile was not seen, and may not have run either: what was seen before counts
-//! no more, what is to come has its time again, and a service that was well before has time to get well (P6). A host that is frozen
-//! again and again is unfit to judge a release in: then time counts whatever happens in it, so that each wait ends (P10), and
-//! whatever goes wrong is the surroundings' fault.
-//! Absent on purpose: who was frozen. An agent that was frozen alone is treated no worse.
+//! Guarantees: frozen time does not count towards deadlines. The service may have been frozen too, so earlier results
+//! are discarded, the probe and join deadlines restart, and the service gets a grace period to recover (P6).
+//! A host that freezes repeatedly is *unstable*: its deadlines are no longer extended, so every wait ends (P10), and
+//! its failures count as infrastructure failures.
+//!
+//! Out of scope: distinguishing a frozen agent from a frozen host.
 
 use std::time::Duration;
 
 use crate::host::{Freezes, Host, Step, words};
 use crate::{Timestamp, fleet::command::Cause};
 
-/// An agent that comes so much later than it wanted to has been frozen.
+/// An agent that misses a deadline by more than this counts as frozen.
 const FROZEN: Duration = Duration::from_secs(3);
-/// While there is something to judge, it wants to come again after so long: an agent that waits for an answer only would not notice.
+/// Interval of the timer that detects freezes. An agent that only waited for responses would not notice them.
 const HEARTBEAT: Duration = Duration::from_secs(2);
-/// How often a probe or the balancer has all of its time again in one step. A host that is frozen more often is no place to judge a release in.
+/// The number of freezes in one step that extend its deadline. With more, the host is unstable.
 const RENEWALS: u32 = 5;
-/// A host that runs between changes and has not been frozen for so long is as good as any other.
+/// Between changes, the freeze count is reset after this long without a freeze.
 const FORGOTTEN: Duration = Duration::from_secs(600);
 
 impl Freezes {
-    /// One more, unless there were too many already. Returns whether it is among those that time is given for.
+    /// Records a freeze. Returns whether it extends the deadline.
     pub(crate) fn count(&mut self, gap: Duration) -> bool {
         (self.times, self.length) = (self.times.saturating_add(1), self.length.saturating_add(gap));
         !self.are_too_many()
     }
 
-    /// It was so often that nobody can say whose fault anything is.
+    /// Whether the host froze too often for failures to be attributed to the release.
     pub(crate) fn are_too_many(&self) -> bool {
         RENEWALS < self.times
     }
 
-    /// Whether they are to be written down: what comes after too many changes nothing.
+    /// Whether to persist the count. Once the host is unstable, further freezes change nothing.
     fn are_news(&self) -> bool {
         self.times <= RENEWALS + 1
     }
 
-    /// How often and for how long, to be put after other words; nothing where it never was.
+    /// A message suffix with the number and total duration of freezes. Empty if there were none.
     pub(crate) fn words(&self) -> String {
         let length = words(self.length);
         match self.times {
@@ -48,32 +49,30 @@ impl Freezes {
     }
 }
 
-/// What is known of it in the present wait.
+/// The freezes during the current wait.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Frozen {
     counted: Freezes,
-    /// When it was so last.
+    /// The end of the most recent freeze.
     last: Option<Timestamp>,
-    /// Since when it has been so too often.
     unfit: Option<Timestamp>,
-    /// Since when the service has had time to get well.
+    /// The start of the service's grace period.
     thawed: Option<Timestamp>,
-    /// Since when the clock of a soak stands still, because the host is not well yet; none while it runs.
+    /// Set while the soak timer is paused for the host to recover.
     recovers: Option<Timestamp>,
 }
 
 impl Frozen {
-    /// When the clock of a soak stands still; none while it runs.
     pub(crate) fn stands_at(&self) -> Option<Timestamp> {
         self.recovers
     }
 
-    /// Whether the balancer is asked more often for it: it may see the host anew at any moment.
+    /// Whether to poll the balancer faster, because the target's health may change at any moment.
     pub(crate) fn hurries(&self) -> bool {
         self.recovers.is_some() || self.unfit.is_some()
     }
 
-    /// What a restarted agent knows of it.
+    /// Restores the state from the ledger after an agent restart.
     pub(crate) fn resumed(counted: Freezes, now: Timestamp) -> Self {
         let (too_many, none) = (counted.are_too_many(), counted.times == 0);
         Self {
@@ -84,51 +83,49 @@ impl Frozen {
         }
     }
 
-    /// What holds in the next wait too: the time that a service has to get well.
+    /// The state for the next wait. Only the grace period carries over.
     pub(crate) fn carried(self) -> Self {
         Self { thawed: self.thawed, ..Self::default() }
     }
 
-    /// Whether it is too early to hold against a service that it is not well.
+    /// Whether a grace period of length `limit` is still running.
     pub(crate) fn excuses(&self, limit: Duration, now: Timestamp) -> bool {
         self.thawed.is_some_and(|since| now.since(since) < limit)
     }
 
-    /// Whether it says nothing against a release that its service is not well: it has time until `limit`, or the host is unfit.
+    /// Whether a failure does not count against the release: the grace period is running, or the host is unstable.
     pub(crate) fn acquits(&self, limit: Duration, now: Timestamp) -> bool {
         self.unfit.is_some() || self.excuses(limit, now)
     }
 
-    /// Whose fault it is that a service is not well, where it would be `cause`'s on a host that is not frozen.
+    /// Returns `cause`, or an infrastructure failure if a freeze may explain the failure.
     pub(crate) fn blame(&self, cause: Cause, limit: Duration, now: Timestamp) -> Cause {
         if self.acquits(limit, now) { Cause::Surroundings } else { cause }
     }
 
-    /// Whether the host has been unfit for so long.
     pub(crate) fn is_unfit_for(&self, length: Duration, now: Timestamp) -> bool {
         self.unfit.is_some_and(|since| length <= now.since(since))
     }
 
-    /// How often and for how long, to be put after other words; nothing where it never was.
     pub(crate) fn words(&self) -> String {
         self.counted.words()
     }
 }
 
 impl Host {
-    /// When it looks whether it was frozen, if nothing happens before.
+    /// The next wake-up for freeze detection.
     pub(crate) fn heartbeat(&self) -> Option<Timestamp> {
         let judges = self.ledger.change.is_some() || self.ledger.serving.is_some();
         (judges && self.seen.observed.is_some()).then(|| self.at + HEARTBEAT)
     }
 
-    /// Whether the agent comes too late for what it had planned.
+    /// Whether the agent has missed its deadline by more than [`FREEZE_THRESHOLD`].
     pub(crate) fn was_frozen(&self, now: Timestamp) -> bool {
         self.seen.observed.is_some() && self.deadline().is_some_and(|due| FROZEN < now.since(due))
     }
 
-    /// Takes the time since the last event for one in which nothing happened. Before the next event is looked at: an answer to what
-    /// was asked before says nothing of now. On a host that is unfit that time counts, and so does what was seen.
+    /// Discounts the time since the last event, and discards earlier results. Must run before the next event is handled,
+    /// because that may be a stale response. An unstable host keeps its deadlines and results.
     pub(crate) fn thaw(&mut self, now: Timestamp) {
         let gap = now.since(self.at);
         self.thaw_migration(gap);
@@ -141,7 +138,7 @@ impl Host {
             frozen.unfit.get_or_insert(now);
             let soaks = step == Some(Step::Soaking) && frozen.recovers.is_none();
             if soaks || step == Some(Step::Settling) {
-                // Waits that are no deadlines: what nobody watched is no time in service, and what was in flight did not go on.
+                // These are minimum durations. Unobserved time does not count as soaked, and in-flight work made no progress.
                 self.wait.skip(gap);
             }
             self.log(format!("frozen for {} once more: too often for that time not to count", words(gap)));
@@ -160,7 +157,7 @@ impl Host {
         self.note_freezes(counted);
     }
 
-    /// A restarted agent is to know of it: otherwise a host that is frozen again and again would have its time without end.
+    /// Persists the count. Otherwise agent restarts would let freezes extend a deadline forever.
     fn note_freezes(&mut self, counted: Freezes) {
         if self.ledger.change.is_some()
             && counted.are_news()
@@ -170,7 +167,7 @@ impl Host {
         }
     }
 
-    /// Between changes it is forgotten after a while.
+    /// Resets the freeze count of a steady host after a quiet period.
     pub(crate) fn forget_freezes(&mut self, now: Timestamp) {
         let quiet = FORGOTTEN.max(self.policy().deadlines.healthy);
         if self.wait.frozen.last.is_some_and(|last| quiet <= now.since(last)) {
@@ -178,7 +175,7 @@ impl Host {
         }
     }
 
-    /// The step has all of its time again, also when the agent is started anew.
+    /// Restarts the step's deadline, in memory and in the ledger.
     fn renew(&mut self, now: Timestamp) {
         (self.wait.began, self.wait.before, self.wait.checkpoint) = (now, Duration::ZERO, now);
         if let Some(change) = &mut self.remember().change {
@@ -186,7 +183,7 @@ impl Host {
         }
     }
 
-    /// Forgets what was seen in this wait, and looks again at what was looked at.
+    /// Discards this wait's probe results and balancer readings, and repeats the active checks.
     fn look_anew(&mut self, now: Timestamp) {
         let wait = &mut self.wait;
         (wait.passes, wait.misses, wait.miss) = (0, 0, None);
@@ -203,8 +200,7 @@ impl Host {
         self.calls.observe.fails_anew(now);
     }
 
-    /// Lets the clock of a soak go on once the host is well again, and stops it where it turns out that it is not well yet, or has left
-    /// service for a moment.
+    /// Pauses the soak timer while the host is recovering from a freeze or is out of service, and resumes it afterwards.
     pub(crate) fn recover(&mut self, now: Timestamp) {
         if self.step() != Some(Step::Soaking) {
             return;
@@ -220,7 +216,7 @@ impl Host {
                 self.wait.began = self.wait.began + now.since(since);
                 self.wait.frozen.recovers = None;
             }
-            // Nobody has seen it in service since then; and where that was a word from before it had left, not even then.
+            // Only the time up to the last in-service reading counts as soaked.
             Some(since) => {
                 self.wait.frozen.recovers = Some(since.min(self.wait.was_in_service()));
             }

@@ -1,4 +1,4 @@
-//! Whether the processes run that should, by the supervisor's last observation.
+//! Compares the supervisor's last observation with the processes that should be running.
 
 use crate::host::{Exit, Host, Instances, Observation, Process, observation::exit_words};
 use crate::{Fence, ReleaseId};
@@ -8,14 +8,14 @@ use crate::{Fence, ReleaseId};
 pub(crate) enum Life {
     Runs,
     Ended(Exit),
-    /// Something else runs, or nothing.
+    /// The process is stopped, or a different one has replaced it.
     Gone,
-    /// The supervisor is being asked.
+    /// The supervisor has yet to confirm the state.
     Unsure,
 }
 
 impl Host {
-    /// The instances as one process, as last seen.
+    /// The merged state of the front side's instances.
     pub(crate) fn process(&self) -> Option<&Process> {
         self.front().map(|observed| &observed.process)
     }
@@ -25,12 +25,12 @@ impl Host {
         (0..).zip(self.front().map_or(&[][..], Observation::processes))
     }
 
-    /// The processes of these instances, or of all.
+    /// The processes of the given instances, or of all if `None`.
     fn processes_of(&self, instances: Option<&Instances>) -> impl Iterator<Item = (u32, &Process)> {
         self.processes().filter(move |(number, _)| instances.is_none_or(|only| only.contains(number)))
     }
 
-    /// The processes in an observation that the present step applies to.
+    /// The processes in an observation that the current step applies to.
     pub(crate) fn in_batch<'a>(&'a self, seen: Option<&'a Observation>) -> impl Iterator<Item = &'a Process> {
         let all = (0..).zip(seen.map_or(&[][..], Observation::processes));
         all.filter(|(number, _)| self.batch().is_none_or(|batch| batch.contains(number))).map(|(_, it)| it)
@@ -40,7 +40,7 @@ impl Host {
         self.processes().filter(|(_, process)| matches(process)).map(|(number, _)| number).collect()
     }
 
-    /// The instances that do not run.
+    /// The instances that are not running.
     pub(crate) fn down(&self) -> Instances {
         self.instances_where(|process| !process.is_running())
     }
@@ -50,17 +50,17 @@ impl Host {
         self.front().is_some_and(Observation::nothing_runs)
     }
 
-    /// Whether no instance runs that the present step applies to, as far as is known.
+    /// Whether all instances that the current step applies to are known to be down.
     pub(crate) fn nothing_runs(&self) -> bool {
         self.front().is_some() && !self.in_batch(self.front()).any(Process::is_running)
     }
 
-    /// The state of `release` on the instances that the present step applies to, started under `fence` if that is given.
+    /// The state of `release` in the current batch. If `fence` is given, only processes started under it count.
     pub(crate) fn life(&self, release: &ReleaseId, fence: Option<Fence>) -> Life {
         self.life_of(self.batch(), release, fence)
     }
 
-    /// The same on these instances, or on all. It runs if it runs on each, and has ended if it has on one.
+    /// The state of `release` on the given instances, or on all: running if all are running, exited if any has exited.
     pub(crate) fn life_of(
         &self,
         instances: Option<&Instances>,
@@ -84,7 +84,7 @@ impl Host {
         life
     }
 
-    /// How the process ended, for people. A change in batches names the instance.
+    /// Describes the exit. In a batched change, the text names the instance.
     pub(crate) fn end_words(&self, exit: Exit) -> String {
         let ended = self.processes_of(self.batch()).find(|(_, it)| matches!(it, Process::Exited { .. }));
         match ended {
@@ -96,7 +96,7 @@ impl Host {
         }
     }
 
-    /// How one instance ended, for people.
+    /// Describes one instance's exit, including the supervisor's note.
     pub(crate) fn exit_words_of(&self, instance: u32, exit: Exit) -> String {
         match self.processes().nth(instance as usize) {
             Some((_, Process::Exited { note: Some(note), .. })) => format!("{}; {note}", exit_words(exit)),

@@ -1,4 +1,4 @@
-//! What the machine has observed since its agent started. Never written down.
+//! Records responses from the supervisor, the balancer and the probe, and schedules the next polls. Nothing here is persisted.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -9,94 +9,88 @@ use crate::host::{
 };
 use crate::{ReleaseId, Timestamp, fleet::command::Cause};
 
-/// Observations.
+/// The latest response from each source.
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
-    /// What the supervisor said last.
+    /// The supervisor's last observation.
     pub(crate) observed: Option<Observation>,
-    /// It said so when asked; unasked news may have been overtaken.
+    /// `observed` is the response to a call, rather than a notification, which may be stale.
     pub(crate) asked: bool,
-    /// An answer was older than the news; a second one is taken for what it says.
+    /// A response older than `observed` was discarded. The next response is accepted regardless.
     doubted: bool,
-    /// When the last probe of the present process ended, and how.
+    /// The completion time and result of the current process's last probe.
     pub(crate) probe: Option<(Timestamp, Result<(), String>)>,
-    /// What the balancer said last.
     pub(crate) standing: Option<TargetHealth>,
-    /// What the store said last.
+    /// The releases in the store.
     pub(crate) staged: Option<BTreeSet<ReleaseId>>,
 }
 
-/// The wait that the machine is in: one for each step, and one for each time between changes.
+/// The timers and check results of the current step, or of the period between two changes.
 #[derive(Debug, Default)]
 pub(crate) struct Wait {
     pub(crate) began: Timestamp,
-    /// How long it had lasted before the agent started.
+    /// The time already elapsed when the agent started.
     pub(crate) before: Duration,
-    /// When its length was written down last.
+    /// When the elapsed time was last persisted.
     pub(crate) checkpoint: Timestamp,
-    /// The step's call on the outside has worked.
+    /// When the step's leave, stop, start or join call succeeded.
     pub(crate) acted: Option<Timestamp>,
-    /// How long the wait will have lasted when the drain is over at the latest, by the balancer's account.
+    /// The elapsed time by which the drain will be over, according to the balancer.
     pub(crate) drain_limit: Option<Duration>,
-    /// The last reading of the standing in this wait worked.
+    /// The last balancer query succeeded.
     pub(crate) standing_ok: bool,
-    /// When the last reading that said in service was asked for, in this wait.
+    /// The request time of the last in-service reading.
     pub(crate) good: Option<Timestamp>,
-    /// Readings in a row, in this wait, that did not say in service.
+    /// The number of consecutive out-of-service readings.
     pub(crate) not_in_service: u32,
-    /// Readings in all, in this wait, that did not say in service.
+    /// The total number of out-of-service readings.
     pub(crate) ever_not_in_service: u32,
-    /// When the balancer said last, in this wait, that it sends nothing here whatever runs.
+    /// When the balancer last reported the target as unused.
     pub(crate) unused: Option<Timestamp>,
-    /// Readings in this wait.
+    /// The total number of balancer readings.
     pub(crate) readings: u32,
-    /// Probes in a row that passed.
+    /// The number of consecutive passed probes.
     pub(crate) passes: u32,
-    /// Probes in a row that did not.
+    /// The number of consecutive failed probes.
     pub(crate) misses: u32,
-    /// Why the last one did not.
     pub(crate) miss: Option<String>,
     /// When the old process of a first overlap ended.
     pub(crate) alone: Option<Timestamp>,
-    /// When the last reading that worked was asked for, by whoever was given the answer first.
+    /// The request time of the last successful reading. For a cached response, this is the time of the original request.
     pub(crate) read: Option<Timestamp>,
-    /// When the last probe that was answered was sent.
+    /// The start time of the last completed probe.
     pub(crate) probed: Option<Timestamp>,
-    /// When the reading under way was asked for.
+    /// The start time of the balancer query in flight.
     pub(crate) reading: Timestamp,
-    /// When the probe under way was sent.
+    /// The start time of the probe in flight.
     pub(crate) probing: Timestamp,
-    /// A refusal of the supervisor that ends the step.
     pub(crate) denied: Option<Denial>,
-    /// Whether the host was frozen meanwhile.
     pub(crate) frozen: Frozen,
 }
 
-/// A refusal that ends a step.
+/// A permanent error that ends a step.
 #[derive(Debug, Clone)]
 pub(crate) struct Denial {
-    /// The release is to blame.
+    /// The release caused the error.
     pub(crate) release: bool,
     pub(crate) reason: String,
 }
 
-/// A look that is answered within this time costs next to nothing, so it is made twice as often. Also the shortest pause between such looks.
+/// A poll that returns within this time is cheap, so it runs twice as often. Also the minimum interval for such polls.
 const POLL_QUICK: Duration = Duration::from_millis(1);
-/// Shortest pause between two other looks at what is awaited: the standing, or a probe.
+/// Minimum interval for all other probes and balancer queries.
 pub(crate) const POLL_LEAST: Duration = Duration::from_millis(3);
-/// Longest pause between two looks while something is awaited.
 const POLL_MOST: Duration = Duration::from_secs(2);
-/// A pause is so many times as long as a look takes, at the least: a balancer that is far away or busy is asked less often, and a service
-/// that is slow to answer is left in peace.
+/// The interval is at least this multiple of the last poll's latency, to limit the load on a slow balancer or service.
 const POLL_LOOKS: u32 = 4;
-/// A wait is so many times as long as the pause, where that is not too short or too long: it is found to be over late by no more than that.
+/// The interval is the elapsed time divided by this, which bounds the relative delay in noticing that a step is done.
 const POLL_SHARE: u32 = 25;
-/// The same where the end is known, and so is the time from now to that end: in between it is looked at seldom, in case it ends early. Looks
-/// that were spent there would be missing at the end, where a balancer allows only so many in a while.
+/// If a drain's end is known, the interval is the distance to its start or end, whichever is nearer, divided by this.
+/// Rare polls in the middle still detect an early end, and save the balancer's rate limit for the expected one.
 const POLL_SHARE_KNOWN: u32 = 4;
 
 impl Exit {
-    /// Whose doing an end is that nobody asked for. One that nobody saw, of a host that lost power say, is no word against the release.
+    /// The cause of an unexpected exit. An unobserved exit, such as a power loss, does not count against the release.
     pub(crate) fn blames(self) -> Cause {
         match self {
             Self::Code(_) | Self::Signal(_) => Cause::Release,
@@ -106,7 +100,7 @@ impl Exit {
 }
 
 impl TargetHealth {
-    /// Whose doing it is that a host is not in service: that its balancer finds it unhealthy is the release's, anything else is not.
+    /// The cause of being out of service. Only failed health checks count against the release.
     pub(crate) fn blames(&self) -> Cause {
         if matches!(self, Self::Unhealthy { .. }) { Cause::Release } else { Cause::Surroundings }
     }
@@ -122,29 +116,29 @@ impl Wait {
         self.before + until.since(self.began)
     }
 
-    /// Until when somebody has seen the host in service, in this wait.
+    /// The time of the last in-service reading, or the start of the wait if that is later.
     pub(crate) fn was_in_service(&self) -> Timestamp {
         self.good.unwrap_or(self.began).max(self.began)
     }
 
-    /// Nobody watched for so long: as if it had not been.
+    /// Excludes `gap` from the elapsed time.
     pub(crate) fn skip(&mut self, gap: Duration) {
         self.began = self.began + gap;
         self.good = self.good.map(|good| good + gap);
     }
 
-    /// When it will have lasted so long.
+    /// The time at which the elapsed time reaches `length`.
     pub(crate) fn reaches(&self, length: Duration) -> Timestamp {
         self.began + length.saturating_sub(self.before)
     }
 
-    /// Whether a look from `at` is one from after so long: a verdict on what was to be by then needs one. An agent that was frozen past a
-    /// deadline has only older ones.
+    /// Whether a check at `at` was made at least `length` into the wait. Only such a check can prove a timeout, and an
+    /// agent that was frozen past the deadline has none.
     pub(crate) fn seen_after(&self, at: Option<Timestamp>, length: Duration) -> bool {
         at.is_some_and(|at| length <= self.elapsed(at))
     }
 
-    /// The pause before the next look, which grows with the wait and is short near an end that is known. The last one was begun at `look`.
+    /// The delay before the next poll. It grows with the elapsed time, and shrinks near the known end of a drain.
     pub(crate) fn poll(&self, look: Timestamp, now: Timestamp) -> Duration {
         let (took, elapsed) = (now.since(look), self.elapsed(now));
         let pause = match self.drain_limit {
@@ -159,7 +153,6 @@ impl Wait {
 }
 
 impl Host {
-    /// The supervisor's word when it was asked.
     pub(crate) fn observed(
         &mut self,
         ticket: Ticket,
@@ -182,7 +175,7 @@ impl Host {
         }
     }
 
-    /// The supervisor's word after a call. News may have overtaken it: then it is asked again.
+    /// Records an observation. If a newer one has already arrived, queries the supervisor again instead.
     pub(crate) fn learn(&mut self, observed: Observation, now: Timestamp) {
         let older = self.seen.observed.as_ref().is_some_and(|last| observed.change < last.change);
         self.seen.doubted = older && !self.seen.doubted;
@@ -194,23 +187,23 @@ impl Host {
         let ids = |of: Option<&Observation>| self.in_batch(of).filter_map(process_id).collect::<Vec<_>>();
         let ready = |of: Option<&Observation>| self.in_batch(of).all(is_ready);
         if ids(Some(front)) != ids(self.front()) {
-            // Another process: what was known of the one before does not count.
+            // The process has changed, so earlier probe results no longer apply.
             (self.wait.passes, self.wait.misses, self.wait.miss) = (0, 0, None);
             self.seen.probe = None;
-            // An answer that is on its way is about that one, too.
+            // A probe in flight also refers to the previous process.
             if self.calls.probe.is_out() {
                 self.calls.probe.supersede(now);
                 self.calls.probe.plan(now);
             }
         } else if ready(Some(front)) != ready(self.front()) {
-            // It has said so just now: the next probe need not wait for its turn.
+            // Readiness has changed, so probe immediately.
             self.calls.probe.advance(now);
         }
         self.seen.observed = Some(observed);
         self.seen.asked = true;
     }
 
-    /// The supervisor's unasked news. Before the first answer they say nothing new, and old news are dropped.
+    /// Handles a supervisor notification. It is dropped if it is outdated or precedes the first observation.
     pub(crate) fn news(&mut self, observed: Observation, now: Timestamp) {
         let Some(last) = &self.seen.observed else { return };
         if observed.change < last.change {
@@ -223,7 +216,7 @@ impl Host {
         }
     }
 
-    /// News of a process that is not the one awaited may have been overtaken; the supervisor is asked.
+    /// Whether a notification shows an unexpected process state. It may be stale, so a direct query must confirm it.
     fn is_surprised(&self) -> bool {
         self.expected().is_some_and(|(release, fence)| self.life(&release, fence) == Life::Unsure)
             || self.changed_lives().iter().any(|(_, life)| *life == Life::Unsure)
@@ -250,7 +243,7 @@ impl Host {
                     self.wait.good = self.wait.read;
                 }
                 self.wait.not_in_service = if good { 0 } else { self.wait.not_in_service + 1 };
-                // Some balancers take a target again only when its drain is over.
+                // Some balancers accept a target again only after its drain has ended.
                 let rejoins =
                     self.ledger.change.as_ref().is_some_and(|change| {
                         change.may_rejoin() && change.phase.step() == Some(Step::Joining)
@@ -263,7 +256,7 @@ impl Host {
                 self.seen.standing = Some(standing);
                 self.wait.ever_not_in_service += u32::from(!good && !self.is_unused(now));
                 let pause = match self.standing_pause() {
-                    // An answer counts for as long whoever was given it.
+                    // Measure the interval from the original request of a cached response.
                     Some(pause) => pause.saturating_sub(age),
                     None => self.wait.poll(self.wait.reading, now),
                 };
@@ -284,7 +277,7 @@ impl Host {
         let result = match result {
             Ok(()) => Ok(()),
             Err(Miss::Service(why)) => Err(why),
-            // Not a word about the service, good or bad.
+            // The probe did not run, so it counts as neither a pass nor a failure.
             Err(Miss::Unasked(why)) => {
                 return self.calls.probe.failed(why, now, KEEPER_BACKOFF, self.setup.seed);
             }
@@ -303,7 +296,7 @@ impl Host {
         self.calls.probe.plan(now + pause);
     }
 
-    /// Starts a new wait: what was seen and called for the one before does not count. News that nobody minded before may be bad news for it.
+    /// Starts a new wait, discarding the previous one's results and calls. An earlier notification may now need confirmation.
     pub(crate) fn enter(&mut self, now: Timestamp) {
         self.wait = Wait { frozen: self.wait.frozen.carried(), ..Wait::new(now) };
         self.calls.act.supersede(now);
@@ -315,7 +308,7 @@ impl Host {
     }
 }
 
-/// What tells one process from another.
+/// Identifies a process by its pid and restart count.
 fn process_id(process: &Process) -> Option<(u32, u32)> {
     match process {
         Process::Running { pid, restarts, .. } => Some((*pid, *restarts)),
@@ -327,7 +320,6 @@ fn is_ready(process: &Process) -> bool {
     matches!(process, Process::Running { ready: true, .. })
 }
 
-/// How a process ended, for people.
 pub(crate) fn exit_words(exit: Exit) -> String {
     match exit {
         Exit::Code(code) => format!("exited with code {code}"),
@@ -336,7 +328,6 @@ pub(crate) fn exit_words(exit: Exit) -> String {
     }
 }
 
-/// The balancer's word, for people.
 pub(crate) fn standing_words(standing: &TargetHealth) -> String {
     match standing {
         TargetHealth::Absent => "absent".to_owned(),

@@ -1,43 +1,41 @@
-//! What is seen outside: processes, migrations, and this host behind its balancer. The ports report it, keepers write it down, and agents tell it
-//! each other as JSON.
+//! The observed state of processes, migrations and balancer targets. Ports return these types, keepers persist them,
+//! and agents exchange them as JSON.
 
 use serde::{Deserialize, Serialize};
 
 use crate::host::Side;
 use crate::{Fence, ReleaseId};
 
-/// How an adapter classifies what went wrong; retries and limits are policy and decided elsewhere.
+/// An adapter's classification of an error. The caller decides on retries and limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FaultKind {
-    /// The other side asked us to slow down.
+    /// The request was rate-limited.
     Throttled,
-    /// It may work when tried again. What is not known is transient.
+    /// A retry may succeed. Unrecognised errors count as transient.
     Transient,
-    /// Trying again changes nothing.
+    /// A retry will not help.
     Permanent,
 }
 
-/// What the balancer says of a target.
+/// The state of a target, as reported by the balancer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TargetHealth {
-    /// It does not know the target; no request reaches it, none is in flight.
+    /// Not registered, with no requests in flight.
     Absent,
-    /// Registered, not yet found healthy.
+    /// Registered, and waiting for the first health checks.
     Initial,
-    /// It gets requests.
+    /// Receiving requests.
     InService,
-    /// Registered, and found unhealthy.
+    /// Registered, and failing health checks.
     Unhealthy {
-        /// The balancer's own words.
         reason: String,
     },
-    /// Registered, and sent nothing, whatever runs there: its group is behind no listener, say, or its zone is shut off.
+    /// Registered, but receiving no requests regardless of health, for example without a listener or in a disabled zone.
     Unused {
-        /// The balancer's own words.
         reason: String,
     },
-    /// No new requests; those in flight go on.
+    /// Receiving no new requests while those in flight finish.
     Draining,
 }
 
@@ -49,11 +47,9 @@ fn yes() -> bool {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Exit {
-    /// It ended by itself with this code.
     Code(i32),
-    /// A signal ended it.
     Signal(i32),
-    /// It is gone, and nobody saw how.
+    /// The process is gone, and its exit status was not observed.
     Unknown,
 }
 
@@ -61,47 +57,39 @@ pub enum Exit {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Process {
-    /// Nothing was started, or it was stopped as asked.
+    /// Never started, or stopped on request.
     Stopped,
-    /// It runs.
     Running {
-        /// The release.
         release: ReleaseId,
-        /// The grant it was started under.
         fence: Fence,
-        /// Its process id.
         pid: u32,
-        /// How often the keeper restarted it by itself under this grant.
+        /// The number of automatic restarts under this fence.
         restarts: u32,
-        /// Whether it is ready: it runs, and where its readiness asks for a word, it has said so and has not said since
-        /// that it stops. Keepers that did not know of readiness started only what is ready when it runs.
+        /// If the service uses readiness notifications, it has signalled readiness and not yet shutdown; otherwise true.
+        /// Defaults to true for records of keepers without readiness support.
         #[serde(default = "yes")]
         ready: bool,
-        /// What it said of itself last (`STATUS=`), at most a few hundred bytes.
+        /// The service's last `STATUS=` message, at most a few hundred bytes.
         #[serde(default)]
         status: Option<String>,
-        /// It may have said that it is ready while nobody listened: its keeper died, and another one took its place.
+        /// A readiness notification may have been lost, because the keeper died and was replaced.
         #[serde(default)]
         unheard: bool,
     },
-    /// It ended unasked. The keeper starts it again after a pause, but only if it was told to keep it running.
+    /// Exited unexpectedly. The keeper restarts the process after a delay if automatic restarts are enabled.
     Exited {
-        /// The release.
         release: ReleaseId,
-        /// The grant it was started under.
         fence: Fence,
-        /// How it ended.
         exit: Exit,
-        /// How often the keeper restarted it by itself under this grant.
+        /// The number of automatic restarts under this fence.
         restarts: u32,
-        /// What else there is to say of its end, in words.
+        /// Further details about the exit.
         #[serde(default)]
         note: Option<String>,
     },
 }
 
 impl Process {
-    /// Whether it runs.
     #[must_use]
     pub fn is_running(&self) -> bool {
         matches!(self, Self::Running { .. })
@@ -125,55 +113,50 @@ impl Process {
     }
 }
 
-/// What is known of `bin/migrate` of one release on this host, from what was written to disk.
+/// The state of a release's `bin/migrate` on this host, according to the supervisor's record on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MigrationRun {
-    /// No record: it did not start.
+    /// There is no record.
     NotStarted,
-    /// It runs.
     Running {
-        /// The grant it was started under.
         fence: Fence,
-        /// Its process id.
         pid: u32,
     },
-    /// It ended.
     Ended {
-        /// The grant it was started under.
         fence: Fence,
-        /// How. [`Exit::Unknown`] is a record without an end and without a process.
+        /// [`Exit::Unknown`] if the process is gone and no exit status was recorded.
         exit: Exit,
     },
 }
 
-/// All that the supervisor knows of one service.
+/// A snapshot of the supervisor's state for one service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Observation {
-    /// Counts changes; a wait for the next one names the last one seen.
+    /// A change counter. Callers pass the last value that they saw to wait for the next change.
     pub change: u64,
-    /// The service's process.
+    /// The merged state of all instances.
     pub process: Process,
     /// The last migration, with its release.
     pub migration: Option<(ReleaseId, MigrationRun)>,
-    /// The newest fence seen for the service. Migrations have a newest one of their own, as they have a lock of their own.
+    /// The newest fence seen for the service. Migrations use a separate lock, so their fence is tracked separately.
     pub fence: Option<Fence>,
-    /// The processes of all instances, in order, where the service has more than one; `process` is what they are as one.
+    /// The process of each instance, in order. Empty if the service has only one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub instances: Vec<Process>,
-    /// The same of side B, where the service has one. Its changes are counted in `change`, too.
+    /// The observation of side B, if there is one. `change` includes its changes.
     #[serde(skip)]
     pub beside: Option<Box<Observation>>,
 }
 
 impl Observation {
-    /// Both sides as one.
+    /// Attaches the observation of side B.
     #[must_use]
     pub fn with(self, beside: Self) -> Self {
         Self { change: self.change + beside.change, beside: Some(Box::new(beside)), ..self }
     }
 
-    /// What is known of one side.
+    /// The observation of one side.
     #[must_use]
     pub fn of(&self, side: Side) -> &Self {
         self.beside.as_deref().filter(|_| side == Side::B).unwrap_or(self)

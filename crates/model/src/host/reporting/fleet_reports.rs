@@ -1,4 +1,4 @@
-//! What the fleet is told: in order, one at a time, and again after a restart until it is answered.
+//! Sends reports to the fleet in order, one at a time. Unacknowledged reports are sent again after a restart.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -16,34 +16,34 @@ use crate::{
     },
 };
 
-/// Longest wait for the end of a program's output before its report goes without.
+/// A report is sent without the program's output if reading that takes longer than this.
 const TAIL_PATIENCE: Duration = Duration::from_secs(2);
-/// After a refusal, or when the fleet still believes otherwise, it is told again after this pause.
+/// Delay before repeating a refused request, or a correction that has had no effect.
 const AGAIN: Duration = Duration::from_secs(5);
-/// Availability reports that wait at most; the newest count.
+/// Maximum number of queued availability reports. The oldest are dropped.
 const AVAILABILITIES: usize = 2;
 
-/// Reports under way. Those that matter are in the ledger; the others follow from what the fleet believes.
+/// In-memory reporting state. Durable reports are queued in the ledger; the others are derived from the assignment.
 #[derive(Debug, Default)]
 pub(crate) struct Reports {
     in_flight: Option<(ReportId, Kind)>,
     tails: Vec<Tail>,
-    /// What was told last, and when, of what follows from a difference.
+    /// The time at which each correction was last acknowledged.
     told: BTreeMap<Topic, Timestamp>,
     ask_at: Timestamp,
-    /// The fleet has said yes before, too late.
+    /// The last confirmation from the fleet. If it came too late, the next request continues from its phase.
     asked: Option<(Fence, PhaseKind)>,
     refused: Option<String>,
 }
 
-/// What a report under way is.
+/// The origin of the report in flight.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Kind {
-    /// The first of the ledger's.
+    /// The head of the ledger's queue.
     Queued,
-    /// The question whether a change may begin, with this phase.
+    /// A request to begin a change in this phase.
     Ask(Fence, PhaseKind),
-    /// A difference between what the fleet believes and what is.
+    /// A correction of the fleet's view of this host.
     Difference(Topic),
 }
 
@@ -59,8 +59,8 @@ enum Topic {
 }
 
 impl Topic {
-    /// The fleet shows that it was heard, or no longer asks: when it is untrue again, as when a release is wanted once more, it is told
-    /// again at once.
+    /// Whether the assignment reflects the correction, or no longer needs it. The topic can then be reported again
+    /// without delay, for example if a release is assigned a second time.
     fn is_heard(&self, assigned: Option<&ServiceAssignment>) -> bool {
         if let Self::Overlap(told) = self {
             return assigned.and_then(|assigned| assigned.overlap.as_ref()) == Some(told);
@@ -72,7 +72,7 @@ impl Topic {
     }
 }
 
-/// The end of a program's output that a report waits for.
+/// A pending read of program output to attach to a report.
 #[derive(Debug)]
 struct Tail {
     report: ReportId,
@@ -84,27 +84,27 @@ struct Tail {
 }
 
 impl Reports {
-    /// When something is to be told, or told without what it waited for.
+    /// The times at which a report is due again, or an output read times out.
     pub(crate) fn deadlines(&self) -> impl Iterator<Item = Timestamp> {
         let tails = self.tails.iter().map(|tail| tail.until);
         let again = self.told.values().map(|told| *told + AGAIN);
         tails.chain(again).chain([self.ask_at])
     }
 
-    /// A change or a migration has ended, and its report is on its way: what the fleet still believes meanwhile is no difference.
+    /// Suppresses corrections while the final report of a change or a migration is on its way.
     pub(crate) fn ended(&mut self, now: Timestamp) {
         self.told.insert(Topic::Ended, now);
         self.told.insert(Topic::MigrationEnded, now);
     }
 
-    /// Why the fleet did not let a change begin.
+    /// The fleet's reason for refusing to begin a change.
     pub(crate) fn refused(&self) -> Option<&str> {
         self.refused.as_deref()
     }
 }
 
 impl Host {
-    /// Queues a report. `tail` names the output whose end belongs to it.
+    /// Queues a report. `tail` selects output to attach: its fence, and whether it is a migration's.
     pub(crate) fn push_report(&mut self, report: Report, tail: Option<(Fence, bool)>, now: Timestamp) {
         if self.is_for_system(&report) {
             return;
@@ -129,7 +129,7 @@ impl Host {
         }
     }
 
-    /// Reads the output that reports wait for, before anything else is written under the same grant.
+    /// Starts the pending output reads, before another process logs under the same fence.
     pub(crate) fn read_tails(&mut self) {
         for at in 0..self.reports.tails.len() {
             if self.reports.tails[at].ticket.is_none() {
@@ -142,7 +142,6 @@ impl Host {
         }
     }
 
-    /// Whether the end of some output is being read.
     pub(crate) fn reads_tail(&self, now: Timestamp) -> bool {
         self.reports.tails.iter().any(|tail| tail.ticket.is_some() && now < tail.until)
     }
@@ -162,7 +161,7 @@ impl Host {
         }
     }
 
-    /// Proposes the next report, if none is under way: first the ledger's, then the question to begin, then differences.
+    /// Proposes the next report if none is in flight: queued reports first, then a request to begin, then corrections.
     pub(crate) fn report(&mut self, now: Timestamp) {
         self.reports.tails.retain(|tail| now < tail.until);
         let assigned = self.assigned.as_ref().map(|(_, assigned)| assigned);
@@ -185,7 +184,7 @@ impl Host {
         let believed = self.believed_overlap().unwrap_or(&overlap);
         let topic = Topic::Overlap(overlap.clone());
         let next = match self.grant_to_begin() {
-            // The order of a grant depends on it, so it comes first.
+            // Report the sides first, because a grant's `Order` depends on them.
             _ if *believed != overlap && !self.reports.told.contains_key(&topic) => {
                 Some((Report::Overlap(overlap), Kind::Difference(topic)))
             }
@@ -193,7 +192,7 @@ impl Host {
                 return self.decline(grant.fence, "asked to go back before it had begun", now);
             }
             Some(grant) if believed.port != overlap.port || self.lacks_a_side(&grant) => None,
-            // The store is being asked whether it has the release still.
+            // Wait for the store to confirm that the release is still staged.
             Some(_) if self.calls.query_staged.is_out() => None,
             Some(grant) if !self.may_ask(&grant) => {
                 let text = "the release is not staged here";
@@ -210,7 +209,7 @@ impl Host {
             None => self.difference(),
         };
         if let Some((report, kind)) = next {
-            // Not in the ledger, so its name need not be written down either.
+            // The report is not persisted, so its id need not be either.
             self.ledger.last_report.0 += 1;
             self.propose(self.ledger.last_report, report, kind);
         }
@@ -221,7 +220,7 @@ impl Host {
         self.emit(Effect::Propose { id, report });
     }
 
-    /// A grant that is newer than any begun, when nothing else is under way.
+    /// A grant that has not been begun yet, provided that the host is steady, stuck or parked.
     pub(crate) fn grant_to_begin(&self) -> Option<ChangeGrant> {
         let grant = self.assigned.as_ref()?.1.change.as_ref()?;
         let is_new = self.ledger.fence.is_none_or(|begun| begun < grant.fence);
@@ -233,13 +232,13 @@ impl Host {
         (is_new && free).then(|| grant.clone())
     }
 
-    /// The grant that the fleet is to be asked about now.
+    /// The grant for which a request to begin is due now.
     pub(crate) fn about_to_ask(&self, now: Timestamp) -> Option<ChangeGrant> {
         let free = self.reports.in_flight.is_none() && self.reports.ask_at <= now;
         self.grant_to_begin().filter(|grant| free && !grant.revert && !self.lacks_a_side(grant))
     }
 
-    /// Nothing is disturbed for a release that is not here. Until the store has answered, nobody knows, and it waits.
+    /// Whether the grant's release is staged or not needed. Also true until the store has responded, so that the host waits.
     fn may_ask(&self, grant: &ChangeGrant) -> bool {
         let needed = grant.to.as_ref().filter(|_| !grant.park);
         self.seen.staged.is_none() || needed.is_none_or(|release| self.is_staged(&release.id))
@@ -262,7 +261,7 @@ impl Host {
         (Report::Moved { fence, from: told, to: order.first(), reason }, Kind::Ask(fence, order.first()))
     }
 
-    /// What the fleet believes and is not so. Told when all else is told, and again after a pause as long as it lasts.
+    /// The next correction of the fleet's view of this host. A mismatch that persists is reported again after a delay.
     fn difference(&mut self) -> Option<(Report, Kind)> {
         let (_, assigned) = self.assigned.as_ref()?;
         let untold = |topic: &Topic| !self.reports.told.contains_key(topic);
@@ -310,14 +309,14 @@ impl Host {
         Some((report, Kind::Difference(Topic::NotStaged(release.clone()))))
     }
 
-    /// The fleet believes in a change that this host has ended: what it was told of the end was lost, as after a cluster was rebuilt.
+    /// Rebuilds the final report of a change whose end the fleet has lost, for example in a cluster rebuild.
     fn ended_unheard(&self, assigned: &ServiceAssignment) -> Option<Report> {
         let grant = assigned.change.as_ref()?;
         let fence = grant.fence;
         if self.ledger.change.is_some() || self.ledger.fence.is_none_or(|begun| begun < fence) {
             return None;
         }
-        // Done means in service, and that was then: what it is now has to be looked at first.
+        // `Changed` implies that the host is in service, so its current availability must be known first.
         let serves = match self.watch.mine {
             Some(mine) => mine == Availability::In,
             None if self.ledger.serving.is_some() => return None,
@@ -330,7 +329,7 @@ impl Host {
         Some(Report::Abandoned { fence, reason })
     }
 
-    /// A wanted release that the fleet believes staged here, and that the store does not have.
+    /// An assigned release that the fleet lists as staged, but that is missing from the store.
     fn lost<'a>(&self, assigned: &'a ServiceAssignment) -> Option<&'a ReleaseId> {
         let here = self.seen.staged.as_ref()?;
         let wanted = assigned.stage.iter().map(|release| &release.id);
@@ -344,8 +343,8 @@ impl Host {
         match (kind, answer) {
             (Kind::Ask(fence, first), answer) => self.ask_answered((fence, first), answer, took, now),
             (Kind::Queued, answer) => {
-                // In the middle of a change the ledger is written soon, with the next step: a report that is told again after a crash in
-                // between is answered again, and no step waits for the disk on its account.
+                // During a change, the next step persists the ledger anyway, so avoid a write that would delay it. A crash before
+                // then only causes a duplicate report.
                 let changes = self.ledger.change.is_some();
                 let ledger = if changes { &mut self.ledger } else { self.remember() };
                 if let Some(told) = ledger.reports.pop_front()

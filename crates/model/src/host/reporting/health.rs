@@ -1,4 +1,4 @@
-//! How well a service is, as its host sees it. Each word is more than the one before: up, ready, healthy, in service.
+//! The service's health, as shown in status reports. The levels are, in rising order: up, ready, healthy, in service.
 
 use std::time::Duration;
 
@@ -10,28 +10,28 @@ use crate::host::{
     observation::{exit_words, standing_words},
 };
 
-/// How well a service is on one host.
+/// The health of a service on one host.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Health {
-    /// Its processes: one for each instance that it was started with. None before the supervisor has said what runs.
+    /// One entry for each instance that the service was started with. Empty until the supervisor has responded.
     pub instances: Vec<Instance>,
-    /// How many instances it is to have from its next start on, where that is another number.
+    /// The number of instances from the next start on, if it differs from the current number.
     pub instances_wanted: Option<u32>,
-    /// Whether it has said that it is ready; none where that is not asked of it, or where it does not run.
+    /// Whether the service has signalled readiness. `None` if it need not do so, or is not running.
     pub ready: Option<bool>,
-    /// What it said of itself last.
+    /// The service's last `STATUS=` message.
     pub status: Option<String>,
-    /// The last probe of these processes; none before the first, and where there is nothing to probe.
+    /// The last probe of the current processes, if any.
     pub probe: Option<Probe>,
-    /// What the balancer said last, in its words; none before its first answer, and for a headless service.
+    /// The last target health from the balancer. `None` before its first response, and for a headless service.
     pub standing: Option<String>,
     /// The first port of these processes, if they are on side B.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub beside: Option<u16>,
-    /// What is left on the other side.
+    /// The release that remains on the other side.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub other: Option<Other>,
-    /// It keeps exiting, though it may be up at this moment.
+    /// The service keeps exiting, though it may be up at the moment.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub crash_loop: bool,
 }
@@ -39,27 +39,26 @@ pub struct Health {
 /// One process of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Instance {
-    /// Its process id, while it is up.
+    /// `None` if the process is not running.
     pub pid: Option<u32>,
-    /// How often the keeper restarted it.
+    /// The number of restarts by the keeper.
     pub restarts: u32,
-    /// How it ended, in words, if it did so unasked.
+    /// A description of the exit, if it was unexpected.
     pub ended: Option<String>,
 }
 
-/// What a probe came to.
+/// The result of a probe.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Probe {
-    /// It passed: the service is healthy.
     pub passed: bool,
-    /// How long ago that was.
+    /// The age of the result.
     pub ago: Duration,
-    /// Why it did not pass; empty when it did.
+    /// Empty if the probe passed.
     pub reason: String,
 }
 
 impl Health {
-    /// How many of its instances are up.
+    /// The number of running instances.
     #[must_use]
     pub fn up(&self) -> usize {
         self.instances.iter().filter(|instance| instance.pid.is_some()).count()

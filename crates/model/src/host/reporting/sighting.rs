@@ -1,4 +1,4 @@
-//! What a host looks like from outside: sent to the leader every so often, never replicated.
+//! The status report that a host periodically sends to the leader. It is not replicated.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -14,51 +14,48 @@ use crate::{
 
 const OTHER_DRAIN: &str = "the other port to drain";
 
-/// One service on one host as its host machine sees it.
+/// The status of one service on one host.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Sighting {
-    /// The newest assignment that it has seen.
+    /// The revision of the host's newest assignment.
     pub revision: Option<Revision>,
-    /// How far its change is.
     pub phase: PhaseKind,
-    /// The change's grant.
+    /// The fence of the current or pending change.
     pub fence: Option<Fence>,
-    /// The release it runs or is about to run.
+    /// The release that is running or about to run.
     pub release: Option<ReleaseId>,
-    /// How long it has been in this phase.
+    /// The time spent in the current step, or in the steady state.
     pub since: Duration,
-    /// Whether it is in service, as far as it can tell; unknown until it has looked.
+    /// The host's own view of its availability. Unknown until the first checks complete.
     pub availability: Availability,
-    /// What went wrong last and when it is tried again. Nothing, while all goes well.
+    /// The current problem, if any, and the time of the next retry.
     pub trouble: Option<String>,
-    /// What makes a start fail here for certain, as was found ahead of one.
+    /// An obstacle found by the prestart check.
     #[serde(default)]
     pub obstacle: Option<String>,
-    /// The same of a start beside the release that runs.
+    /// An obstacle to starting beside the running release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub obstacle_beside: Option<String>,
-    /// What it waits for, and what would end that.
+    /// The condition that the host is waiting for, and the time left.
     pub waits_for: Option<String>,
-    /// The process; the first instance's.
+    /// The process id of the first instance.
     pub pid: Option<u32>,
-    /// How often the keeper restarted it.
+    /// The number of restarts by the keeper.
     pub restarts: u32,
-    /// How well the service is.
     #[serde(default)]
     pub health: Health,
-    /// Releases that are staged here.
     pub staged: BTreeSet<ReleaseId>,
     /// The release that is being staged now.
     pub staging: Option<ReleaseId>,
-    /// How far that is, where the store says so. The machine does not know: whoever stages adds it.
+    /// Staging progress, if the store reports it. The driver fills this in.
     #[serde(default)]
     pub staging_progress: Option<StageProgress>,
-    /// Reports that the fleet has not answered yet.
+    /// The number of reports that the fleet has not acknowledged.
     pub unanswered: usize,
 }
 
 impl Host {
-    /// What the machine sees, for the leader and for people.
+    /// Builds the status report.
     #[must_use]
     pub fn sighting(&self, now: Timestamp) -> Sighting {
         let (pid, restarts) = match self.process() {
@@ -105,26 +102,26 @@ impl Host {
         }
     }
 
-    /// Names the current batch, to follow other words; empty if there is none.
+    /// A message suffix that names the current batch. Empty if there is none.
     fn on_batch(&self) -> String {
         let batch = self.ledger.change.as_ref().and_then(Change::batch_words);
         batch.map(|batch| format!(" on {batch}")).unwrap_or_default()
     }
 
-    /// Whether one side or the other serves, in a change that overlaps.
+    /// Whether either side is in service during an overlap.
     fn stays_in(&self, change: &Change) -> bool {
         let front = match &self.seen.standing {
             Some(standing) => *standing == TargetHealth::InService,
-            // The balancer was not asked since the sides were swapped back.
+            // There has been no balancer reading since the sides were swapped back.
             None => !change.phase.is_going() && change.rejoins.is_some(),
         };
         self.other_serves() || front && !self.nothing_runs()
     }
 
-    /// What went wrong last, of what the machine is about now.
+    /// Describes the most relevant current problem.
     fn trouble(&self, now: Timestamp) -> Option<String> {
         let calls = self.calls.all().into_iter().find_map(|call| call.trouble(now));
-        // Once there is nothing to begin, it is no trouble that it was not let.
+        // A refusal matters only while a grant is pending.
         let asks = self.grant_to_begin().is_some();
         let miss =
             || self.wait.miss.as_ref().map(|miss| format!("the probe is failing{}: {miss}", self.on_batch()));
@@ -161,7 +158,7 @@ impl Host {
             .or_else(staging)
     }
 
-    /// What would end the present wait, in words.
+    /// Describes the condition that ends the current wait.
     fn waits_for(&self, now: Timestamp) -> Option<String> {
         if self.seen.observed.is_none() {
             return Some("the supervisor's status".to_owned());
@@ -213,7 +210,7 @@ impl Host {
         let frozen = self.wait.frozen.words();
         Some(match left.filter(|left| !left.is_zero()) {
             Some(left) => {
-                // A whole number: it is what may be waited for at most.
+                // Round up, because this is an upper bound.
                 let left = Duration::from_secs(left.as_secs() + u64::from(left.subsec_nanos() != 0));
                 format!("{what}, up to {} left{frozen}", words(left))
             }

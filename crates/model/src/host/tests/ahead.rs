@@ -1,4 +1,4 @@
-//! What is known to keep anything from starting holds a change before it begins, and never a host that has nothing to lose.
+//! Prestart checks: an obstacle blocks a change before it begins, unless the host is already out of service.
 
 use super::{
     process::{Behaviour, GOOD},
@@ -14,7 +14,7 @@ fn of_release(id: &str, why: &str) -> Outlook {
     Outlook { beside: None, host: None, releases: [(release(id).id, why.to_owned())].into() }
 }
 
-/// What the fleet was told of releases that are not staged, and of changes that were given up.
+/// The reasons in all `NotStaged` and `Abandoned` reports.
 fn reasons(world: &World) -> Vec<&str> {
     let reports = world.reports.iter();
     let reasons = reports.filter_map(|report| match report {

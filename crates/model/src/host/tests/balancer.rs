@@ -1,4 +1,4 @@
-//! The host's place behind the world's balancer.
+//! The fake load balancer.
 
 use super::world::World;
 use crate::{
@@ -6,7 +6,6 @@ use crate::{
     host::{FaultKind, FaultSeen, Process, TargetHealth},
 };
 
-/// The balancer's record.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Place {
     Absent,

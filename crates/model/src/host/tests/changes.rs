@@ -1,4 +1,4 @@
-//! Changes that go well.
+//! Successful changes.
 
 use super::{
     process::{Behaviour, GOOD},
@@ -137,7 +137,7 @@ fn maintenance_that_ends_with_nothing_to_run_starts_nothing() {
     parked.park = true;
     world.grant(parked.clone());
     world.run(secs(60));
-    // What it ran was condemned meanwhile.
+    // The release was quarantined while the host was parked.
     (parked.park, parked.phase, parked.to) = (false, PhaseKind::Parked, None);
     world.grant(parked);
     assert!(world.run_until(secs(60), settled));
@@ -154,13 +154,13 @@ fn maintenance_is_over_only_when_the_fleet_has_said_so_since() {
     world.grant(parked);
     world.run(secs(60));
     world.forget();
-    // An agent that was restarted hears of a state before the grant: that says nothing about it.
+    // A restarted agent receives an assignment from before the grant, which must not end the maintenance.
     world.assignment.change = None;
     world.revision = 50;
     world.crash();
     world.run(secs(60));
     assert_eq!(world.running(), None);
-    // It is still wanted out: another slot is on its way.
+    // The maintenance continues, and a new slot is pending.
     (world.assignment.parked, world.revision) = (true, 200);
     world.assign();
     world.run(secs(60));
@@ -225,7 +225,7 @@ fn a_service_that_says_that_it_is_ready_is_probed_at_once() {
     assert!(took < Duration::from_millis(100), "it waited {took:?} for the probe's turn");
 }
 
-/// One of two instances crashed, and the keeper waits before it starts it again; the other one still answers requests.
+/// One of two instances has crashed and awaits its restart. The other still serves requests.
 #[test]
 fn a_drain_waits_for_the_instances_that_run() {
     let mut world = serving(HEADFUL, Some("a"));
@@ -253,7 +253,7 @@ fn a_release_that_takes_long_to_verify_has_all_its_time_to_get_healthy() {
     assert_eq!((world.was_told("failed"), world.was_told("changed")), (0, 1), "{:?}", world.told());
 }
 
-/// What began the soak was a word from before the host had left, say.
+/// The reading that started the soak may be stale, from before the host deregistered.
 #[test]
 fn a_soak_has_its_length_from_when_the_host_was_in_service_however_often_it_was_said_before() {
     for soak in [secs(1), secs(2), secs(20)] {
@@ -261,7 +261,7 @@ fn a_soak_has_its_length_from_when_the_host_was_in_service_however_often_it_was_
         let soaks = |world: &World| world.host.sighting(world.now).phase == PhaseKind::Soaking;
         world.assignment.policy.soak = soak;
         assert!(world.change(Some("a"), Some("b")).run_until(secs(60), soaks));
-        // One answer says in service.
+        // Allow one in-service reading.
         world.run(Duration::from_millis(30));
         world.unhealthy_until = world.now + soak / 2;
         assert!(world.run_until(secs(120), settled), "{:?}", world.host.sighting(world.now));
@@ -278,7 +278,7 @@ fn what_nobody_has_seen_of_a_soak_is_not_written_down_as_soaked() {
     world.assignment.policy.soak = secs(20);
     assert!(world.change(Some("a"), Some("b")).run_until(secs(60), soaks));
     world.run(Duration::from_millis(30));
-    // Nobody answers any more, the agent is started anew, and what is said then is that the host has not been in service yet.
+    // The balancer API goes down and the agent restarts. The next reading shows that the host is not in service yet.
     world.api_down_until = world.now + secs(17);
     world.run(secs(16));
     world.crash();
@@ -289,7 +289,7 @@ fn what_nobody_has_seen_of_a_soak_is_not_written_down_as_soaked() {
     assert_eq!(world.running(), Some("b"));
 }
 
-/// The clock of its soak stands for another reason already when it turns out that the host has not been in service.
+/// The soak timer is already paused by a freeze when a reading shows that the host was not in service.
 #[test]
 fn a_soak_on_a_host_that_was_frozen_has_its_length_too() {
     let mut world = serving(HEADFUL, Some("a"));
@@ -315,7 +315,7 @@ fn what_was_read_before_a_soak_was_over_does_not_end_it() {
         |world: &World| world.reports.iter().any(|report| super::world::name(report) == "joining > soaking");
     world.assignment.policy.soak = secs(1);
     assert!(world.change(Some("a"), Some("b")).run_until(secs(60), soaks));
-    // The balancer said so once, of what was before the host had left; in truth it looks still.
+    // The in-service reading was stale. The balancer's health checks have not passed yet.
     world.run(Duration::from_millis(200));
     world.unhealthy_until = world.now + secs(2);
     world.run(Duration::from_millis(1_500));

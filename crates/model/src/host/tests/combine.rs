@@ -1,4 +1,4 @@
-//! Several instances as one process.
+//! Merging the observations of several instances.
 
 use super::fence;
 use crate::host::{Exit, Observation, Process, merge_observations};

@@ -1,4 +1,4 @@
-//! The agent is killed before each effect of a run, in turn, and starts again from what is on disk.
+//! Crash recovery: the agent is killed before each effect in turn, and resumes from its ledger.
 
 use super::{
     process::{Behaviour, GOOD},
@@ -13,7 +13,7 @@ fn count(world: &World, act: &str) -> usize {
     world.acts.iter().filter(|done| *done == act).count()
 }
 
-/// Runs a change from a to b with a crash before each effect in turn, and hands each end to `check`.
+/// Runs a change from a to b with a crash before each effect in turn, and passes each final state to `check`.
 fn crash_everywhere(setup: Setup, behaviour: Behaviour, check: impl Fn(&World, usize)) {
     let run = |crash_at: Option<usize>| {
         let mut world = serving(setup, Some("a"));
@@ -220,7 +220,7 @@ fn what_an_agent_started_before_it_was_killed_is_neither_started_nor_verified_ag
     assert!(world.run_until(secs(20), settled), "{:?}", world.host.sighting(world.now));
     assert_eq!(world.acts, ["leave", "stop", "start b", "join"]);
 
-    // It ended while nobody looked.
+    // The process exits while the agent is down.
     let mut world = serving(HEADFUL, Some("a"));
     world.behaves("b", Behaviour { exits: Some((Duration::from_millis(100), 7)), ..GOOD });
     world.verify_ms = 2_000;

@@ -1,12 +1,12 @@
-//! Everything at once, under one seed: bad releases, crashes, reboots, a balancer that comes and goes, a fleet that is cut off.
-//! The world itself asserts P4 at every stop, start and join.
+//! Seeded random faults: bad releases, crashes, reboots, balancer outages and network partitions.
+//! The fakes assert P4 at every stop and join.
 
 use super::{
     process::{Behaviour, GOOD},
     *,
 };
 
-/// A small generator, so that a failure is replayed by its seed.
+/// A small seeded random generator, so that failures are reproducible.
 struct Dice(u64);
 
 impl Dice {
@@ -58,7 +58,7 @@ fn disorder(seed: u64) {
         for _ in 0..dice.below(12) {
             disturb(&mut world, &mut dice);
         }
-        // The faults stop, and all that ran into trouble may recover.
+        // Stop injecting faults, and let the host recover.
         (world.cut_off, world.crash_at, world.drain) = (false, None, secs(3));
         world.api_down_until = world.now;
         world.run(secs(600));

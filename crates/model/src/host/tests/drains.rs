@@ -1,4 +1,4 @@
-//! How long a drain may take, where the balancer says so.
+//! Drain timeouts when the balancer reports a drain time.
 
 use super::{balancer::Place, *};
 use crate::Timestamp;
@@ -16,7 +16,7 @@ fn a_drain_is_not_given_up_before_it_is_over_by_the_balancers_own_account() {
     assert!(world.change(Some("a"), Some("b")).run_until(secs(900), settled));
     assert_eq!(world.acts, ["leave", "stop", "start b", "join"]);
 
-    // What it says is not so; and what it says is shorter than the policy would wait anyway.
+    // The drain outlasts the reported time, which is first longer and then shorter than the policy's deadline.
     for (told, limit) in [(long, long + secs(30)), (secs(5), deadline)] {
         let mut world = serving(HEADFUL, Some("a"));
         (world.drain, world.told_drain) = (secs(36_000), Some(told));
@@ -34,7 +34,7 @@ fn a_drain_is_not_given_up_before_it_is_over_by_the_balancers_own_account() {
 fn what_was_told_of_a_drain_holds_through_restarts_and_is_not_told_again() {
     let deadline = Policy::default().deadlines.drain;
     let long = deadline + secs(180);
-    // The agent is started anew after the policy's deadline, and the balancer answers nothing for a while.
+    // The agent restarts after the policy's deadline, during a balancer outage.
     let mut world = serving(HEADFUL, Some("a"));
     (world.drain, world.told_drain) = (long, Some(long));
     world.change(Some("a"), Some("b")).run(deadline + secs(60));
@@ -43,7 +43,7 @@ fn what_was_told_of_a_drain_holds_through_restarts_and_is_not_told_again() {
     assert!(world.run_until(secs(900), settled));
     assert_eq!(world.running(), Some("b"), "{:?}", world.told());
 
-    // Somebody registers it again and again.
+    // Another client keeps registering the target.
     let mut world = serving(HEADFUL, Some("a"));
     (world.drain, world.told_drain) = (secs(300), Some(secs(300)));
     let began = world.now;
@@ -58,7 +58,7 @@ fn what_was_told_of_a_drain_holds_through_restarts_and_is_not_told_again() {
 
 #[test]
 fn the_end_of_a_drain_that_is_known_is_seen_soon_and_with_few_looks() {
-    // A look takes 20 ms, and no more than that and the pause after it lies between the end and its being seen.
+    // A poll takes 20 ms. The end of the drain is noticed within one poll and one interval.
     for (drain, looks) in [(secs(4), 28), (secs(30), 48), (secs(300), 190)] {
         let mut world = serving(HEADFUL, Some("a"));
         (world.drain, world.told_drain) = (drain, Some(drain));
@@ -69,7 +69,7 @@ fn the_end_of_a_drain_that_is_known_is_seen_soon_and_with_few_looks() {
         assert!(late < Duration::from_millis(250), "{drain:?}: seen {late:?} late");
         assert!(world.standing_read <= looks, "{drain:?}: {} looks", world.standing_read);
     }
-    // One that ends earlier than it says is seen in time, too.
+    // A drain that ends earlier than reported is also noticed promptly.
     let mut world = serving(HEADFUL, Some("a"));
     (world.drain, world.told_drain) = (secs(1), Some(secs(300)));
     let began = world.now;

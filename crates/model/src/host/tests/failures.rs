@@ -1,4 +1,4 @@
-//! Changes that go wrong.
+//! Failed changes.
 
 use super::{
     process::{Behaviour, GOOD},
@@ -57,7 +57,7 @@ fn what_the_supervisor_says_of_an_exit_besides_is_part_of_the_reason() {
 
 #[test]
 fn an_end_that_nobody_saw_is_no_word_against_the_release() {
-    // Of a host that lost power between changes.
+    // The host loses power between changes.
     let mut world = serving(HEADFUL, Some("a"));
     world.run(secs(20));
     world.forget();
@@ -72,7 +72,7 @@ fn an_end_that_nobody_saw_is_no_word_against_the_release() {
     };
     assert_eq!(blamed(&world), Some(Cause::Surroundings), "{:?}", world.told());
 
-    // Of a process that another keeper had started, in the middle of a change.
+    // A process started by a previous keeper exits during a change.
     let mut world = serving(HEADFUL, Some("a"));
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(60), |world| world.host.sighting(world.now).phase == PhaseKind::Joining));
@@ -158,7 +158,7 @@ fn what_is_gone_when_a_drain_does_not_end_is_started_before_anything_is_waited_f
     let drain = world.assignment.policy.deadlines.drain;
     world.api_down_until = world.now + drain;
     world.change(Some("a"), Some("b")).run(secs(1));
-    // Its supervisor has lost it, and says so; nobody minds while it drains.
+    // The supervisor reports the process as gone, which the host ignores while it drains.
     world.process = Process::Stopped;
     world.news();
     assert!(
@@ -176,7 +176,7 @@ fn what_is_gone_when_a_drain_does_not_end_is_started_before_anything_is_waited_f
 
 #[test]
 fn what_runs_in_place_of_the_old_release_is_stopped_before_that_is_started() {
-    // An operator broke the slot of a host that came through all the same: the fleet believes that it still has what it had.
+    // The host finished a change after an operator broke its slot, so the grant names the wrong old release.
     let mut world = serving(HEADFUL, Some("b"));
     let wrong = grant(5, Some("a"), Some("c"));
     world.grant(wrong.clone());
@@ -301,7 +301,7 @@ fn cut_off_after_it_began_a_host_still_finishes_or_goes_back_and_reports_later()
         world.cut_off = true;
         assert!(world.run_until(secs(600), |world| world.host.ledger().change.is_none()), "{last}");
         assert_eq!(world.running(), Some(running));
-        // The agent is restarted while it is still cut off, and the reports are kept.
+        // The agent restarts during the partition, and keeps its reports.
         world.crash();
         world.run(secs(60));
         world.cut_off = false;
@@ -315,13 +315,13 @@ fn cut_off_after_it_began_a_host_still_finishes_or_goes_back_and_reports_later()
 fn a_keeper_that_does_not_answer_is_no_word_on_the_service() {
     let silent = |world: &mut World| world.keeper_is_silent = true;
     let trouble = |world: &World| world.host.sighting(world.now).trouble.unwrap_or_default();
-    // Between changes: the host stays in service, and says what it cannot tell.
+    // Between changes: the host stays in service, and shows the error in its status.
     let mut world = serving(HEADFUL, Some("a"));
     silent(&mut world);
     world.run(secs(60));
     assert_eq!(world.told(), [""; 0]);
     assert!(trouble(&world).contains("through the keeper of web: no answer"), "{}", trouble(&world));
-    // While it soaks: it waits, and goes on when the keeper does.
+    // During the soak: the host waits until the keeper responds again.
     let mut world = serving(HEADFUL, Some("a"));
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(60), |world| world.host.sighting(world.now).phase == PhaseKind::Soaking));
@@ -337,7 +337,7 @@ fn a_keeper_that_does_not_answer_is_no_word_on_the_service() {
     assert!(trouble(&world).contains("no answer"), "{}", trouble(&world));
     world.keeper_is_silent = false;
     assert!(world.run_until(secs(20), |world| world.was_told("changed") == 1), "{:?}", world.told());
-    // Before it was ever healthy: the deadline ends the wait, and does not condemn the release.
+    // Before the first passed probe: the step times out without blaming the release.
     let mut world = serving(HEADFUL, Some("a"));
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(60), |world| world.host.sighting(world.now).phase == PhaseKind::Starting));

@@ -1,4 +1,4 @@
-//! Hosts that are frozen while they serve, while they start their first release, and while they have not got over the last time.
+//! Host freezes in the steady state, during the first start, and during the recovery from an earlier freeze.
 
 use super::{
     frozen::{assert_changed, blamed, to_the_end},
@@ -10,7 +10,7 @@ use crate::{
     host::{Effect, Event},
 };
 
-/// What was told of a steady service, and whose fault it was said to be.
+/// The cause in each report that the host is unavailable.
 fn fell_out(world: &World) -> Vec<Cause> {
     let out = world.reports.iter().filter_map(|report| match report {
         Report::Availability { availability: Availability::Out, cause, .. } => Some(*cause),
@@ -22,7 +22,7 @@ fn fell_out(world: &World) -> Vec<Cause> {
 #[test]
 fn the_freezes_of_a_long_life_are_held_against_nobody() {
     let mut world = serving(HEADLESS, Some("a"));
-    // Each is long past when the next one comes.
+    // The count is reset between these freezes.
     for _ in 0..9 {
         world.freeze(secs(20), secs(0));
         world.run(secs(3_600));
@@ -40,12 +40,12 @@ fn a_steady_service_is_not_to_blame_on_a_host_that_is_frozen_again_and_again() {
         world.freeze(secs(20), secs(0));
         world.run(secs(2));
     }
-    // Longer after than it has to get well.
+    // Wait until the grace period has expired.
     world.run(secs(100));
     world.behaves("a", Behaviour { healthy: None, ..GOOD });
     world.run(secs(100));
     assert_eq!(fell_out(&world), [Cause::Surroundings], "{:?}", world.told());
-    // And when the host has run for long without a freeze, it is a host like any other.
+    // After a long time without a freeze, failures count against the release again.
     world.run(secs(600));
     assert_eq!(fell_out(&world), [Cause::Surroundings, Cause::Release], "{:?}", world.told());
 }
@@ -90,7 +90,7 @@ fn a_steady_service_that_takes_a_while_after_a_freeze_is_not_to_blame() {
     assert_eq!(cause, Some(Cause::Surroundings));
 }
 
-/// Nothing is probed there, and no balancer is asked: only the agent's own look at the clock finds it out.
+/// Without a probe or a balancer to poll, only the heartbeat detects the freeze.
 #[test]
 fn a_service_that_nobody_asks_is_not_to_blame_for_its_end_after_a_freeze() {
     let mut world = serving(BARE, Some("a"));
@@ -109,7 +109,7 @@ fn the_first_release_of_a_host_is_not_to_blame_for_its_end_after_a_freeze() {
     world.change(None, Some("b"));
     let starts = |world: &World| world.acts == ["start b"];
     assert!(world.run_until(secs(10), starts), "{:?}", world.acts);
-    // Shorter than between two writings of how long the start lasts already.
+    // The freeze is too short for the checkpoint timer to detect.
     world.freeze(Duration::from_millis(7_500), secs(0));
     assert!(world.run_until(secs(30), |world| world.was_told("failed") == 1), "{:?}", world.told());
     assert_eq!(blamed(&world), Cause::Surroundings);
@@ -134,7 +134,7 @@ fn a_freeze_between_changes_is_nothing_to_be_written_down() {
     assert!(!effects.iter().any(|effect| matches!(effect, Effect::Persist(_))), "{effects:?}");
 }
 
-/// A soak of 60 s that has gone on for 10 s, of a host that is behind a balancer or not.
+/// A host that is 10 s into a soak of 60 s.
 fn ten_seconds_of_a_long_soak(setup: Setup) -> World {
     let mut world = serving(setup, Some("a"));
     world.assignment.policy.soak = secs(60);

@@ -1,4 +1,4 @@
-//! A host that is frozen, by its machine or by SIGSTOP: time passes, and nothing is seen of it.
+//! Freezes during a change, of the whole host or of the agent alone.
 
 use super::{
     process::{Behaviour, GOOD},
@@ -6,7 +6,7 @@ use super::{
 };
 use crate::fleet::{Cause, MigrationEnd, Report};
 
-/// Carries a change to `phase`, freezes the agent for so long, and lets it go on to the end.
+/// Runs a change to `phase`, freezes the agent for `length`, and runs the change to its end.
 fn frozen(phase: PhaseKind, length: Duration, good: Behaviour) -> World {
     let mut world = carried_to(phase, good);
     world.now = world.now + length;
@@ -14,7 +14,7 @@ fn frozen(phase: PhaseKind, length: Duration, good: Behaviour) -> World {
     world
 }
 
-/// A change that has just come to `phase`.
+/// A change that has just entered `phase`.
 fn carried_to(phase: PhaseKind, good: Behaviour) -> World {
     let mut world = serving(HEADFUL, Some("a"));
     world.behaves("b", good);
@@ -33,7 +33,7 @@ pub(super) fn assert_changed(world: &World, about: &str) {
     assert_eq!(world.was_told("changed"), 1, "{about}: {:?}", world.told());
 }
 
-/// Whose fault it is said to be.
+/// The cause of the first reported failure.
 pub(super) fn blamed(world: &World) -> Cause {
     let failure = world.reports.iter().find_map(|report| match report {
         Report::Failed { failure, .. } => Some(failure.cause),
@@ -61,7 +61,7 @@ fn a_deadline_that_passes_while_the_agent_is_frozen_condemns_nothing() {
 
 #[test]
 fn a_service_that_was_frozen_with_its_agent_has_its_time_again() {
-    // It needs 50 s of 60 to be healthy, and has had 40 of them.
+    // The service needs 50 s of its 60 s deadline to become healthy, and freezes after 40 s.
     let slow = Behaviour { healthy: Some(secs(50)), ..GOOD };
     for length in [10, 61, 3_600] {
         let mut world = carried_to(PhaseKind::Probing, slow);
@@ -76,7 +76,7 @@ fn a_service_that_was_frozen_with_its_agent_has_its_time_again() {
 
 #[test]
 fn a_balancer_that_has_not_seen_yet_that_the_host_goes_on_condemns_nothing() {
-    // It may take 120 s to find the host healthy, and has had most of them.
+    // The freeze comes late in the join deadline of 120 s.
     let slow = Behaviour { in_service: Some(secs(110)), ..GOOD };
     for (phase, good, later) in
         [(PhaseKind::Joining, slow, 100), (PhaseKind::Soaking, GOOD, 3), (PhaseKind::Soaking, GOOD, 0)]
@@ -121,7 +121,7 @@ fn a_soak_goes_on_where_it_was_however_often_its_host_stalls() {
     let mut world = carried_to(PhaseKind::Soaking, GOOD);
     let (mut awake, mut said) = (secs(0), String::new());
     while world.host.ledger().change.is_some() {
-        // Of each 1.5 s the balancer finds it ill for a tenth, and is asked twice a second then.
+        // The host runs for 1.5 s at a time and is unhealthy for the first 0.1 s. It polls the balancer twice a second.
         assert!(awake < secs(15), "it soaks for ever: {said}");
         world.freeze(secs(30), Duration::from_millis(100));
         world.run(Duration::from_millis(1_500));
@@ -136,7 +136,7 @@ fn a_soak_goes_on_where_it_was_however_often_its_host_stalls() {
 
 #[test]
 fn a_host_that_is_frozen_again_and_again_ends_its_wait_and_blames_no_release() {
-    // Awake for 50 s of each 80 s: never long enough for what needs 61 s of 60.
+    // The host runs for 50 s of every 80 s, so it never reaches the 60 s deadline between two freezes.
     let late = Behaviour { healthy: Some(secs(100_000)), ..GOOD };
     let mut world = carried_to(PhaseKind::Probing, late);
     for round in 0.. {
@@ -151,7 +151,7 @@ fn a_host_that_is_frozen_again_and_again_ends_its_wait_and_blames_no_release() {
 
 #[test]
 fn every_wait_ends_on_a_host_that_never_runs_for_long() {
-    // Awake for 1 s of each 11 s, and its agent is started anew now and then, or not.
+    // The host runs for 1 s of every 11 s, with and without agent restarts.
     let late = Behaviour { healthy: Some(secs(100_000)), ..GOOD };
     let never = Behaviour { in_service: Some(secs(100_000)), ..GOOD };
     let ends = [(PhaseKind::Draining, GOOD), (PhaseKind::Probing, late), (PhaseKind::Joining, never)];
@@ -180,7 +180,7 @@ fn every_wait_ends_on_a_host_that_never_runs_for_long() {
 
 #[test]
 fn a_soak_that_comes_to_no_end_for_freezes_fails_and_blames_no_release() {
-    // In each second that it is awake the balancer finds it ill.
+    // The balancer reports the host as unhealthy whenever it is not frozen.
     let mut world = carried_to(PhaseKind::Soaking, GOOD);
     for round in 0.. {
         assert!(round < 100, "it soaks for ever: {:?}", world.host.sighting(world.now));
@@ -239,7 +239,7 @@ fn a_process_that_ends_soon_after_its_host_was_frozen_is_no_word_against_the_rel
         assert!(world.run_until(secs(5), ended), "{phase:?}: {:?}", world.told());
         assert_eq!(blamed(&world), Cause::Surroundings, "{phase:?}");
     }
-    // Long after, it is.
+    // An exit after the grace period counts against the release.
     let mut world = carried_to(PhaseKind::Joining, waits);
     world.freeze(secs(30), secs(0));
     world.run(secs(70));
@@ -250,7 +250,7 @@ fn a_process_that_ends_soon_after_its_host_was_frozen_is_no_word_against_the_rel
 
 #[test]
 fn the_time_to_get_well_does_not_end_with_a_step() {
-    // Frozen while it joined; the balancer said in service, and finds it ill a moment later.
+    // The host freezes while joining. The balancer reports it as in service, then as unhealthy.
     let mut world = carried_to(PhaseKind::Joining, GOOD);
     world.freeze(secs(60), secs(0));
     let soaks = |world: &World| world.host.sighting(world.now).phase == PhaseKind::Soaking;
@@ -262,7 +262,7 @@ fn the_time_to_get_well_does_not_end_with_a_step() {
 
 #[test]
 fn what_a_thaw_decides_outlives_the_agent() {
-    // The soak: what it had lasted, and no more, counts for the next run of the agent.
+    // The restarted agent does not count the frozen time as soaked.
     let mut world = carried_to(PhaseKind::Soaking, GOOD);
     world.run(secs(2));
     world.freeze(secs(600), secs(0));
@@ -272,7 +272,7 @@ fn what_a_thaw_decides_outlives_the_agent() {
     to_the_end(&mut world);
     assert!(began + secs(2) <= world.now, "time that nobody watched was taken for a soak");
     assert_changed(&world, "soaking");
-    // The time that a probe has again: it had had 58 s of 60, which were on disk.
+    // The renewed probe deadline survives a restart, although 58 s of 60 s had elapsed before the freeze.
     let slow = Behaviour { healthy: Some(secs(75)), ..GOOD };
     let mut world = carried_to(PhaseKind::Probing, slow);
     world.run(secs(58));

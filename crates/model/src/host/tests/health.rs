@@ -1,4 +1,4 @@
-//! What one sees of a service's health, in a change and between changes.
+//! The reported health of a service, during and between changes.
 
 use super::{
     process::{Behaviour, GOOD},
@@ -23,7 +23,7 @@ fn up_ready_healthy_and_in_service_are_kept_apart() {
     assert_eq!(seen.standing.as_deref(), Some("in service"));
     assert!(probe(&world).passed && probe(&world).ago <= secs(2), "{seen:?}");
 
-    // The next one is up at once, healthy after 5 s, and in service a while after that.
+    // The new release is up immediately, healthy after 5 s, and in service 4 s later.
     let slow = Behaviour { healthy: Some(secs(5)), in_service: Some(secs(4)), ..GOOD };
     world.behaves("b", slow);
     world.change(Some("a"), Some("b"));

@@ -1,4 +1,4 @@
-//! Migrations: once, whatever happens.
+//! A migration runs at most once, despite crashes and lost state.
 
 use super::*;
 use crate::{
@@ -82,7 +82,7 @@ fn a_migration_that_the_fleet_knows_to_be_started_is_never_started_without_a_rec
     }
     world.assign();
     world.run(secs(5));
-    // The first assignment may have come first: then it was started, and its record is taken away.
+    // The first assignment may have started the migration above. Here it counts as started, but has no record.
     let mut lost = serving(HEADFUL, Some("a"));
     lost.assignment.migrate = world.assignment.migrate.clone();
     lost.migrate("b", 5);
@@ -145,8 +145,7 @@ fn an_assignment_from_before_the_grant_takes_no_lock_away_after_a_restart() {
         world.revision = 149;
         world.migrate("zz", 150);
         world.run(secs(5));
-        // The agent died before it started it, and its replica has not caught up when it is asked first: it knows of no lock, or of an
-        // older one.
+        // The agent died before starting the migration. Its replica lags at first, and shows no lock or an older one.
         let grant = world.assignment.migrate.take();
         world.assignment.migrate = grant
             .clone()
@@ -160,7 +159,7 @@ fn an_assignment_from_before_the_grant_takes_no_lock_away_after_a_restart() {
         world.staged.insert(release("zz").id);
         world.assign();
         world.run(secs(30));
-        // What is said of the older grant is refused by a fleet that has given another since.
+        // Reports for the older grant do not matter, because the fleet would refuse them.
         let ends = |report: &&Report| matches!(report, Report::MigrationEnded { fence, .. } if fence.revision == Revision(150));
         assert_eq!(world.reports.iter().find(ends), None, "older: {older}");
         assert_eq!(world.acts, ["migrate zz"], "older: {older}");
@@ -176,7 +175,7 @@ fn an_end_that_was_lost_with_the_old_cluster_is_told_again_from_the_record() {
     world.end_migration(Exit::Code(0));
     world.run(secs(5));
     world.forget();
-    // The replica that the cluster was rebuilt from had not seen it.
+    // The cluster was rebuilt from a replica that had not seen the result.
     world.assignment.migrate = lock;
     world.assign();
     world.run(secs(8));
@@ -193,7 +192,7 @@ fn what_became_of_another_release_under_the_same_number_or_under_an_older_one_is
         world.end_migration(Exit::Code(0));
         world.run(secs(5));
         world.forget();
-        // A cluster that was rebuilt asks, which knows of another grant.
+        // The rebuilt cluster holds a different grant.
         world.migrate(named, number);
         world.run(secs(8));
         let Some(MigrationEnd::Unknown { reason }) = end(&world) else { panic!("{:?}", world.reports) };
@@ -243,7 +242,7 @@ fn a_migration_ends_at_its_deadline_where_nothing_is_served_yet() {
         }
         world.run(secs(304));
         assert_eq!(world.acts, ["migrate b"]);
-        // What it had lasted is written down every 10 s.
+        // The elapsed time is persisted every 10 s.
         world.run(secs(if crashes { 12 } else { 2 }));
         assert_eq!(world.acts, ["migrate b", "stop migration"], "crashes: {crashes}");
     }

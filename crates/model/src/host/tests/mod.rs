@@ -1,4 +1,4 @@
-//! The host machine against a world in virtual time, and its table by itself.
+//! Tests of the host machine against fakes in virtual time, and of its transition table in isolation.
 
 mod ahead;
 mod balancer;
@@ -66,7 +66,7 @@ fn release(id: &str) -> Release {
     Release { id: id.parse().unwrap(), source: format!("/releases/{id}"), migrates: true, schema: None }
 }
 
-/// What the fleet says to a host that has nothing to do.
+/// An assignment without grants or releases to stage.
 fn nothing(current: Option<&str>) -> ServiceAssignment {
     ServiceAssignment {
         signatures: Default::default(),
@@ -101,7 +101,7 @@ fn grant(revision: u64, from: Option<&str>, to: Option<&str>) -> ChangeGrant {
     }
 }
 
-/// A host that has `serving` in soaked service, in the balancer and running under fence 1.
+/// A steady, registered host that runs `serving` under fence 1.
 fn serving(setup: Setup, serving: Option<&str>) -> World {
     let ledger =
         Ledger { serving: serving.map(release), fence: serving.map(|_| fence(1)), ..Ledger::default() };

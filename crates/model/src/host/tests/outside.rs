@@ -1,4 +1,4 @@
-//! What the world does when it is asked: the supervisor, the balancer, the store and the fleet.
+//! Executes effects against the fake supervisor, balancer, store and fleet.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ impl World {
     pub(super) fn perform(&mut self, effect: Effect) {
         match effect {
             Effect::Persist(ledger) => {
-                // Through its format, as on a real disk.
+                // Round-trip through the on-disk format.
                 let text = serde_json::to_string(&Stored::from(*ledger)).unwrap();
                 self.disk = serde_json::from_str::<Stored>(&text).unwrap().into();
             }
@@ -150,7 +150,7 @@ impl World {
         self.acts.push("join".into());
         if !matches!(self.place, Place::Joined(_)) {
             let old = self.host.sighting(self.now).phase == PhaseKind::Aborting;
-            // What joins again was never stopped; it is as good as it was.
+            // An abort rejoins with a process that was never stopped, so it needs no probe.
             assert!(old || self.is_healthy(), "P4: joined before the probe passed");
             self.place = Place::Joined(self.now);
         }
@@ -167,7 +167,7 @@ impl World {
         }
     }
 
-    /// Says no to `what`, if it is to, for this once.
+    /// Consumes and returns the injected error for an operation, if there is one.
     fn denial(&mut self, what: &str) -> Result<(), Denied> {
         match self.denies.iter().position(|(denied, _)| *denied == what) {
             Some(at) => Err(self.denies.remove(at).1),
@@ -253,7 +253,7 @@ impl World {
         self.later(ms, Event::ReportAnswered { id, answer, took });
     }
 
-    /// What the fleet makes of a report.
+    /// Applies a report to the stub fleet's assignment.
     fn believe(&mut self, report: &Report) {
         let granted = self.assignment.change.clone();
         let now = &mut self.assignment;

@@ -1,4 +1,4 @@
-//! The table of transitions by itself.
+//! The transition table in isolation.
 
 use crate::{
     fleet::{Cause, Failure, PhaseKind},
@@ -135,7 +135,7 @@ fn no_way_leads_back_to_a_release_that_may_not_run() {
     assert!(aborting.after(Outcome::Gone, condemned).is_err());
 }
 
-/// A probe comes before a join, also where the process is another one than the balancer knows.
+/// A replacement process must pass its probe before it receives requests, even if the host was already registered.
 #[test]
 fn a_process_that_is_gone_is_started_after_the_host_has_left_where_it_may_be_registered() {
     for step in STEPS {

@@ -1,4 +1,4 @@
-//! The service's process, as the world's supervisor runs it.
+//! The service's process under the fake supervisor.
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ impl World {
         self.place = if self.setup.headful { Place::Joined(Timestamp(0)) } else { Place::Absent };
     }
 
-    /// The machine goes down and comes up: nothing runs, and nobody saw how it ended.
+    /// Reboots the host. The process is gone, with an unknown exit status.
     pub(super) fn reboot(&mut self) {
         if let Process::Running { release, fence, .. } = self.process.clone() {
             self.process = Process::Exited { release, fence, exit: Exit::Unknown, restarts: 0, note: None };
@@ -48,7 +48,7 @@ impl World {
         self.crash();
     }
 
-    /// The whole machine stands still for so long: its service does nothing meanwhile. The balancer finds it unhealthy, and for `ill` more.
+    /// Freezes the host and its service for `length`. The balancer reports it as unhealthy for another `unhealthy_for`.
     pub(super) fn freeze(&mut self, length: Duration, ill: Duration) {
         self.now = self.now + length;
         self.started = self.started + length;
@@ -72,7 +72,7 @@ impl World {
             && of == self.pid
             && self.keep
         {
-            // What the store has lost cannot be started; it is tried again.
+            // A release that is missing from the store cannot start, so the keeper retries.
             match self.staged.contains(&release) {
                 true => self.run_process(release, fence, restarts + 1),
                 false => self.restart_if_kept(),

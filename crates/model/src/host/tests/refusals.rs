@@ -1,4 +1,4 @@
-//! A supervisor that says no: what is tried again, what ends there, and whose fault it is.
+//! Supervisor errors: which are retried, which fail the step, and which count against the release.
 
 use super::{
     process::{Behaviour, GOOD},
@@ -95,7 +95,7 @@ fn what_failed_is_not_kept_running_while_it_cannot_be_stopped() {
     world.run(secs(5));
     assert_eq!((world.running(), world.keep), (Some("b"), false));
 
-    // The same where nothing may be started in its place.
+    // The same case, with the old release barred.
     let mut world = serving(HEADFUL, Some("a"));
     world.behaves("b", Behaviour { in_service: None, ..GOOD });
     world.grant(ChangeGrant { fallback: false, ..grant(5, Some("a"), Some("b")) });

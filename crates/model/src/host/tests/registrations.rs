@@ -1,4 +1,4 @@
-//! Leaving and joining: asked for again where another agent has undone it, and timed from where they are to be.
+//! Leaving and joining the balancer: deadlines, and repeating a call that another agent has undone.
 
 use super::{
     balancer::Place,
@@ -57,7 +57,7 @@ fn a_drain_has_its_time_from_its_beginning_and_a_join_from_the_registration() {
     let took = world.now.since(began);
     assert!(took < limit + secs(20), "it drained for {took:?}");
 
-    // It is found healthy 100 s after it was registered, of 120; for as long nobody could register it, and the agent died meanwhile.
+    // The target needs 100 s of its 120 s deadline. Registration fails for the first 100 s, during which the agent crashes.
     let mut world = carried_to("start b", Behaviour { in_service: Some(secs(100)), ..GOOD });
     world.api_down_until = world.now + secs(100);
     world.run(secs(90));
@@ -82,7 +82,7 @@ fn an_agent_that_is_killed_while_its_host_joins_again_leaves_the_old_process_alo
     assert_eq!(world.process, before);
 }
 
-/// Two bad looks are a verdict, and no two are of the same moment.
+/// A soak fails only after several failed checks, which are spread over time.
 #[test]
 fn a_moment_in_which_it_is_not_well_ends_no_soak() {
     let soaks = |world: &World| world.host.sighting(world.now).phase == PhaseKind::Soaking;
@@ -107,7 +107,7 @@ fn a_moment_in_which_it_is_not_well_ends_no_soak() {
     }
 }
 
-/// The balancer is looked at every 2 s by then.
+/// Near the deadline, the poll interval has grown to 2 s.
 #[test]
 fn what_happens_shortly_before_a_deadline_is_seen() {
     let deadlines = Policy::default().deadlines;

@@ -1,4 +1,4 @@
-//! What the store said may be of before: then it is asked once more.
+//! The store is listed again if it changed during a listing.
 
 use super::*;
 use crate::{
@@ -6,7 +6,7 @@ use crate::{
     host::{Effect, Event, Observation, Process, Ticket},
 };
 
-/// A host that serves nothing and has been told what runs (nothing) and what is staged.
+/// A host without a running process that has received the list of staged releases.
 fn knows(staged: &[&str]) -> Host {
     let mut host = Host::new(BARE, Ledger::default());
     let effects = host.handle(Event::Booted, Timestamp(0));
@@ -55,7 +55,7 @@ fn collecting(effects: &[Effect]) -> Option<Ticket> {
     })
 }
 
-/// The answer of before is dropped, the store is asked again, and that answer counts.
+/// Asserts that the stale response is dropped, and that the response to a second query is used.
 fn assert_asked_again(host: &mut Host, query: Ticket, before: &[&str], now: &[&str]) {
     let read = Event::StagedRead { ticket: query, result: Ok(ids(before)) };
     let effects = host.handle(read, Timestamp(9));

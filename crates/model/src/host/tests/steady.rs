@@ -1,4 +1,4 @@
-//! Between changes.
+//! Monitoring and recovery between changes.
 
 use super::{
     balancer::Place,
@@ -103,7 +103,7 @@ fn what_is_started_anew_after_a_freeze_may_take_its_time() {
     let mut world = serving(HEADFUL, Some("a"));
     world.behaves("a", Behaviour { healthy: Some(secs(100)), ..GOOD });
     world.freeze(secs(30), secs(0));
-    // Its process did not live through it, and longer than a freeze excuses passes until the next one is well.
+    // The process did not survive the freeze, and its replacement becomes healthy only after the grace period.
     world.process = Process::Stopped;
     world.news();
     world.run(secs(90));
@@ -172,7 +172,7 @@ fn one_bad_answer_that_others_were_given_is_not_read_twice() {
 #[test]
 fn a_host_that_changes_or_has_just_changed_asks_for_itself() {
     let mut world = serving(HEADFUL, Some("a"));
-    // As if they were told so at any moment.
+    // A cached response that never expires.
     world.told_others = Some((Timestamp(u64::MAX), TargetHealth::Absent));
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(120), |world| world.was_told("changed") == 1));

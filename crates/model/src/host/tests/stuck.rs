@@ -1,4 +1,4 @@
-//! Hosts that could not go back: they wait for an operator, or for the old release to get well, and for nothing else.
+//! Hosts whose rollback failed. They wait only for an operator, or for the old release to recover.
 
 use super::{
     process::{Behaviour, GOOD},
@@ -6,15 +6,15 @@ use super::{
 };
 use crate::host::{Denied, FaultKind, FaultSeen, Phase, Process};
 
-/// Why the hosts of these tests are stuck.
+/// The error that leaves these hosts stuck.
 const WHY: &str = "run a: no such file";
 
-/// A host that was to go back to `a`, and could not start it. It tries again by itself.
+/// A host that failed to start `a` in a rollback, and keeps retrying.
 fn stuck(setup: Setup, a: Behaviour) -> World {
     denied(setup, a, vec![])
 }
 
-/// The same where the next tries are in vain, too.
+/// Like `stuck`, but the next attempts also fail, with the given errors.
 fn denied(setup: Setup, a: Behaviour, again: Vec<Denied>) -> World {
     let mut world = serving(setup, Some("a"));
     world.behaves("a", a);
@@ -152,7 +152,7 @@ fn a_stuck_host_that_is_frozen_again_and_again_soaks_on() {
 
 #[test]
 fn a_stuck_host_that_is_about_to_join_leaves_before_it_begins_anew() {
-    // The balancer has been asked to register it, and has not yet: it says so of whoever asks it meanwhile.
+    // The registration was requested but has not taken effect, so the balancer still reports the target as absent.
     for waits in [0, 200] {
         let mut world = stuck(HEADFUL, GOOD);
         let joins = |world: &World| world.acts.last().is_some_and(|act| act == "join");
@@ -184,7 +184,7 @@ fn what_a_host_is_to_come_back_with_and_its_store_has_lost_is_fetched_again() {
     let first = world.host.wanted_here().next().map(|release| release.id.as_str());
     assert_eq!(first, Some("a"), "before anything else: it is out without it");
     goes_back(&mut world, "in the middle of a change");
-    // After a reboot, without a word of the fleet or the balancer (P8).
+    // After a reboot, with the fleet and the balancer unreachable (P8).
     let mut world = serving(HEADFUL, Some("a"));
     world.cut_off = true;
     world.api_down_until = world.now + secs(600);

@@ -1,4 +1,4 @@
-//! What the fleet is told, how often, and what a host does not begin before it knows enough.
+//! The reports to the fleet, their repetition, and the preconditions for beginning a change.
 
 use super::*;
 

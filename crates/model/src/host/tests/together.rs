@@ -1,4 +1,4 @@
-//! The host machine, the real fleet machine and the planner together: no report of a host is refused in an ordinary run.
+//! The host machine with the real fleet machine and planner. In a normal run, the fleet refuses no report.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::{
     time::WallTime,
 };
 
-/// A fleet of one host, and the leader's memory.
+/// A fleet of one host, and the leader's in-memory state.
 pub(super) struct Real {
     fleet: Fleet,
     sightings: Sightings,
@@ -54,7 +54,7 @@ impl World {
         self.later(10, Event::ReportAnswered { id, answer, took: Duration::from_millis(10) });
     }
 
-    /// Lets the planner go on, and tells the host.
+    /// Runs the planner until it is idle, and delivers the new assignment.
     fn plan(&mut self) {
         let Some(real) = &mut self.fleet else { return };
         for _ in 0..20 {
@@ -82,7 +82,7 @@ impl World {
         reply
     }
 
-    /// Pushes the release, and lets its migration and the rollout end.
+    /// Pushes the release, and runs its migration and rollout to the end.
     fn push(&mut self, id: &str) {
         let reply = self.ask(Request::Push {
             release: release(id),
@@ -172,7 +172,7 @@ fn a_release_that_fails_is_taken_back_and_the_fleet_agrees_on_what_runs() {
 
 #[test]
 fn a_host_in_maintenance_whose_slot_is_broken_is_not_forgotten() {
-    // The maintenance goes on: it gets another slot, and is admitted as ever.
+    // The maintenance continues: the host gets a new slot, and is admitted normally.
     let mut world = together(HEADFUL);
     world.push("a");
     world.ask(Request::Drain { host: h1() });
@@ -187,7 +187,7 @@ fn a_host_in_maintenance_whose_slot_is_broken_is_not_forgotten() {
     assert!(world.run_until(secs(60), |world| world.assignment.availability == Availability::In));
     assert_eq!(world.refusals(), [""; 0]);
 
-    // It is over before the host has heard of a new slot: it comes back by itself.
+    // The maintenance ends before the host sees a new slot: the host returns to service by itself.
     world.ask(Request::Drain { host: h1() });
     world.run(secs(30));
     world.cut_off = true;

@@ -1,4 +1,4 @@
-//! A host that itself cannot ask: it says nothing of the service, and ends all the same.
+//! If the host cannot run its checks, the step times out without blaming the release.
 
 use super::{
     process::{Behaviour, GOOD},
@@ -68,7 +68,7 @@ fn what_was_seen_of_a_service_counts_though_its_last_probe_could_not_be_made() {
     let mut world = carried_to(PhaseKind::Probing, NEVER_HEALTHY);
     world.run(secs(58));
     world.keeper_is_silent = true;
-    // Past the deadline, and then it is asked once more.
+    // The deadline passes, but the outcome needs one more probe.
     world.run(secs(5));
     assert_eq!(failed(&world), None, "nobody knows how it is now");
     world.keeper_is_silent = false;
@@ -104,7 +104,7 @@ fn a_supervisor_that_does_not_say_what_runs_is_not_waited_for_without_end() {
         let slow = Behaviour { healthy: Some(secs(5)), in_service: Some(secs(5)), ..GOOD };
         let mut world = carried_to(phase, slow);
         world.supervisor_is_gone = true;
-        // News that may have been overtaken: it is asked, and does not answer.
+        // The notification may be stale, and the query to confirm it fails.
         world.process = Process::Stopped;
         world.news();
         assert_surroundings(&mut world, secs(70), "the supervisor did not say what runs for 1m: connect to");
@@ -119,7 +119,7 @@ fn a_process_that_cannot_be_stopped_is_not_waited_for_without_end() {
     let grace = Policy::default().stop_grace;
     assert_surroundings(&mut world, grace + secs(90), "connect to the keeper of web: too many open files");
     assert!(world.run_until(secs(600), |world| world.was_told("stuck") == 1), "{:?}", world.told());
-    // When the keeper is there again, it goes back by itself.
+    // Once the keeper responds again, the host completes the rollback by itself.
     world.supervisor_is_gone = false;
     assert!(world.run_until(secs(120), |world| world.was_told("reverted") == 1), "{:?}", world.told());
     assert_eq!(world.running(), Some("a"));

@@ -1,4 +1,4 @@
-//! A balancer that sends a host nothing, whatever runs there: its listener was replaced, or its zone shut off.
+//! Targets that receive no requests regardless of health, because a listener was replaced or a zone disabled.
 
 use super::{
     process::{Behaviour, GOOD},
@@ -10,7 +10,7 @@ fn settled(world: &World) -> bool {
     world.assignment.change.is_none() && world.host.ledger().change.is_none()
 }
 
-/// A host on its way from a to b, whose balancer has begun to send it nothing in this phase.
+/// A host changing from a to b, whose target becomes unused in `phase`.
 fn unused_while(phase: PhaseKind) -> World {
     let mut world = serving(HEADFUL, Some("a"));
     world.behaves("b", Behaviour { in_service: Some(secs(20)), ..GOOD });
@@ -31,7 +31,7 @@ fn a_host_that_gets_nothing_waits_where_it_is_says_why_and_goes_on_by_itself() {
         let says = "the balancer says it gets no requests (no listener)";
         assert_eq!(sighting.trouble.as_deref(), Some(says), "{phase:?}");
         assert_eq!(sighting.waits_for.as_deref(), Some("the balancer to report it in service"), "{phase:?}");
-        // After that it is checked for 20 s, which are no time in service either.
+        // The 20 s of health checks that follow do not count as soaked either.
         assert!(world.run_until(secs(60), settled), "{phase:?}: {:?}", world.host.sighting(world.now));
         assert_eq!((world.was_told("failed"), world.running()), (0, Some("b")), "{phase:?}");
         assert!(world.unused_until + secs(20) + Policy::default().soak <= world.now, "{phase:?}");

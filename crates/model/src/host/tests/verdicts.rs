@@ -1,4 +1,4 @@
-//! What a host makes of what it sees: of its service, of a process that is another, and of a wait that is over.
+//! Step outcomes for unhealthy services, replaced processes and expired deadlines.
 
 use super::{
     process::{Behaviour, GOOD, running},
@@ -203,7 +203,7 @@ fn an_answer_from_before_a_freeze_says_nothing_of_what_is_after_it() {
     assert_ne!(world.host.wait.probed, None, "it was looked at anew");
 }
 
-/// The balancer finds it ill only a while after it goes on: that is no time in service, and no word against the release.
+/// The balancer reports the host as unhealthy some time after a freeze. That pauses the soak, but does not fail it.
 #[test]
 fn a_soak_stands_still_while_its_host_is_not_well_after_a_freeze() {
     let mut world = serving(HEADFUL, Some("a"));
@@ -232,7 +232,7 @@ fn a_soak_goes_on_after_a_freeze_also_where_there_is_nothing_to_look_at() {
     }
 }
 
-/// Nothing is watched there that would wake it.
+/// Without a service to monitor, no other timer wakes the machine.
 #[test]
 fn a_host_that_serves_nothing_yet_tries_again_by_itself() {
     let mut world = serving(HEADFUL, None);
@@ -300,7 +300,7 @@ fn a_host_that_the_balancer_finds_ill_is_out_after_a_second_look() {
 
 #[test]
 fn a_host_that_is_out_for_a_moment_has_left_service_only_if_it_stays_out() {
-    // A moment that is too short to be taken for a freeze, and for as long again the balancer tells of it.
+    // The outage is too short to be detected as a freeze, and the balancer is slow to report the recovery.
     for moment in [1_000, 2_500, 4_500] {
         let mut world = carried_to(HEADFUL, PhaseKind::Soaking);
         world.run(secs(1));

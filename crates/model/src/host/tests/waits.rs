@@ -1,4 +1,4 @@
-//! Waits: what is seen of them, and what nobody may answer too late.
+//! The status shown during waits, and the handling of late responses.
 
 use super::*;
 use crate::{

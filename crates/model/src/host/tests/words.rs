@@ -1,4 +1,4 @@
-//! What a host says that it waits for, and what it says is wrong.
+//! The `waits_for` and `trouble` texts of the status report.
 
 use super::{
     process::{Behaviour, GOOD},
@@ -41,7 +41,7 @@ fn a_soak_whose_balancer_says_something_else_for_once_is_not_over_yet() {
 #[test]
 fn a_soak_that_is_over_but_for_a_probe_waits_for_that() {
     let mut world = carried_to(HEADLESS, PhaseKind::Soaking, GOOD);
-    // The probe after this one comes a little later than the end of the soak.
+    // The next probe is due shortly after the end of the soak.
     world.run(Duration::from_millis(3_900));
     world.behaves("b", Behaviour { healthy: None, ..GOOD });
     assert!(world.run_until(secs(2), |world| world.host.has_soaked(world.now)), "{}", waits_for(&world));

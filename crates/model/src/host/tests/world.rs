@@ -1,4 +1,4 @@
-//! A world for one host, in virtual time: a supervisor, a balancer, a store and a fleet that do as they are told.
+//! A test environment for one host in virtual time, with a fake supervisor, balancer, store and fleet.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,17 +30,17 @@ pub(super) struct World {
     pub(super) agent: u64,
     // The supervisor.
     pub(super) process: Process,
-    /// Where the service has several.
+    /// Empty unless the service has several instances.
     pub(super) instances: Vec<Process>,
     pub(super) started: Timestamp,
-    /// What the supervisor says of an exit besides.
+    /// The note that the supervisor attaches to an exit.
     pub(super) note: Option<String>,
     pub(super) keep: bool,
-    /// It cannot say whether the service is ready.
+    /// Probes cannot run, because the keeper does not respond.
     pub(super) keeper_is_silent: bool,
-    /// What it says no to, once each: start, stop, migrate, stop migration.
+    /// Errors to inject once each, by operation: start, stop, migrate, stop migration.
     pub(super) denies: Vec<(&'static str, Denied)>,
-    /// It does not answer the agent at all.
+    /// Observe and stop calls fail.
     pub(super) supervisor_is_gone: bool,
     pub(super) newest: Option<Fence>,
     pub(super) change: u64,
@@ -50,50 +50,48 @@ pub(super) struct World {
     // The balancer.
     pub(super) place: Place,
     pub(super) drain: Duration,
-    /// How long it says that a drain takes.
+    /// The drain time that the balancer reports.
     pub(super) told_drain: Option<Duration>,
-    /// So often it was asked for the standing.
+    /// The number of uncached health queries.
     pub(super) standing_read: u32,
-    /// When another host asked about all of them, and what it was told of this one.
+    /// A cached response from another host's query, with its time.
     pub(super) told_others: Option<(Timestamp, TargetHealth)>,
     pub(super) api_down_until: Timestamp,
-    /// What it says to every wish to leave.
+    /// The error to return for every deregistration.
     pub(super) leave_fault: Option<FaultKind>,
-    /// What was to be started next when it was last told to leave.
+    /// The `next` release of the last `Leave` effect.
     pub(super) next: Option<ReleaseId>,
-    /// It has not seen yet that the host goes on after it was frozen.
+    /// The balancer reports the target as unhealthy until this time, as after a freeze.
     pub(super) unhealthy_until: Timestamp,
-    /// It sends nothing here, whatever runs; afterwards it begins to check its health.
+    /// The target is unused until this time. Health checks begin afterwards.
     pub(super) unused_until: Timestamp,
     // The store and the fleet.
     pub(super) staged: BTreeSet<ReleaseId>,
     pub(super) stage_faults: u32,
-    /// What makes every start fail, and what the start of one release.
+    /// The result of prestart checks.
     pub(super) outlook: Outlook,
-    /// It does not say what it has.
+    /// Listing the store fails.
     pub(super) store_is_gone: bool,
-    /// So often a supervisor that is told to migrate says yes and forgets it.
+    /// The number of migrate calls that succeed without starting anything.
     pub(super) migrations_forgotten: u32,
     pub(super) cut_off: bool,
     pub(super) slow_answer: Duration,
-    /// What a probe takes.
     pub(super) probe_ms: u64,
-    /// What a look ahead of a start takes.
     pub(super) look_ms: u64,
-    /// What verifying and starting takes.
+    /// The duration of `VerifyAndStart`.
     pub(super) verify_ms: u64,
     pub(super) refuses: bool,
-    // What happened.
+    // Recorded activity.
     pub(super) acts: Vec<String>,
     pub(super) reports: Vec<Report>,
-    /// The names under which they were proposed.
+    /// The ids of `reports`.
     pub(super) proposed: Vec<u64>,
     pub(super) logs: Vec<String>,
     pub(super) effects: usize,
     pub(super) crash_at: Option<usize>,
-    /// And again after so many effects, not counting those that only look: there are as many of them as a wait is long.
+    /// Crash again after this many effects. Polls do not count, because their number depends on the length of a wait.
     pub(super) crash_every: Option<usize>,
-    /// The real fleet machine, where a test is about both; otherwise one that always says yes.
+    /// The real fleet machine. If `None`, a stub responds to reports.
     pub(super) fleet: Option<Box<super::together::Real>>,
 }
 
@@ -155,13 +153,13 @@ impl World {
         }
     }
 
-    /// Starts the agent, and hands it the fleet's word a little later.
+    /// Starts the agent, and delivers its assignment shortly afterwards.
     pub(super) fn boot(&mut self) {
         self.feed(Event::Booted);
         self.assign();
     }
 
-    /// Kills the agent and starts it again. What it had asked for goes on; the answers are lost.
+    /// Kills and restarts the agent. Calls in flight take effect, but their responses are lost.
     pub(super) fn crash(&mut self) {
         self.agent += 1;
         self.host = Host::new(self.setup, self.disk.clone());
@@ -182,7 +180,7 @@ impl World {
         self.assign();
     }
 
-    /// From one release to another, as the next grant.
+    /// Grants a change under fence 5.
     pub(super) fn change(&mut self, from: Option<&str>, to: Option<&str>) -> &mut Self {
         self.grant(grant(5, from, to));
         self
@@ -219,14 +217,14 @@ impl World {
         self.queue.insert((at, self.counter), happening);
     }
 
-    /// Lets this much time pass.
+    /// Advances virtual time by `length`.
     pub(super) fn run(&mut self, length: Duration) {
         let end = self.now + length;
         self.run_while(length, |_| true);
         self.now = end;
     }
 
-    /// Lets time pass until `done`, for so long at most; says whether it came to that.
+    /// Advances time until `done` holds, for at most `length`. Returns whether it holds.
     pub(super) fn run_until(&mut self, length: Duration, done: impl Fn(&Self) -> bool) -> bool {
         self.run_while(length, |world| !done(world));
         done(self)

@@ -13,7 +13,7 @@ use crate::{
 
 const ONE: Setup = Setup { instances: 3, instances_at_once: Some(1), ..HEADFUL };
 
-/// The acts of these instances' turns, one after the other.
+/// The expected calls for updating these instances one at a time.
 fn turns(release: &str, instances: &[u32]) -> Vec<String> {
     let acts = ["leave".to_owned(), "stop".to_owned(), format!("start {release}"), "join".to_owned()];
     instances.iter().flat_map(|number| acts.iter().map(move |act| format!("{act} {number}"))).collect()

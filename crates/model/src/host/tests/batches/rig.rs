@@ -22,9 +22,9 @@ pub(super) struct Instance {
     started: Timestamp,
     /// The releases that fail their probe here.
     pub(super) sick: Vec<&'static str>,
-    /// The present process fails its probes.
+    /// The current process fails its probes.
     pub(super) hangs: bool,
-    /// The end of its drain; none while it is registered.
+    /// The end of the drain, or `None` while the instance is registered.
     drained: Option<Timestamp>,
     pub(super) drain: Duration,
     pub(super) kept: bool,
@@ -34,7 +34,7 @@ pub(super) struct Rig {
     pub(super) host: Host,
     setup: Setup,
     pub(super) now: Timestamp,
-    /// The ledger as it is stored.
+    /// The serialized ledger.
     pub(super) disk: String,
     pub(super) assignment: ServiceAssignment,
     pub(super) instances: Vec<Instance>,
@@ -99,7 +99,7 @@ impl Rig {
         self.assign();
     }
 
-    /// Lets time pass until the condition holds.
+    /// Advances time until the condition holds.
     #[track_caller]
     pub(super) fn until(&mut self, holds: impl Fn(&Self) -> bool) -> &mut Self {
         let deadline = self.now + secs(3600);
