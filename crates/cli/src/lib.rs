@@ -7,12 +7,12 @@
 
 mod args;
 mod commands;
+mod credentials;
 mod failure;
-mod fleets;
-mod holds;
-mod notary;
+mod hold_guide;
+mod identity;
 mod render;
-mod shown;
+mod saved_fleets;
 
 use std::process::ExitCode;
 

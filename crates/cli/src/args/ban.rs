@@ -1,4 +1,4 @@
-//! The arguments of `ban`.
+//! Arguments of `ban`.
 
 use clap::{Args, Subcommand};
 use model::{HostId, fleet, key::KeyId};

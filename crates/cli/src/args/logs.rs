@@ -1,4 +1,4 @@
-//! The arguments of `logs`.
+//! Arguments of `logs`.
 
 use std::time::SystemTime;
 

@@ -1,34 +1,56 @@
 //! Command-line arguments. Doc comments on commands and options are the `--help` text.
+//!
+//! A command's own arguments are in the module of its name. Those that several commands use are in `shared`.
 
+mod abort;
+mod agents;
+mod approve;
 mod ban;
 mod ca;
+#[cfg(test)]
+mod checks;
+mod cluster;
+mod completions;
+mod contract;
+mod events;
+mod explain;
 mod fleets;
-mod gates;
+mod freeze;
+mod gate;
+mod history;
+mod hosts;
+mod locks;
 mod logs;
-mod meant;
-#[cfg(test)]
-mod named;
-mod operators;
-#[cfg(test)]
-mod owed;
-#[cfg(test)]
-mod private;
-mod rollouts;
-#[cfg(test)]
-mod runbooks;
+mod man;
+mod migration;
+mod pack;
+mod policy;
+mod push;
+mod quarantine;
+mod restart;
+mod rollback;
+mod run;
 mod runs;
 mod schema;
 mod setup;
+mod shared;
 mod sign;
+mod start;
+mod status;
+mod stop;
+mod suggestions;
 mod system;
 mod ui;
-mod which;
+mod watch;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 pub(crate) use self::{
-    ban::*, ca::*, fleets::*, gates::*, logs::*, meant::explain, operators::*, rollouts::*, runs::*,
-    schema::*, setup::*, sign::*, system::*, ui::*, which::*,
+    abort::*, agents::*, approve::*, ban::*, ca::*, cluster::*, completions::*, contract::*, events::*,
+    explain::*, fleets::*, freeze::*, gate::*, history::*, hosts::*, locks::*, logs::*, man::*, migration::*,
+    pack::*, policy::*, push::*, quarantine::*, restart::*, rollback::*, run::*, runs::*, schema::*,
+    setup::*, shared::*, sign::*, start::*, status::*, stop::*, suggestions::explain, system::*, ui::*,
+    watch::*,
 };
 
 /// Roll out releases to a fleet of Linux hosts.

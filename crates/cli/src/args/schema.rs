@@ -1,18 +1,8 @@
-//! Arguments of `contract` and `schema`.
+//! Arguments of `schema`.
 
 use clap::{Args, Subcommand};
 
-use super::{By, OnYourWord, OneOrAll, WaitFor, Which};
-
-#[derive(Debug, Args)]
-pub(crate) struct Contract {
-    #[command(flatten)]
-    pub(crate) which: Which,
-    #[command(flatten)]
-    pub(crate) wait: WaitFor,
-    #[command(flatten)]
-    pub(crate) by: By,
-}
+use super::{OnYourWord, OneOrAll, Which};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Schema {

@@ -1,4 +1,4 @@
-//! The arguments of `sign`.
+//! Arguments of `sign`.
 
 use std::path::PathBuf;
 

@@ -1,9 +1,11 @@
 //! `cluster`: shows and administers the cluster of agents.
 
+mod recovery;
+
 use api::{Operation, v1};
 use model::HostId;
 
-use super::{Context, confirm::Override, operator, recovery, stale};
+use super::{Context, operator, shared::confirm::Override, stale};
 use crate::{
     args::{Bootstrap, By, Cluster, OnYourWord},
     failure::Failure,

@@ -7,8 +7,11 @@ use api::{
 use model::ServiceName;
 
 use super::{
-    Context, level, operator,
-    waiting::{self, Pending},
+    Context, operator,
+    shared::{
+        fleet_level,
+        wait::{self, Pending},
+    },
 };
 use crate::{
     args::Contract,
@@ -19,7 +22,7 @@ use crate::{
 pub(super) async fn contract(context: &mut Context, args: Contract) -> Result<u8, Failure> {
     let service = context.service(args.which.name()).await?;
     let before = context.client.status(Some(&service)).await?;
-    level::check(&before, "bin/contract")?;
+    fleet_level::check(&before, "bin/contract")?;
     let mut generation = before.service(service.as_str()).and_then(awaited);
     let request = ServiceRequest { service: service.to_string(), by: Some(operator(args.by).into()) };
     match context.client.operate(Operation::Contract(request)).await {
@@ -45,7 +48,7 @@ pub(super) async fn contract(context: &mut Context, args: Contract) -> Result<u8
                 context.client.status(Some(&service)).await?.service(service.as_str()).and_then(awaited);
         }
         let subject = format!("bin/contract of {service}");
-        waiting::until(context, &subject, args.wait.timeout, |status| pending(status, &service, generation))
+        wait::until(context, &subject, args.wait.timeout, |status| pending(status, &service, generation))
             .await?;
         context.printer.reached(None, &[service], "contracted");
     }
@@ -71,7 +74,7 @@ fn pending(
         return Ok(Vec::new());
     }
     let Some(contract) = database.contract.filter(|it| Some(it.generation) == generation) else {
-        return Err(waiting::reversed(&format!("bin/contract of {name}"), name.as_str()));
+        return Err(wait::reversed(&format!("bin/contract of {name}"), name.as_str()));
     };
     if contract.needs_verdict() {
         return Err(Failure::new(

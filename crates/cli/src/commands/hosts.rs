@@ -1,6 +1,6 @@
 //! `hosts`: lists, drains, admits, excludes, includes and removes hosts.
 
-mod leaving;
+mod overrides;
 
 use api::{
     ClientError, Exit, Operation,
@@ -9,8 +9,12 @@ use api::{
 use model::{HostId, Revision, Role, ServiceName, fleet::Operator};
 
 use super::{
-    Context, stale,
-    waiting::{self, Goal, Pending},
+    Context,
+    shared::{
+        lookup,
+        wait::{self, Goal, Pending},
+    },
+    stale,
 };
 use crate::{
     args::{HostAct, HostBy, Hosts},
@@ -23,9 +27,9 @@ pub(super) async fn run(context: &mut Context, args: Hosts) -> Result<u8, Failur
         Hosts::List => list_all(context).await,
         Hosts::Drain(args) => act(context, args, Goal::Out).await,
         Hosts::Admit(args) => act(context, args, Goal::In).await,
-        Hosts::Exclude(args) => leaving::exclude(context, args).await,
+        Hosts::Exclude(args) => overrides::exclude(context, args).await,
         Hosts::Include(args) => include(context, args).await,
-        Hosts::Remove(args) => leaving::remove(context, args).await,
+        Hosts::Remove(args) => overrides::remove(context, args).await,
     }
 }
 
@@ -83,10 +87,8 @@ async fn act(context: &mut Context, args: HostAct, goal: Goal) -> Result<u8, Fai
     }
     context.printer.done(&Done { host: Some(host.clone()), ..done });
     if wait.wait {
-        waiting::until(context, host.as_str(), wait.timeout, |status| {
-            pending(status, &host, &services, goal)
-        })
-        .await?;
+        wait::until(context, host.as_str(), wait.timeout, |status| pending(status, &host, &services, goal))
+            .await?;
         context.printer.reached(
             Some(&host),
             &services,
@@ -94,8 +96,7 @@ async fn act(context: &mut Context, args: HostAct, goal: Goal) -> Result<u8, Fai
         );
     } else if goal == Goal::Out && !migrating(&now, &host, &services).is_empty() {
         // Wait even without `--wait`: the caller may power the host off next, which would interrupt the migration.
-        waiting::until(context, host.as_str(), None, |status| Ok(migrating(status, &host, &services)))
-            .await?;
+        wait::until(context, host.as_str(), None, |status| Ok(migrating(status, &host, &services))).await?;
     }
     Ok(0)
 }
@@ -122,7 +123,7 @@ async fn drain(
 
 fn migrating(status: &StatusResponse, host: &HostId, services: &[ServiceName]) -> Vec<Pending> {
     let services = services.iter().filter_map(|name| status.service(name.as_str()));
-    let migrating = services.filter(|service| waiting::migrates(service, host.as_str()));
+    let migrating = services.filter(|service| wait::migrates(service, host.as_str()));
     migrating.filter_map(|service| Goal::Out.pending(service, service.host(host.as_str())?)).collect()
 }
 
@@ -140,7 +141,7 @@ fn pending(
             return Err(Failure::new(Exit::Failed, text, Some("list the hosts: `deployinator hosts list`")));
         };
         if found.parked.is_some() != (goal == Goal::Out) {
-            return Err(waiting::reversed(host.as_str(), name.as_str()));
+            return Err(wait::reversed(host.as_str(), name.as_str()));
         }
         if goal == Goal::In && service.stopped.is_some() {
             let text = format!("wait for {host}: it is admitted, but {name} is stopped");
@@ -194,7 +195,7 @@ fn declared(
     let mut now = Vec::new();
     for service in status.with_system().filter(|service| with_system || !service.is_system()) {
         let Some(found) = service.host(host.as_str()) else { continue };
-        services.push(service.service.parse().map_err(|error| super::naming::unknown(&error))?);
+        services.push(service.service.parse().map_err(|error| lookup::unknown(&error))?);
         now.push(crate::render::host_sentence(service, found));
     }
     if services.is_empty() {

@@ -6,7 +6,7 @@ use api::{
 };
 use model::ServiceName;
 
-use super::{Context, confirm::Override, exit_of};
+use super::{Context, exit_of, shared::confirm::Override};
 use crate::{
     args::{Break, Locks, OneOrAll},
     failure::Failure,

@@ -12,7 +12,7 @@ use api::{
 };
 use model::ServiceName;
 
-use super::{Context, naming};
+use super::{Context, shared::lookup};
 use crate::{args::Logs, failure::Failure, render};
 
 /// Lines per host without `--tail`.
@@ -147,8 +147,8 @@ impl Session {
 async fn whole(context: &Context, service: &ServiceName, typed: String) -> String {
     let (now, history) = (context.look(service).await, context.client.history(service, 0).await);
     let Ok(history) = history else { return render::prefix(&typed).to_owned() };
-    let known = naming::releases(now.as_ref(), &history).map(|release| &release.id);
-    naming::release(known, &typed, "", "").unwrap_or_else(|_| render::prefix(&typed).to_owned())
+    let known = lookup::releases(now.as_ref(), &history).map(|release| &release.id);
+    lookup::release(known, &typed, "", "").unwrap_or_else(|_| render::prefix(&typed).to_owned())
 }
 
 /// Records whether the host is reachable, and returns whether that changed.

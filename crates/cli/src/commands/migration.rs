@@ -6,7 +6,10 @@ use api::{
 };
 use model::ServiceName;
 
-use super::{Context, confirm::Override, exit_of, naming};
+use super::{
+    Context, exit_of,
+    shared::{confirm::Override, lookup},
+};
 use crate::{
     args::{self, Migration, MigrationShow, OnYourWord, Resolve},
     failure::Failure,
@@ -28,8 +31,8 @@ async fn show(context: &mut Context, args: MigrationShow) -> Result<u8, Failure>
             status.services.retain(|service| service.service == *typed);
         } else {
             for service in &mut status.services {
-                service.migrations.retain(|migration| naming::fits(&migration.release, typed));
-                let has_contract = service.contract().is_some_and(|it| naming::fits(&it.release, typed));
+                service.migrations.retain(|migration| lookup::fits(&migration.release, typed));
+                let has_contract = service.contract().is_some_and(|it| lookup::fits(&it.release, typed));
                 service.database.take_if(|_| !has_contract && service.migrations.is_empty());
             }
             none = no_such(typed, args.service.as_ref(), &status);
@@ -58,7 +61,7 @@ async fn resolve(context: &mut Context, args: Resolve) -> Result<u8, Failure> {
     let what = format!("resolve a migration of {service}");
     let contract = now.iter().find_map(|now| now.contract());
     let releases = known().map(|known| &known.release).chain(contract.map(|it| &it.release));
-    let release = naming::release(releases, &release, &what, &look)?;
+    let release = lookup::release(releases, &release, &what, &look)?;
     let known = known().filter(|known| known.release == release);
     // Like the leader, resolve an open migration before the contract.
     let is_open = known.clone().filter_map(|known| known.state.as_ref()).any(MigrationState::needs_verdict);
@@ -98,7 +101,7 @@ async fn resolve_contract(
     word: &OnYourWord,
 ) -> Result<u8, Failure> {
     // The contract may belong to a partner of the named service.
-    let service: ServiceName = contract.service.parse().map_err(|error| naming::unknown(&error))?;
+    let service: ServiceName = contract.service.parse().map_err(|error| lookup::unknown(&error))?;
     let (verdict, risk) = match verdict {
         args::Verdict::Succeeded => (
             Verdict::Succeeded,

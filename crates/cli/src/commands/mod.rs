@@ -1,43 +1,45 @@
-//! One file for each command, or for commands that do the same.
+//! One module per top-level command, named after it. Code that several commands use is in `shared`.
 
-mod asking;
-mod back;
+mod abort;
+mod approve;
 mod ban;
 mod ca;
 mod cluster;
-mod confirm;
+mod completions;
 mod contract;
 mod events;
 mod explain;
 mod fleets;
-mod follow;
-mod gates;
+mod freeze;
+mod gate;
+mod history;
 mod hosts;
-mod input;
-mod level;
 mod locks;
 mod logs;
+mod man;
 mod migration;
-mod naming;
 mod pack;
+mod pause;
 mod policy;
-mod provenance;
+mod push;
 mod quarantine;
-mod recovery;
-mod rollouts;
+mod restart;
+mod resume;
+mod rollback;
+mod run;
 mod runs;
 mod schema;
-mod scripts;
-mod service;
 mod setup;
-mod shell;
+mod shared;
 mod sign;
-mod source;
+mod start;
 mod status;
-mod stopping;
+mod stop;
 mod system;
+mod thaw;
 mod ui;
-mod waiting;
+mod watch;
+mod whoami;
 
 use api::{
     Client, Exit,
@@ -48,6 +50,7 @@ use model::{
     fleet::{LEVEL_3, Operator},
 };
 
+use self::shared::connection;
 pub(crate) use self::system::pack::Args as SystemPack;
 use crate::{
     args::{Arguments, By, Command, Gate, OnYourWord, Policy, System},
@@ -77,7 +80,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
             | Command::Completions(_)
             | Command::Man(_)
     );
-    let client = if asks_nobody { Client::new(Vec::new()) } else { fleets::client(&common).await? };
+    let client = if asks_nobody { Client::new(Vec::new()) } else { connection::client(&common).await? };
     // JSON and `policy show` must round-trip, so they escape control characters instead of replacing them.
     let is_exact = json || matches!(command, Command::Policy(Policy::Show(_)));
     let client = if is_exact { client } else { client.for_printing() };
@@ -85,28 +88,28 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
     let context = &mut context;
     match command {
         Command::Setup(args) => setup::run(&mut context.printer, &args, &common).await,
-        Command::Push(args) => rollouts::push(context, args).await,
+        Command::Push(args) => push::push(context, args).await,
         Command::Pack(args) => pack::pack(context, &args),
         Command::Sign(args) => sign::sign(context, args).await,
-        Command::Rollback(args) => back::rollback(context, args).await,
-        Command::Restart(args) => rollouts::restart(context, args).await,
-        Command::Stop(args) => service::stop(context, args).await,
-        Command::Start(args) => service::start(context, args).await,
-        Command::Watch(args) => follow::watch(context, args).await,
+        Command::Rollback(args) => rollback::rollback(context, args).await,
+        Command::Restart(args) => restart::restart(context, args).await,
+        Command::Stop(args) => stop::stop(context, args).await,
+        Command::Start(args) => start::start(context, args).await,
+        Command::Watch(args) => watch::watch(context, args).await,
         Command::Status(args) => status::status(context, args).await,
         Command::Ui(args) => ui::run(context, &args, &common).await,
-        Command::History(args) => asking::history(context, args).await,
+        Command::History(args) => history::history(context, args).await,
         Command::Events(args) => events::events(context, args).await,
         Command::Logs(args) => logs::logs(context, args).await,
-        Command::Run(args) => runs::start(context, args).await,
+        Command::Run(args) => run::start(context, args).await,
         Command::Runs(args) => runs::manage(context, args).await,
-        Command::Pause(args) => stopping::pause(context, args).await,
-        Command::Resume(args) => stopping::resume(context, args).await,
-        Command::Abort(args) => stopping::abort(context, args).await,
-        Command::Approve(args) => gates::approve(context, args).await,
-        Command::Gate(Gate::Open(args)) => gates::open(context, args).await,
-        Command::Freeze(args) => gates::freeze(context, args.by).await,
-        Command::Thaw(by) => gates::thaw(context, by).await,
+        Command::Pause(args) => pause::pause(context, args).await,
+        Command::Resume(args) => resume::resume(context, args).await,
+        Command::Abort(args) => abort::abort(context, args).await,
+        Command::Approve(args) => approve::approve(context, args).await,
+        Command::Gate(Gate::Open(args)) => gate::open(context, args).await,
+        Command::Freeze(args) => freeze::freeze(context, args.by).await,
+        Command::Thaw(by) => thaw::thaw(context, by).await,
         Command::System(args) => system::run(context, args).await,
         Command::Locks(args) => locks::run(context, args).await,
         Command::Hosts(args) => hosts::run(context, args).await,
@@ -119,10 +122,10 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
         Command::Fleets(args) => fleets::run(&mut context.printer, args, &common),
         Command::Ca(args) => ca::run(&mut context.printer, args),
         Command::Ban(args) => ban::run(context, args).await,
-        Command::Whoami => asking::whoami(context).await,
+        Command::Whoami => whoami::whoami(context).await,
         Command::Explain(args) => explain::explain(context, &args),
-        Command::Completions(args) => Ok(shell::completions(&args)),
-        Command::Man(args) => shell::man(&args),
+        Command::Completions(args) => Ok(completions::completions(&args)),
+        Command::Man(args) => man::man(&args),
     }
 }
 
@@ -176,4 +179,27 @@ impl OnYourWord {
 fn named(by: Option<String>) -> String {
     let by = by.or_else(|| std::env::var("USER").ok()).unwrap_or_default();
     if by.is_empty() { format!("uid {}", rustix::process::getuid().as_raw()) } else { by }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::BTreeSet, fs};
+
+    use clap::CommandFactory as _;
+
+    use super::Arguments;
+
+    #[test]
+    fn every_command_has_a_module_of_its_name_and_there_are_no_others() {
+        let modules: BTreeSet<String> = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/commands"))
+            .unwrap()
+            .map(|entry| entry.unwrap().path().file_stem().unwrap().to_string_lossy().into_owned())
+            .filter(|name| name != "mod" && name != "shared" && !name.starts_with('.'))
+            .collect();
+        let commands: BTreeSet<String> = Arguments::command()
+            .get_subcommands()
+            .map(|command| command.get_name().replace('-', "_"))
+            .collect();
+        assert_eq!(modules, commands);
+    }
 }

@@ -9,7 +9,7 @@ use std::{
 use api::Exit;
 use ports::{fault::Chain, store::NotARelease};
 
-use super::Context;
+use super::{Context, shared::shebangs};
 use crate::{
     args::Pack,
     failure::Failure,
@@ -50,7 +50,7 @@ pub(super) fn pack(context: &mut Context, args: &Pack) -> Result<u8, Failure> {
         // Ignore a cleanup error, and report the original one.
         let _ = fs::remove_file(&draft);
     })?;
-    super::scripts::warn(&root);
+    shebangs::warn(&root);
     context.printer.packed(&archived);
     Ok(Exit::Done.code())
 }

@@ -5,7 +5,10 @@ use std::path::Path;
 use api::{Exit, Operation, v1::SetPolicyRequest};
 use model::{Policy, RolloutId};
 
-use super::{Context, exit_of, input, level, operator};
+use super::{
+    Context, exit_of, operator,
+    shared::{fleet_level, input},
+};
 use crate::{
     args::{self, OneOrAll, PolicySet},
     failure::Failure,
@@ -27,7 +30,7 @@ async fn show(context: &mut Context, args: OneOrAll) -> Result<u8, Failure> {
 
 async fn set(context: &mut Context, args: PolicySet) -> Result<u8, Failure> {
     let policy = read(&args.file)?;
-    level::require(context, level::of_policy(&policy)).await?;
+    fleet_level::require(context, fleet_level::of_policy(&policy)).await?;
     let policy = policy.into();
     let service = context.service(args.which.name()).await?;
     let before = context.look(&service).await;

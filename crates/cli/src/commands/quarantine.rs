@@ -6,7 +6,10 @@ use api::{
 };
 use model::{Revision, ServiceName, fleet::Operator};
 
-use super::{Context, back::as_pushed, confirm::Override, exit_of, level, naming, operator};
+use super::{
+    Context, exit_of, operator,
+    shared::{confirm::Override, fleet_level, lookup, source::as_pushed},
+};
 use crate::{
     args::{OneOrAll, Quarantine, QuarantineAdd, QuarantineRelease},
     failure::Failure,
@@ -33,12 +36,12 @@ async fn list(context: &mut Context, args: OneOrAll) -> Result<u8, Failure> {
 async fn add(context: &mut Context, args: QuarantineAdd) -> Result<u8, Failure> {
     let service = context.service(args.which.name()).await?;
     let status = context.client.status(Some(&service)).await?;
-    level::check(&status, "adding a quarantine")?;
+    fleet_level::check(&status, "adding a quarantine")?;
     let (now, history) = (status.service(service.as_str()), context.client.history(&service, 0).await?);
     let what = format!("quarantine a release of {service}");
     let look = format!("list past releases: `deployinator history {service}`");
-    let found = naming::known_releases(now, &history, &as_pushed(args.release.clone()), &what, &look)?;
-    let release = naming::only(&found, &args.release, &what)?.id.clone();
+    let found = lookup::known_releases(now, &history, &as_pushed(args.release.clone()), &what, &look)?;
+    let release = lookup::only(&found, &args.release, &what)?.id.clone();
     let revision = request(context, &service, &release, operator(args.by)).await?;
     let mut done = Done::of("quarantine add", service.clone(), revision)
         .says(format!("{release} of {service} is quarantined: no push, rollback or new host uses it"))
@@ -81,7 +84,7 @@ async fn release(context: &mut Context, args: QuarantineRelease) -> Result<u8, F
     let kept = || now.iter().flat_map(|now| &now.quarantine);
     let look = format!("list the quarantined releases: `deployinator quarantine list --service {service}`");
     let what = format!("lift a quarantine of {service}");
-    let release = naming::release(kept().map(|kept| &kept.release), &release, &what, &look)?;
+    let release = lookup::release(kept().map(|kept| &kept.release), &release, &what, &look)?;
     let kept = kept().filter(|kept| kept.release == release);
     Override {
         what: format!("lift the quarantine of {release} of {service}"),

@@ -2,7 +2,10 @@
 
 use api::{Operation, v1::SetSchemaRequest};
 
-use super::{Context, confirm::Override, exit_of, level, naming, only};
+use super::{
+    Context, exit_of, only,
+    shared::{confirm::Override, fleet_level, lookup},
+};
 use crate::{
     args::{Schema, SchemaSet},
     failure::Failure,
@@ -24,11 +27,11 @@ async fn set(context: &mut Context, args: SchemaSet) -> Result<u8, Failure> {
     let SchemaSet { generation, undo, keep_migrations, which, word } = args;
     let service = context.service(which.name()).await?;
     let status = context.client.status(Some(&service)).await?;
-    level::check(&status, "a schema floor")?;
+    fleet_level::check(&status, "a schema floor")?;
     let now = only(status, &service).unwrap_or_default();
     let recorded = || now.migrations.iter().map(|known| &known.release);
     let look = format!("list the migrations: `deployinator migration show --service {service}`");
-    let undo = undo.iter().map(|typed| naming::release(recorded(), typed, "undo a migration", &look));
+    let undo = undo.iter().map(|typed| lookup::release(recorded(), typed, "undo a migration", &look));
     let undo: Vec<String> = undo.collect::<Result<_, _>>()?;
     let newest = now.active.as_ref().map_or(now.completed.as_ref(), |active| active.target.as_ref());
     if let Some(kept) = newest.filter(|it| it.generation() <= generation && undo.is_empty())

@@ -25,7 +25,7 @@ use self::{
     programs::Program,
     ssh::{Requests, Ssh},
 };
-use super::fleets;
+use super::shared::connection;
 use crate::{
     args::{self, Common, Destination, Setup},
     failure::Failure,
@@ -51,9 +51,9 @@ pub(super) async fn run(printer: &mut Printer, args: &Setup, common: &Common) ->
     if !args.addresses.is_empty() && args.addresses.len() != args.hosts.len() {
         return usage("--address needs one address for each host", "list them in the order of the hosts");
     }
-    let extra_agents = args::typed_agents(&common.agents).map_err(fleets::misread)?;
+    let extra_agents = args::typed_agents(&common.agents).map_err(connection::misread)?;
     let extra_agents: Vec<String> = extra_agents.iter().map(ToString::to_string).collect();
-    let mut local = LocalState::open(fleets::kept()?, common.fleet.as_deref(), args.dry_run)?;
+    let mut local = LocalState::open(connection::kept()?, common.fleet.as_deref(), args.dry_run)?;
     if args.service.is_none() && local.record.hosts.is_empty() {
         return usage("a new fleet needs a service", "add `--service web --port 8080 --probe /healthz`");
     }

@@ -18,7 +18,10 @@ use model::{
     signature::{self, NAMESPACE, Statement},
 };
 
-use super::{Context, confirm, naming, only, operator};
+use super::{
+    Context, only, operator,
+    shared::{confirm, lookup},
+};
 use crate::{args::Sign, failure::Failure, render::Done};
 
 /// Tells OpenSSH whether to ask for a passphrase or PIN in a window.
@@ -37,9 +40,9 @@ pub(super) async fn sign(context: &mut Context, args: Sign) -> Result<u8, Failur
     signature::check_content(&content)
         .map_err(|problem| Failure::new(Exit::Usage, format!("{what}: {problem}"), None))?;
     let statement = Statement {
-        cluster: told.cluster.parse().map_err(|error| naming::unknown(&error))?,
+        cluster: told.cluster.parse().map_err(|error| lookup::unknown(&error))?,
         service: service.clone(),
-        release: release.parse().map_err(|error| naming::unknown(&error))?,
+        release: release.parse().map_err(|error| lookup::unknown(&error))?,
         content,
     };
     show(&statement, &now, &history.rollouts);
@@ -96,7 +99,7 @@ fn meant(typed: Option<&str>, now: &ServiceStatus, rollouts: &[Rollout]) -> Resu
             .ok_or_else(|| none(format!("there is no rollout {typed} with a release")));
     }
     let known = rollouts.iter().filter_map(|rollout| rollout.target.as_ref()).chain(&now.completed);
-    naming::release(known.map(|release| &release.id), typed, &what, &look)
+    lookup::release(known.map(|release| &release.id), typed, &what, &look)
 }
 
 fn show(statement: &Statement, now: &ServiceStatus, rollouts: &[Rollout]) {

@@ -14,13 +14,13 @@ use tokio::{
     signal::unix::{SignalKind, signal},
 };
 
-use super::{Context, fleets};
+use super::{Context, shared::connection};
 use crate::{
     args::{self, Common, Ui},
+    credentials::Shown,
     failure::Failure,
-    fleets::Fleets,
     render::warn,
-    shown::Shown,
+    saved_fleets::Fleets,
 };
 
 pub(super) async fn run(context: &mut Context, args: &Ui, common: &Common) -> Result<u8, Failure> {
@@ -58,11 +58,11 @@ fn fleet_options(common: &Common) -> Result<Vec<String>, Failure> {
         (None, Some(fleets)) if common.agents.is_empty() && !is_listed => fleets.used()?,
         (named, _) => named.clone(),
     };
-    let known = fleets::asked(common)?;
+    let known = connection::asked(common)?;
     let agents = (fleet.is_none() || !common.agents.is_empty()).then(|| known.agents.join(","));
     let tls = match common.fleet.is_some() && known.tls.is_some() {
         true => common.tls.as_deref().map(Shown::read),
-        false => fleets::shown(common),
+        false => connection::shown(common),
     };
     let tls = tls.map(|tls| tls.of_fleet(fleet.as_deref().unwrap_or_default())).transpose()?;
     let oidc = common.oidc.clone().or_else(|| env::var("DEPLOYINATOR_OIDC").ok()).filter(|it| !it.is_empty());

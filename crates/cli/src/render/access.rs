@@ -2,7 +2,7 @@
 
 use api::v1::{ListBansResponse, WhoAmIResponse};
 
-use super::{Printer, json, lists, paint::Paint, table::Table, text};
+use super::{Printer, json, paint::Paint, stale, table::Table, text};
 
 impl Printer {
     pub(crate) fn whoami(&mut self, known: &WhoAmIResponse) {
@@ -22,7 +22,7 @@ impl Printer {
     }
 
     pub(crate) fn bans(&mut self, list: &ListBansResponse) {
-        self.answer(|| json::plain(list).into(), |paint| lists::stale(list, paint) + &bans(list, paint));
+        self.answer(|| json::plain(list).into(), |paint| stale::stale(list, paint) + &bans(list, paint));
     }
 }
 

@@ -5,8 +5,9 @@ use std::fmt::Write as _;
 use api::v1::{Database, MigrationWord, PendingContract, StatusResponse};
 
 use super::{
-    lists,
+    migrations,
     paint::Paint,
+    stale,
     text::{seconds, tail},
 };
 
@@ -34,7 +35,7 @@ fn is_waiting(contract: &PendingContract) -> bool {
 
 pub(crate) fn contract_line(contract: &PendingContract) -> String {
     let state = match contract.due_in_ms {
-        _ if !is_waiting(contract) => lists::program_state(contract.state.as_ref()),
+        _ if !is_waiting(contract) => migrations::program_state(contract.state.as_ref()),
         Some(0) => "due".to_owned(),
         Some(left) => format!("starts in {}", seconds(left)),
         None => "waits for your request".to_owned(),
@@ -79,7 +80,7 @@ fn succeeded(Database { contracted, .. }: &Database) -> Option<String> {
 }
 
 pub(super) fn schemas(status: &StatusResponse, paint: Paint) -> String {
-    let mut text = lists::stale(status, paint);
+    let mut text = stale::stale(status, paint);
     for service in &status.services {
         let release = service.completed.as_ref().map_or("not deployed yet".to_owned(), |it| {
             format!("last completed release: {}, generation {}", it.id, it.generation())

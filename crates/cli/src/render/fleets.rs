@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{paint::Paint, table::Table};
-use crate::{failure::Failure, fleets::Known};
+use crate::{failure::Failure, saved_fleets::Known};
 
 type Named = (Result<Known, Failure>, String);
 

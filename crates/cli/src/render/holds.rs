@@ -13,7 +13,7 @@ use super::{
     status::How,
     text::{seconds, some_of},
 };
-use crate::holds;
+use crate::hold_guide;
 
 /// Maximum number of additional hosts to list per hold.
 const NAMED: usize = 6;
@@ -35,7 +35,7 @@ pub(super) fn lines(all: &[Hold], how: How, text: &mut String) {
         if how.whole || has_advice {
             line(format!("    until {}", hold.ends_when));
         }
-        if how.whole && has_advice && holds::explained(&hold.name).is_some() {
+        if how.whole && has_advice && hold_guide::explained(&hold.name).is_some() {
             line(format!("    for more help: `deployinator explain {}`", hold.name));
         }
     }

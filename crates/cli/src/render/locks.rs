@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use super::{
     ids::short,
-    lists,
     paint::Paint,
+    stale,
     table::Table,
     text::{date, seconds},
 };
@@ -112,7 +112,7 @@ fn migrates(service: &ServiceStatus, holder: &str) -> String {
 
 pub(super) fn text(status: &StatusResponse, paint: Paint) -> String {
     let locks: Vec<Lock> = status.with_system().flat_map(locks_of).collect();
-    let stale = lists::stale(status, paint);
+    let stale = stale::stale(status, paint);
     if locks.is_empty() {
         return format!("{stale}no lock is held");
     }

@@ -1,65 +1,71 @@
 //! Text and JSON output.
 
 mod access;
-mod again;
+mod cluster;
 mod database;
 mod done;
+mod fleet_options;
 mod fleets;
-mod follow;
 mod gates;
 mod health;
+mod history;
 mod holds;
 mod hosts;
+mod hosts_list;
 mod json;
-mod lists;
 mod live;
 mod locks;
 mod logs;
-mod meter;
+mod migrations;
 mod paint;
 mod policies;
 mod preview;
+mod progress;
+mod quarantine;
 mod recovery;
 mod runs;
+mod stale;
 mod status;
+mod status_feed;
 mod system;
 mod table;
 mod text;
 mod ui;
+mod watch;
 
 use std::{
     io::{IsTerminal as _, Write as _},
     path::PathBuf,
 };
 
-use api::format as ids;
-use api::v1::{
-    ClusterShowResponse, Ended, Event, Gap, HistoryResponse, PreviewPushResponse, PushResponse,
-    StatusResponse,
+use api::{
+    format as ids,
+    v1::{ClusterShowResponse, HistoryResponse, PreviewPushResponse, PushResponse, StatusResponse},
 };
 use model::{HostId, RolloutId, ServiceName, output};
 use serde_json::{Value, json};
 
 pub(crate) use self::{
-    again::suggest_with,
     database::{contract_line, contract_remedy, contract_report, database_lines},
     done::Done,
-    follow::StatusFeed,
+    fleet_options::suggest_with,
     gates::{frozen_by, gate_line},
+    hosts_list::host_sentence,
     ids::{prefix, short},
-    lists::{host_sentence, migration_line},
     locks::{Lock, locks_of},
     logs::timestamp,
-    meter::Meter,
+    migrations::migration_line,
     policies::changes,
+    progress::Meter,
     recovery::{Rebuilt, Saved, saved, what_is_lost},
+    status_feed::StatusFeed,
     text::{date, host_phase, some_of},
 };
-use self::{again::suggested, live::Live, paint::Paint};
+use self::{fleet_options::suggested, live::Live, paint::Paint};
 use crate::{
     args::{Color, Output},
     failure::Failure,
-    fleets::Known,
+    saved_fleets::Known,
 };
 
 /// Redacts, sanitizes and wraps a line for stderr.
@@ -186,13 +192,13 @@ impl Printer {
     }
 
     pub(crate) fn history(&mut self, history: &HistoryResponse) {
-        self.answer(|| json::history(history), |paint| text::history(history, paint));
+        self.answer(|| json::history(history), |paint| history::history(history, paint));
     }
 
     pub(crate) fn hosts(&mut self, cluster: &ClusterShowResponse, status: &StatusResponse) {
         self.answer(
             || json::hosts(cluster, status),
-            |paint| lists::hosts(cluster, status, paint, live::width()),
+            |paint| hosts_list::hosts(cluster, status, paint, live::width()),
         );
     }
 
@@ -202,7 +208,7 @@ impl Printer {
 
     /// `none` is the text to print if there are no migrations.
     pub(crate) fn migrations(&mut self, status: &StatusResponse, none: &str) {
-        self.answer(|| json::migrations(status), |paint| lists::migrations(status, none, paint));
+        self.answer(|| json::migrations(status), |paint| migrations::migrations(status, none, paint));
     }
 
     pub(crate) fn schemas(&mut self, status: &StatusResponse) {
@@ -210,11 +216,11 @@ impl Printer {
     }
 
     pub(crate) fn quarantine(&mut self, status: &StatusResponse) {
-        self.answer(|| json::quarantine(status), |paint| lists::quarantine(status, paint));
+        self.answer(|| json::quarantine(status), |paint| quarantine::quarantine(status, paint));
     }
 
     pub(crate) fn cluster(&mut self, cluster: &ClusterShowResponse) {
-        self.answer(|| json::cluster(cluster), |paint| lists::cluster(cluster, paint));
+        self.answer(|| json::cluster(cluster), |paint| cluster::cluster(cluster, paint));
     }
 
     /// Text output is only the path, so that scripts can pass it to the next command.
@@ -274,19 +280,6 @@ impl Printer {
         self.answer(json, |_| text.iter().chain(warnings).cloned().chain(end).collect::<Vec<_>>().join("\n"));
     }
 
-    /// Ends a watch with `--until canary`.
-    pub(crate) fn canary(&mut self, service: &ServiceName, rollout: Option<RolloutId>, again: &str) {
-        self.leave();
-        let json = || {
-            let rollout = rollout.map(|rollout| rollout.to_string());
-            json!({ "item": "canary_soaked", "service": service, "rollout": rollout, "exit_code": 0 })
-        };
-        self.answer(json, |paint| {
-            let named = rollout.map_or_else(|| "the rollout".to_owned(), |rollout| rollout.to_string());
-            format!("\n{}; {named} continues; follow it: `{again}`", paint.good("the canary wave has soaked"))
-        });
-    }
-
     pub(crate) fn preview(&mut self, shown: &PreviewPushResponse) {
         self.answer(|| json::preview(shown), |paint| preview::text(shown, paint));
     }
@@ -319,72 +312,6 @@ impl Printer {
             RolloutId(pushed.rollout)
         );
         self.line_in(&text, 4);
-    }
-
-    pub(crate) fn event(&mut self, event: &Event) {
-        if self.json {
-            self.write(&json::event(event).to_string());
-        } else {
-            let service = event.service.as_ref().filter(|_| self.names_services);
-            let sentence =
-                service.map(|name| format!("{name}: ")).unwrap_or_default() + &ids::shortened(&event.text);
-            let text = text::event(&Event { text: sentence, ..event.clone() }, self.paint);
-            self.line_in(&text, text::EVENT_INDENT);
-        }
-    }
-
-    pub(crate) fn gap(&mut self, gap: &Gap) {
-        if self.json {
-            self.write(&json::gap(gap).to_string());
-        } else {
-            let resumes_at = gap.resumes_at.unwrap_or_default();
-            self.line(&format!("(events before {resumes_at} are no longer kept)"));
-        }
-    }
-
-    pub(crate) fn picture(&mut self, status: &StatusResponse) {
-        self.names_services = 1 < status.services.len();
-        if let Some(live) = &mut self.live {
-            let picture = status::watched(status, self.paint, live::width());
-            live.draw(&paint::copyable(&suggested(&picture), live::width()));
-        }
-    }
-
-    pub(crate) fn lost(&mut self, attempt: &api::Attempt) {
-        if self.json {
-            let agent = attempt.address.to_string();
-            return self
-                .write(&json!({ "item": "lost", "agent": agent, "reason": attempt.reason }).to_string());
-        }
-        self.line(&format!("(lost {}: {}; trying another agent)", attempt.address, attempt.reason));
-    }
-
-    /// Reports that the status is temporarily unavailable.
-    pub(crate) fn nobody_says(&mut self, waits: &api::Waits) {
-        let api::Waits { reason, lasted, left } = waits;
-        if self.json {
-            let left = left.map(|left| left.as_millis());
-            let line =
-                json!({ "item": "waits", "text": reason, "lasted_ms": lasted.as_millis(), "left_ms": left });
-            self.write(&line.to_string());
-            return;
-        }
-        let trying = match left {
-            Some(left) => format!("retrying for another {}", text::seconds(api::millis(*left))),
-            None => "retrying until the timeout".to_owned(),
-        };
-        let line = self.paint.bad(&format!("({reason}; {trying})"));
-        self.line_in(&line, 4);
-    }
-
-    pub(crate) fn ended(&mut self, service: &ServiceName, ended: &Ended) {
-        self.leave();
-        if self.json {
-            self.write(&json::ended(ended).to_string());
-        } else {
-            let text = laid_out(&text::ended(ended, service.is_system(), self.paint), live::width(), 6);
-            self.write(text.trim_end());
-        }
     }
 
     /// Ends the live view, leaving its last frame on screen, and flushes stdout.

@@ -14,9 +14,9 @@ use model::RolloutId;
 use super::{
     gates, holds, hosts,
     ids::{short, shortened},
-    lists,
+    migrations,
     paint::{Paint, wrap},
-    system,
+    stale, system,
     text::{self, date, some_of},
 };
 
@@ -56,7 +56,7 @@ pub(super) fn header(status: &StatusResponse, how: How) -> String {
         paint.strong(&shortened(&status.cluster)),
         status.revision
     );
-    text.push_str(&lists::stale(status, paint));
+    text.push_str(&stale::stale(status, paint));
     if let Some(freeze) = &status.freeze {
         let _ = writeln!(
             text,
@@ -93,7 +93,7 @@ pub(super) fn notices(status: &StatusResponse, how: How) -> String {
 
 /// Renders the live view of a watch.
 pub(crate) fn watched(status: &StatusResponse, paint: Paint, width: Option<usize>) -> String {
-    let stale = lists::marked(status, paint);
+    let stale = stale::marked(status, paint);
     let how = How { paint, width, all: false, whole: false };
     status.with_system().fold(stale, |text, service| text + &one(service, how))
 }
@@ -257,9 +257,11 @@ pub(super) fn details(service: &ServiceStatus, how: How, text: &mut String) {
         match known.word() {
             MigrationWord::Failed if old.iter().any(|kept| kept.release == known.release) => (),
             MigrationWord::Succeeded | MigrationWord::NotNeeded | MigrationWord::Never => (),
-            MigrationWord::Failed | MigrationWord::Unknown => line(&paint.bad(&lists::migration_line(known))),
+            MigrationWord::Failed | MigrationWord::Unknown => {
+                line(&paint.bad(&migrations::migration_line(known)))
+            }
             MigrationWord::Running | MigrationWord::Unspecified => {
-                line(&paint.busy(&lists::migration_line(known)));
+                line(&paint.busy(&migrations::migration_line(known)));
             }
         }
     }

@@ -1,23 +1,15 @@
-//! Text output for events, rollouts and history.
+//! Text output for events and rollouts, and shared formatting helpers.
 
 use std::{fmt::Write as _, time::Duration};
 
-pub(crate) use api::format::{seconds, some_of};
 use api::{
-    v1::{
-        Ended, Event, HistoryResponse, HostFailure, HostPhase, Operator, Outcome, PushResponse, Rollout,
-        RolloutKind,
-    },
+    v1::{Ended, Event, HostFailure, HostPhase, Operator, Outcome, PushResponse},
     word,
 };
 use model::{RolloutId, ServiceName, fleet::PhaseKind};
 
-use super::{
-    ids::short,
-    lists,
-    paint::{Paint, pad},
-    table::Table,
-};
+use super::paint::{Paint, pad};
+pub(crate) use api::format::{seconds, some_of};
 
 /// Number of output lines to show for a failed process.
 const TAIL_LINES: usize = 15;
@@ -131,56 +123,6 @@ pub(crate) fn failed(failure: &HostFailure, is_system: bool, paint: Paint) -> St
 /// The caller, and the reason if there is one.
 pub(super) fn by(by: &Operator) -> String {
     if by.reason.is_empty() { by.attribution() } else { format!("{}: {}", by.attribution(), by.reason) }
-}
-
-pub(crate) fn history(history: &HistoryResponse, paint: Paint) -> String {
-    let mut text = lists::stale(history, paint);
-    if history.rollouts.is_empty() {
-        text.push_str("no rollouts yet");
-        return text;
-    }
-    let mut table = Table::new(["", "started (UTC)", "kind", "release", "state", "by"]);
-    for rollout in &history.rollouts {
-        let release = rollout.target.as_ref().map_or_else(|| "none".to_owned(), |release| short(&release.id));
-        let state = rollout.state();
-        let state = match rollout.exit_code() {
-            Some(0) => paint.good(&state),
-            Some(_) => paint.bad(&state),
-            None => paint.busy(&state),
-        };
-        let by = rollout.by.as_ref().map(by).unwrap_or_default();
-        let by = match &rollout.provenance {
-            Some(from) => format!("{by}, from {from}"),
-            None => by,
-        };
-        table.row([
-            RolloutId(rollout.id).to_string(),
-            date(rollout.began_ms),
-            why(rollout),
-            release,
-            state,
-            by,
-        ]);
-        for (verb, decisions) in [("approved", &rollout.approvals), ("overridden", &rollout.overrides)] {
-            for decision in decisions {
-                let person = decision.by.as_ref().map(self::by).unwrap_or_default();
-                table.note(&format!("{} {verb} by {person}", decision.gate));
-            }
-        }
-        rollout.fired_alarm.iter().for_each(|alarm| table.note(&format!("alarm {alarm} fired")));
-    }
-    text + &table.text(paint)
-}
-
-fn why(rollout: &Rollout) -> String {
-    let of = RolloutId(rollout.rollback_of.unwrap_or_default());
-    match (rollout.kind(), rollout.aborted) {
-        (RolloutKind::RollbackOf, false) => format!("rollback of {of}"),
-        (RolloutKind::RollbackOf, true) => format!("abort of {of}"),
-        (RolloutKind::Rollback, _) => "rollback".to_owned(),
-        _ if rollout.reboot.is_some() => "reboot".to_owned(),
-        _ => word::<RolloutKind>(rollout.kind),
-    }
 }
 
 #[cfg(test)]

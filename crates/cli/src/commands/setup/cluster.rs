@@ -9,9 +9,9 @@ use tokio::time::{Instant, sleep};
 use super::{local::LocalState, plan::HostPlan};
 use crate::{
     args::read_agents,
+    credentials::{Shown, login},
     failure::Failure,
     render::Printer,
-    shown::{Shown, login},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

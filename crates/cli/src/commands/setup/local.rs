@@ -19,7 +19,7 @@ use tls::{Authority, Kind};
 use crate::{
     args::Destination,
     failure::Failure,
-    fleets::{Fleets, Known},
+    saved_fleets::{Fleets, Known},
 };
 
 const DEFAULT_FLEET: &str = "prod";

@@ -11,7 +11,7 @@ use nixstore::{Index, Member, Options, Store};
 use ports::{ReleaseStore as _, fault::Chain, store::Target};
 use tempfile::TempDir;
 
-use crate::{commands::source, failure::Failure};
+use crate::{commands::shared::source, failure::Failure};
 
 const BUILD_ADVICE: &str = "build each NixOS system on this machine, and name its store path or result link";
 

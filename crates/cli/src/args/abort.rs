@@ -1,0 +1,14 @@
+//! Arguments of `abort`.
+
+use clap::Args;
+
+use super::Of;
+
+#[derive(Debug, Args)]
+pub(crate) struct Abort {
+    #[command(flatten)]
+    pub(crate) of: Of,
+    /// Do not roll back: updated hosts keep the new release, the others the old one.
+    #[arg(long)]
+    pub(crate) leave: bool,
+}

@@ -1,0 +1,134 @@
+//! Checks that user-facing strings do not mention internals: guarantee numbers, RPC names or paths in the repository.
+
+use std::{fs, path::Path};
+
+use super::suggested_commands::{files, root};
+
+/// Crates whose strings appear on a terminal or in a log.
+const SPEAKING: [&str; 16] = [
+    "agent",
+    "api",
+    "adapters/aws",
+    "adapters/channel",
+    "cli",
+    "config",
+    "adapters/dirstore",
+    "host",
+    "util/manifest",
+    "model",
+    "adapters/nixstore",
+    "ports",
+    "adapters/probe",
+    "raft",
+    "supervisor",
+    "util/httpclient",
+];
+
+/// Returns the string literals of a source file, excluding comments and tests.
+fn literals(source: &str) -> Vec<String> {
+    let source = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let (mut found, mut rest) = (Vec::new(), source);
+    while let Some(at) = rest.find(['"', '/', '\'']) {
+        let here = &rest[at..];
+        rest = if here.starts_with("//") {
+            here.split_once('\n').map_or("", |(_, next)| next)
+        } else if here.starts_with("'\"'") || here.starts_with("'/'") {
+            &here[3..]
+        } else if let Some(text) = here.strip_prefix('"') {
+            let raw = rest[..at].ends_with('#');
+            let end = if raw { text.find("\"#") } else { end_of(text) }.unwrap_or(text.len());
+            found.push(text[..end].to_owned());
+            text.get(end + 1..).unwrap_or_default()
+        } else {
+            &here[1..]
+        };
+    }
+    found
+}
+
+/// Returns the offset of the closing quote.
+fn end_of(text: &str) -> Option<usize> {
+    let mut escaped = false;
+    text.bytes().position(|byte| {
+        let ends = byte == b'"' && !escaped;
+        escaped = byte == b'\\' && !escaped;
+        ends
+    })
+}
+
+/// Returns the multi-word RPC names of the public API, such as `RemoveHost`.
+fn calls() -> Vec<String> {
+    let proto = fs::read_to_string(root().join("proto/deployinator/v1/deployinator.proto")).expect("the API");
+    let names = proto.lines().filter_map(|line| Some(line.trim().strip_prefix("rpc ")?.split_once('(')?.0));
+    let joined = |name: &&str| 1 < name.chars().filter(char::is_ascii_uppercase).count();
+    names.filter(joined).map(str::to_owned).collect()
+}
+
+fn private_words(text: &str, calls: &[String]) -> Vec<String> {
+    let is_promise = |word: &str| {
+        let number = word.strip_prefix('P').and_then(|number| number.parse::<u8>().ok());
+        number.is_some_and(|number| (1..=12).contains(&number))
+    };
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric());
+    let private = words.filter(|word| is_promise(word) || calls.iter().any(|call| call == word));
+    private.map(str::to_owned).collect()
+}
+
+fn is_spoken(path: &Path) -> bool {
+    let parts: Vec<_> =
+        path.components().map(|part| part.as_os_str().to_string_lossy().into_owned()).collect();
+    !parts.iter().any(|part| {
+        ["tests", "tests.rs", "fake", "fake.rs", "simulated", "internal_terms.rs"].contains(&part.as_str())
+    })
+}
+
+#[test]
+fn no_text_has_a_word_that_only_its_authors_know() {
+    let calls = calls();
+    assert!(calls.contains(&"RemoveHost".to_owned()), "{calls:?}");
+    let (mut sources, mut texts, mut found) = (Vec::new(), 0, Vec::new());
+    for name in SPEAKING {
+        files(&root().join("crates").join(name).join("src"), "rs", &mut sources);
+    }
+    for path in sources.iter().filter(|path| is_spoken(path)) {
+        let source = fs::read_to_string(path).expect("a source");
+        for text in literals(&source) {
+            texts += 1;
+            let words = private_words(&text, &calls);
+            if !words.is_empty() {
+                found.push(format!("{}: {words:?} in {text:?}", path.display()));
+            }
+        }
+    }
+    assert!(1000 < texts, "only {texts} texts were found");
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+/// Advice must be usable on a machine that has no checkout of the repository.
+#[test]
+fn the_command_line_names_no_page_of_the_repository() {
+    let mut sources = Vec::new();
+    for name in ["api", "cli", "config", "model"] {
+        files(&root().join("crates").join(name).join("src"), "rs", &mut sources);
+    }
+    sources.retain(|path| {
+        is_spoken(path)
+            && !path.ends_with("checks/suggested_commands.rs")
+            && !path.ends_with("checks/hold_guide.rs")
+    });
+    for path in sources {
+        let source = fs::read_to_string(&path).expect("a source");
+        let named: Vec<String> = literals(&source)
+            .into_iter()
+            .filter(|text| text.contains("docs/") && !text.starts_with("../"))
+            .collect();
+        assert!(named.is_empty(), "{}: {named:?}", path.display());
+    }
+}
+
+#[test]
+fn texts_are_told_from_comments_and_code() {
+    let source = "// \"P1\"\nlet a = \"one \\\" P2\"; // P3\nlet b = ('\"', r#\"P4 \"x\"#);\n#[cfg(test)]\nmod tests { \"P5\" }";
+    assert_eq!(literals(source), ["one \\\" P2", "P4 \"x"]);
+    assert_eq!(private_words("see P2: RemoveHost, P13 or IP1", &["RemoveHost".into()]), ["P2", "RemoveHost"]);
+}

@@ -1,0 +1,6 @@
+//! Tests that keep the arguments, the messages and the docs consistent.
+
+mod hold_guide;
+mod internal_terms;
+mod required_reason;
+mod suggested_commands;

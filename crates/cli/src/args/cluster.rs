@@ -1,0 +1,62 @@
+//! Arguments of `cluster`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use model::HostId;
+
+use super::{By, OnYourWord};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Cluster {
+    /// Show the voters, the leader and silent hosts.
+    Show,
+    /// Form a new cluster without waiting for lost hosts.
+    Bootstrap(Bootstrap),
+    /// Back up the cluster's state and its list of voters.
+    Backup(Backup),
+    /// Rebuild a cluster that lost its majority, from a surviving voter or a backup.
+    Recover(Recover),
+    /// Let the fleet level rise, and give up rollbacks to systems with older agents.
+    RaiseLevel(OnYourWord),
+    /// Disable plaintext on all agents, once every host has TLS.
+    RequireTls {
+        /// Allow plaintext again on hosts that set transport.insecure.
+        #[arg(long)]
+        undo: bool,
+        #[command(flatten)]
+        by: By,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Backup {
+    /// File to write, atomically. Default: standard output.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) to: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Recover {
+    /// The lost voters: list every unreachable voter, and no others. With --from, list all voters of the backup, and
+    /// the unreachable voters of the agent's current cluster.
+    #[arg(long, required = true, value_name = "HOST", num_args = 1..)]
+    pub(crate) lost: Vec<HostId>,
+    /// Restore from this backup, if every voter's disk is lost.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) from: Option<PathBuf>,
+    /// Show what would be kept and what would be lost, without changing anything.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) word: OnYourWord,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Bootstrap {
+    /// Lost host to leave out. Can be repeated.
+    #[arg(long, required = true, value_name = "HOST")]
+    pub(crate) without: Vec<HostId>,
+    #[command(flatten)]
+    pub(crate) word: OnYourWord,
+}

@@ -1,0 +1,12 @@
+//! Arguments of `freeze`.
+
+use clap::Args;
+
+use super::By;
+
+#[derive(Debug, Args)]
+#[command(mut_args(super::require_reason))]
+pub(crate) struct Freeze {
+    #[command(flatten)]
+    pub(crate) by: By,
+}

@@ -1,0 +1,14 @@
+//! Arguments of `history`.
+
+use clap::Args;
+
+use super::Which;
+
+#[derive(Debug, Args)]
+pub(crate) struct History {
+    #[command(flatten)]
+    pub(crate) which: Which,
+    /// Maximum number of rollouts to show.
+    #[arg(long, default_value_t = 20)]
+    pub(crate) limit: u32,
+}

@@ -1,0 +1,50 @@
+//! Arguments of `migration`.
+
+use clap::{Args, Subcommand, ValueEnum};
+use model::ServiceName;
+
+use super::OnYourWord;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Migration {
+    /// List migrations, contracts and the last backup, with the last output of failed ones.
+    #[command(aliases = ["list", "ls"])]
+    Show(MigrationShow),
+    /// Record the result of an interrupted migration or contract, or retry one.
+    Resolve(Resolve),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct MigrationShow {
+    /// Show only this release (id or prefix) or this service.
+    #[arg(value_name = "RELEASE|SERVICE")]
+    pub(crate) of: Option<String>,
+    /// Show only this service.
+    #[arg(long)]
+    pub(crate) service: Option<ServiceName>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Resolve {
+    /// Release id or a prefix of it, as shown by `deployinator status`.
+    pub(crate) release: String,
+    /// The result that you found in the database.
+    #[arg(value_enum)]
+    pub(crate) verdict: Verdict,
+    /// Service name. Optional if the fleet has only one service.
+    #[arg(long)]
+    pub(crate) service: Option<ServiceName>,
+    #[command(flatten)]
+    pub(crate) word: OnYourWord,
+}
+
+/// An operator's verdict on a migration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Verdict {
+    /// The migration completed; continue the rollout.
+    Succeeded,
+    /// The migration failed; quarantine the release.
+    Failed,
+    /// Run the migration again.
+    Retry,
+}

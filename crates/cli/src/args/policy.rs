@@ -1,0 +1,25 @@
+//! Arguments of `policy`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+
+use super::{By, OneOrAll, Which};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Policy {
+    /// Print the policy of a service, as TOML for `policy set`.
+    Show(OneOrAll),
+    /// Replace the policy of a service.
+    Set(PolicySet),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct PolicySet {
+    /// TOML file with the whole policy, or - for standard input. Missing keys are reset to their defaults.
+    pub(crate) file: PathBuf,
+    #[command(flatten)]
+    pub(crate) which: Which,
+    #[command(flatten)]
+    pub(crate) by: By,
+}

@@ -1,0 +1,55 @@
+//! Arguments of `push`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use super::{By, Services, Wait};
+
+#[derive(Debug, Args)]
+pub(crate) struct Push {
+    /// The release: a directory with bin/serve and optionally bin/migrate, a .tar.zst, .tar.gz or single executable (local, or at
+    /// s3://BUCKET/KEY or https://HOST/PATH), or a Nix store path or a link to one, such as ./result. Local files that the hosts lack are uploaded. Use - to read a path or the output of
+    /// `nix build --json` from standard input.
+    pub(crate) source: PathBuf,
+    /// SHA-256 of the archive, if its file name does not contain it.
+    #[arg(long, value_name = "HEX")]
+    pub(crate) sha256: Option<String>,
+    /// Upload nothing: the hosts must have the release at the same path, or in a Nix cache.
+    #[arg(long)]
+    pub(crate) no_upload: bool,
+    /// Sign the Nix closure with this secret key before uploading it.
+    #[arg(long, value_name = "FILE", conflicts_with = "no_upload")]
+    pub(crate) nix_key: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) services: Services,
+    /// Stop all hosts, migrate, and then start the new release. Use it if the old release cannot survive the migration.
+    #[arg(long)]
+    pub(crate) downtime: bool,
+    /// Replace each service's policy with this TOML file, or - for standard input.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) policy: Option<PathBuf>,
+    /// Show the plan and anything that would block it, without changing anything.
+    #[arg(long, conflicts_with = "waits")]
+    pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) from: From,
+    #[command(flatten)]
+    pub(crate) wait: Wait,
+    #[command(flatten)]
+    pub(crate) by: By,
+}
+
+/// Provenance of a release. Defaults come from the environment of GitHub Actions, GitLab or Buildkite.
+#[derive(Debug, Args)]
+pub(crate) struct From {
+    /// Git revision that the release was built from. Detected in CI.
+    #[arg(long, value_name = "REV")]
+    pub(crate) git_rev: Option<String>,
+    /// URL of the CI run that pushes the release. Detected in CI.
+    #[arg(long, value_name = "URL")]
+    pub(crate) ci_run: Option<String>,
+    /// Author of the change. Default in CI: the user who triggered the run.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) author: Option<String>,
+}

@@ -1,0 +1,29 @@
+//! Arguments of `rollback`.
+
+use clap::Args;
+
+use super::{By, Services, Wait};
+
+/// Arguments of a rollback to a completed release.
+#[derive(Debug, Args)]
+pub(crate) struct Rollback {
+    /// Release to roll back to: an id, a git revision, or a prefix of either. Default: the previous completed release,
+    /// skipping any that was itself rolled back.
+    #[arg(long, value_name = "RELEASE")]
+    pub(crate) to: Option<String>,
+    /// Roll back only if the service is still on this release; otherwise do nothing and exit with 0. Use it in scripts.
+    #[arg(long, value_name = "RELEASE")]
+    pub(crate) from: Option<String>,
+    /// Also quarantine the release that the service leaves. Needs --reason and the role operator.
+    #[arg(long, conflicts_with = "until")]
+    pub(crate) quarantine: bool,
+    /// Show the target release and the migrations that ran after it, without changing anything.
+    #[arg(long, conflicts_with = "waits")]
+    pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) services: Services,
+    #[command(flatten)]
+    pub(crate) wait: Wait,
+    #[command(flatten)]
+    pub(crate) by: By,
+}

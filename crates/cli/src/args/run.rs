@@ -1,0 +1,24 @@
+//! Arguments of `run`.
+
+use clap::Args;
+use model::HostId;
+
+use super::Which;
+
+#[derive(Debug, Args)]
+pub(crate) struct Run {
+    #[command(flatten)]
+    pub(crate) which: Which,
+    /// Host to run on. Default: that of the agent you connect to, or another one that has a release.
+    #[arg(long)]
+    pub(crate) host: Option<HostId>,
+    /// Print the run's id and return. The command keeps running, and its output is saved.
+    #[arg(short, long)]
+    pub(crate) detach: bool,
+    /// Do not allocate a terminal. By default there is one if standard input, output and error are terminals.
+    #[arg(short = 'T', long)]
+    pub(crate) no_tty: bool,
+    /// Program and arguments. A name is looked up in the service's PATH; a relative path starts at the release.
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    pub(crate) words: Vec<String>,
+}

@@ -1,0 +1,157 @@
+//! Arguments that several commands share.
+
+use std::time::Duration;
+
+use clap::{Arg, ArgGroup, Args, ValueEnum};
+use model::ServiceName;
+
+/// The service, as the last argument or as `--service`.
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct Which {
+    /// Service name. Optional if the fleet has only one service.
+    #[arg(value_name = "SERVICE", conflicts_with = "service")]
+    named: Option<ServiceName>,
+    /// Same as the SERVICE argument.
+    #[arg(long, value_name = "SERVICE")]
+    service: Option<ServiceName>,
+}
+
+impl Which {
+    pub(crate) fn name(self) -> Option<ServiceName> {
+        self.named.or(self.service)
+    }
+}
+
+/// One service as the last argument, or several as `--service`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Services {
+    /// Service name. Optional if the fleet has only one service.
+    #[arg(value_name = "SERVICE", conflicts_with = "service")]
+    named: Option<ServiceName>,
+    /// Same as the SERVICE argument. Repeat it for services that share a release and a database: they change in this order.
+    #[arg(long, value_name = "SERVICE")]
+    service: Vec<ServiceName>,
+}
+
+impl Services {
+    /// The service names, in command-line order.
+    pub(crate) fn names(&self) -> Vec<ServiceName> {
+        self.named.iter().chain(&self.service).cloned().collect()
+    }
+}
+
+/// Selects the current rollout of a service.
+#[derive(Debug, Args)]
+pub(crate) struct Of {
+    #[command(flatten)]
+    pub(crate) which: Which,
+    #[command(flatten)]
+    pub(crate) by: By,
+}
+
+#[derive(Debug, Clone, Copy, Args)]
+#[group(skip)]
+#[command(group(ArgGroup::new("waits").multiple(true).args(["wait", "until", "witness"])))]
+pub(crate) struct Wait {
+    /// Wait for the rollout to finish, and exit with its exit code.
+    #[arg(long)]
+    pub(crate) wait: bool,
+    /// In a fleet of one host: confirm from this machine that the host is still reachable. Implies --wait.
+    #[arg(long, hide = true, conflicts_with = "until")]
+    pub(crate) witness: bool,
+    /// Wait until this point. `canary` exits with 0 once the first wave has soaked, and `held` with 3 once only a
+    /// person can continue. Neither ends the rollout.
+    #[arg(long, value_enum)]
+    pub(crate) until: Option<Until>,
+    /// Stop waiting after this time, such as 10m, and exit with 75. The rollout continues.
+    #[arg(long, value_parser = humantime::parse_duration, requires = "waits")]
+    pub(crate) timeout: Option<Duration>,
+}
+
+impl Wait {
+    /// The point at which to stop waiting, or `None` to return immediately.
+    pub(crate) fn until(&self) -> Option<Until> {
+        self.until.or((self.wait || self.witness).then_some(Until::Done))
+    }
+}
+
+/// The point at which to stop following a rollout.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Until {
+    /// The first wave has soaked.
+    Canary,
+    /// The rollout has finished, or needs a person, such as an approver.
+    Held,
+    /// The rollout has finished.
+    Done,
+}
+
+/// The caller's name and an optional reason.
+#[derive(Debug, Args)]
+pub(crate) struct By {
+    /// Name to record in the event log. Default: your user name.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) by: Option<String>,
+    /// Reason to record in the event log.
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "WHY")]
+    pub(crate) reason: String,
+}
+
+/// Options of a command that overrides a safety check.
+#[derive(Debug, Args)]
+pub(crate) struct OnYourWord {
+    /// Name to record in the event log. Default: your user name.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) by: Option<String>,
+    /// Reason to record in the event log. Required.
+    #[arg(long, value_name = "WHY", value_parser = reason)]
+    pub(crate) reason: String,
+    /// Skip the confirmation prompt.
+    #[arg(long)]
+    pub(crate) yes: bool,
+}
+
+/// Makes the reason of [`By`] required.
+pub(super) fn require_reason(arg: Arg) -> Arg {
+    if arg.get_id() != "reason" {
+        return arg;
+    }
+    arg.default_value(None)
+        .required(true)
+        .value_parser(reason)
+        .help("Reason to record in the event log. Required")
+}
+
+fn reason(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    if text.is_empty() { Err("must not be empty".into()) } else { Ok(text.to_owned()) }
+}
+
+/// One service, or all of them.
+#[derive(Debug, Args)]
+pub(crate) struct OneOrAll {
+    /// Show only this service.
+    #[arg(value_name = "SERVICE", conflicts_with = "service")]
+    named: Option<ServiceName>,
+    /// Same as the SERVICE argument.
+    #[arg(long, value_name = "SERVICE")]
+    service: Option<ServiceName>,
+}
+
+impl OneOrAll {
+    /// The service to filter by, if any.
+    pub(crate) fn only(self) -> Option<ServiceName> {
+        self.named.or(self.service)
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct WaitFor {
+    /// Wait until the change has taken effect.
+    #[arg(long)]
+    pub(crate) wait: bool,
+    /// Stop waiting after this time and exit with 75, or with 69 if no majority of the voters is reachable. The request
+    /// stays in effect. Default: no limit, or one minute without a majority.
+    #[arg(long, value_parser = humantime::parse_duration, requires = "wait")]
+    pub(crate) timeout: Option<Duration>,
+}

@@ -1,0 +1,20 @@
+//! Arguments of `status`.
+
+use clap::Args;
+
+use super::OneOrAll;
+
+#[derive(Debug, Args)]
+pub(crate) struct Status {
+    #[command(flatten)]
+    pub(crate) service: OneOrAll,
+    /// Show one line per host, even in a large fleet.
+    #[arg(long)]
+    pub(crate) all: bool,
+    /// Exit with 1 if a service is down or degraded.
+    #[arg(long)]
+    pub(crate) check: bool,
+    /// Keep the status up to date. A pipe gets only the changes.
+    #[arg(long, short, conflicts_with = "check")]
+    pub(crate) follow: bool,
+}

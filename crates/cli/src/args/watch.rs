@@ -1,0 +1,42 @@
+//! Arguments of `watch`.
+
+use std::time::Duration;
+
+use clap::Args;
+use model::{RolloutId, ServiceName};
+
+use super::Until;
+
+/// A positional argument of `watch`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Watched {
+    Rollout(RolloutId),
+    Service(ServiceName),
+}
+
+impl std::str::FromStr for Watched {
+    type Err = model::ids::InvalidId;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        text.parse().map(Self::Rollout).or_else(|_| text.parse().map(Self::Service))
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Watch {
+    /// Rollout, such as r12, or service, or both. Default: the current rollout, or else the last one.
+    #[arg(value_name = "ROLLOUT|SERVICE", num_args = 0..=2)]
+    pub(crate) of: Vec<Watched>,
+    /// Service name. Optional if the fleet has only one service.
+    #[arg(long)]
+    pub(crate) service: Option<ServiceName>,
+    /// In a fleet of one host: confirm from this machine that the host is still reachable.
+    #[arg(long, hide = true)]
+    pub(crate) witness: bool,
+    /// Stop following at this point.
+    #[arg(long, value_enum, default_value_t = Until::Done)]
+    pub(crate) until: Until,
+    /// Stop waiting after this time, such as 10m, and exit with 75. The rollout continues.
+    #[arg(long, value_parser = humantime::parse_duration)]
+    pub(crate) timeout: Option<Duration>,
+}

@@ -1,0 +1,52 @@
+//! `approve`: approves a rollout's gates.
+
+use api::{Operation, v1::ApproveRequest};
+
+use super::{
+    Context, operator,
+    shared::{
+        fleet_level,
+        gates::{describe, find, with_outlook},
+        witness,
+    },
+};
+use crate::{args::Approve, failure::Failure, render::Done};
+
+pub(super) async fn approve(context: &mut Context, args: Approve) -> Result<u8, Failure> {
+    let Approve { rollout, which, gate, by } = args;
+    let service = context.service(which.name()).await?;
+    let status = context.client.status(Some(&service)).await?;
+    fleet_level::check(&status, "an approval")?;
+    let option = gate.as_ref().map(|gate| format!(" --gate {gate}")).unwrap_or_default();
+    let command = format!("deployinator approve {rollout} --service {service}") + &option;
+    let request = ApproveRequest {
+        service: service.to_string(),
+        by: Some(operator(by).into()),
+        rollout: rollout.0,
+        gate,
+    };
+    let answer = context.client.operate(Operation::Approve(request)).await;
+    let revision = answer.map_err(|error| with_approval_hint(error.into(), &command))?;
+    let now = context.look(&service).await;
+    let (before, after) = (find(status.service(service.as_str()), rollout), find(now.as_ref(), rollout));
+    let named = describe(&service, rollout, before);
+    let text = if before.zip(after).is_some_and(|(before, after)| before.approvals == after.approvals) {
+        format!("{named} already has this approval, or does not need it")
+    } else {
+        format!("approved {named}")
+    };
+    witness::remind(context, &service).await;
+    context.printer.done(&with_outlook(Done::of("approve", service, revision).says(text), rollout, after));
+    Ok(0)
+}
+
+/// The agent reports a self-approval like a missing role, so only its text tells them apart.
+fn with_approval_hint(failure: Failure, command: &str) -> Failure {
+    if !failure.text.contains("another deployer must approve") {
+        return failure;
+    }
+    let next = format!(
+        "ask another deployer to run `{command}`; a team of one can set self_approval = true for the gate"
+    );
+    Failure { next: Some(next), ..failure }
+}

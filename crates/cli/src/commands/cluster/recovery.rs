@@ -1,0 +1,148 @@
+//! `cluster backup` and `cluster recover`.
+
+use std::{
+    fs::File,
+    io::{self, IsTerminal as _, Read as _, Write as _},
+    path::Path,
+    time::{Duration, Instant},
+};
+
+use api::{
+    Exit,
+    v1::{ClusterRecoverRequest, ClusterRecoverResponse, ClusterShowResponse},
+};
+use model::HostId;
+
+use crate::{
+    args::{Backup, Recover},
+    commands::{Context, shared::confirm::Override, stale},
+    failure::Failure,
+    render::{self, Rebuilt, Saved},
+};
+
+/// How long to wait for the rebuilt cluster to respond.
+const ANSWERS: Duration = Duration::from_secs(30);
+const LOOK: Duration = Duration::from_millis(250);
+
+pub(super) async fn backup(context: &mut Context, args: Backup) -> Result<u8, Failure> {
+    let Backup { to } = args;
+    if to.is_none() && (context.json || io::stdout().is_terminal()) {
+        let text = "back up the cluster: refusing to write the backup to a terminal";
+        return Err(Failure::new(Exit::Usage, text, Some("add --to FILE, or redirect standard output")));
+    }
+    let (about, file) = context.client.backup().await?;
+    if String::from_utf8_lossy(&file).contains("?redacted") {
+        render::warn(
+            "the backup omits the tokens in release addresses: after a recovery, new hosts need \
+             store.headers to fetch those releases",
+        );
+    }
+    let exit = stale(about.stale);
+    match to {
+        Some(path) => {
+            write(&path, &file).map_err(|error| {
+                Failure::new(Exit::Usage, format!("write the backup {}: {error}", path.display()), None)
+            })?;
+            context.printer.saved(&Saved { about, path });
+        }
+        None => {
+            // A broken pipe is an error here, because the reader has a truncated backup.
+            io::stdout().lock().write_all(&file).map_err(|error| {
+                Failure::new(Exit::Usage, format!("write the backup to standard output: {error}"), None)
+            })?;
+            eprintln!("{}", render::for_errors(&render::saved(&about)));
+        }
+    }
+    Ok(exit)
+}
+
+/// Writes the file atomically. Only the owner may read it, because it lists every host.
+fn write(path: &Path, content: &[u8]) -> io::Result<()> {
+    atomicfile::replace(path, content, atomicfile::PRIVATE)
+}
+
+pub(super) async fn recover(context: &mut Context, args: Recover) -> Result<u8, Failure> {
+    let Recover { lost, from, dry_run, word } = args;
+    let backup = from.as_deref().map(read).transpose()?;
+    let ask = |dry_run| ClusterRecoverRequest {
+        lost: lost.iter().map(ToString::to_string).collect(),
+        by: Some(word.operator().into()),
+        dry_run,
+        ..ClusterRecoverRequest::default()
+    };
+    let would = context.client.recover(ask(true), backup.as_deref()).await?;
+    if dry_run {
+        context.printer.rebuilt(&Rebuilt { recovery: would, answers: false });
+        return Ok(0);
+    }
+    let names: Vec<&str> = lost.iter().map(HostId::as_str).collect();
+    let names = names.join(", ");
+    Override {
+        what: format!("rebuild cluster {} without {names}", would.lost_cluster),
+        now: render::what_is_lost(&would),
+        assumes: format!("you cannot bring back {names}"),
+        risk: risk(&would, &names),
+    }
+    .confirm(word.yes)?;
+    let recovery = context.client.recover(ask(false), backup.as_deref()).await?;
+    let answers = answers(context, &recovery).await;
+    context.printer.rebuilt(&Rebuilt { recovery, answers });
+    Ok(0)
+}
+
+fn risk(would: &ClusterRecoverResponse, names: &str) -> String {
+    let own = if would.taken_at_ms.is_some() {
+        "hosts that run a release newer than the backup are rolled back, changes since the backup may be \
+         lost, and a migration may run twice"
+    } else {
+        "the latest acknowledged changes may be lost, and a migration may run twice"
+    };
+    format!(
+        "{own}. If a majority of the old cluster is still running, it acts on its own until it reaches \
+         the new one, then discards its changes: stop the agents on {names} if you can"
+    )
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, Failure> {
+    let wrong =
+        |why: String| Failure::new(Exit::Usage, format!("read the backup {}: {why}", path.display()), None);
+    let limit = u64::try_from(api::BACKUP_LIMIT_BYTES).unwrap_or(u64::MAX);
+    let mut file = Vec::new();
+    let opened = File::open(path).and_then(|opened| opened.take(limit + 1).read_to_end(&mut file));
+    opened.map_err(|error| wrong(error.to_string()))?;
+    if limit < file.len() as u64 {
+        return Err(wrong(format!("it is larger than {limit} bytes, the limit for a backup")));
+    }
+    Ok(file)
+}
+
+/// Waits until an agent reports the new cluster with a quorum. Returns `false` on timeout.
+async fn answers(context: &Context, recovery: &ClusterRecoverResponse) -> bool {
+    let deadline = Instant::now() + ANSWERS;
+    let is_new = |cluster: &ClusterShowResponse| cluster.cluster == recovery.cluster && !cluster.stale;
+    while Instant::now() < deadline {
+        if context.client.cluster().await.is_ok_and(|cluster| is_new(&cluster)) {
+            return true;
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_replaces_the_one_before_and_is_for_its_owner_only() {
+        use std::{fs, os::unix::fs::PermissionsExt as _};
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("fleet.backup");
+        write(&path, b"one").unwrap();
+        write(&path, b"two").unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"two");
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "nothing else is left");
+        assert!(write(&dir.path().join("none/fleet.backup"), b"x").is_err());
+    }
+}

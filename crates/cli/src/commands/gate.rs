@@ -1,0 +1,73 @@
+//! `gate`: overrides a gate, an alarm or the freeze for one rollout.
+
+use api::{
+    Exit, Operation,
+    v1::{OpenGateRequest, Rollout, ServiceStatus},
+};
+use model::{RolloutId, policy::FREEZE};
+
+use super::{
+    Context, check_quorum,
+    shared::{
+        confirm::Override,
+        fleet_level,
+        gates::{describe, find, in_progress, with_outlook},
+        witness,
+    },
+};
+use crate::{args::OpenGate, failure::Failure, render::Done};
+
+pub(super) async fn open(context: &mut Context, args: OpenGate) -> Result<u8, Failure> {
+    let OpenGate { name, which, rollout, word } = args;
+    let service = context.service(which.name()).await?;
+    let status = context.client.status(Some(&service)).await?;
+    fleet_level::check(&status, "opening a gate")?;
+    check_quorum(&status, "open a gate")?;
+    let refused = |why: String| {
+        let next = format!("see its rollouts and gates: `deployinator status {service}`");
+        Failure::new(Exit::Rejected, format!("open {name} for {service}: {why}"), Some(&next))
+    };
+    let chosen = choose(status.service(service.as_str()), rollout).map_err(refused)?;
+    let rollout = RolloutId(chosen.id);
+    let Some(gate) = chosen.gates.iter().find(|gate| gate.name == name) else {
+        let names: Vec<&str> = chosen.gates.iter().map(|gate| gate.name.as_str()).collect();
+        return Err(refused(match names[..] {
+            [] => format!("no gate, alarm or freeze applies to {rollout}"),
+            _ if name == FREEZE => "the fleet is not frozen".to_owned(),
+            _ => format!("{rollout} has no such gate or alarm; it has {}", names.join(", ")),
+        }));
+    };
+    let named = describe(&service, rollout, Some(chosen));
+    Override {
+        what: format!("open {name} for {named}"),
+        now: vec![gate.text.clone()],
+        assumes: "this release is safe to deploy now".into(),
+        risk: format!("{name} can no longer hold or stop {rollout}; it still applies to other rollouts"),
+    }
+    .confirm(word.yes)?;
+    let text = format!("opened {name} for {named}");
+    let by = Some(word.operator().into());
+    let request = OpenGateRequest { service: service.to_string(), by, rollout: rollout.0, gate: name };
+    let revision = context.client.operate(Operation::OpenGate(request)).await?;
+    witness::remind(context, &service).await;
+    let now = context.look(&service).await;
+    let done = Done::of("gate open", service, revision).says(text);
+    context.printer.done(&with_outlook(done, rollout, find(now.as_ref(), rollout)));
+    Ok(0)
+}
+
+/// The named rollout, or else the only one in progress.
+fn choose(service: Option<&ServiceStatus>, named: Option<RolloutId>) -> Result<&Rollout, String> {
+    if let Some(id) = named {
+        return find(service, id).ok_or_else(|| format!("{id} is not in progress"));
+    }
+    match in_progress(service).collect::<Vec<_>>()[..] {
+        [] => Err("no rollout is in progress, and a gate opens for one rollout only; push first".to_owned()),
+        [only] => Ok(only),
+        [first, second, ..] => Err(format!(
+            "{} and {} are in progress; choose one with --rollout",
+            RolloutId(first.id),
+            RolloutId(second.id)
+        )),
+    }
+}

@@ -1,0 +1,146 @@
+//! `push`: deploys a release to one or more services.
+
+mod provenance;
+mod upload;
+
+use std::{
+    path::Path,
+    time::{Duration, Instant},
+};
+
+use api::{
+    Exit,
+    v1::{Policy, PushRequest},
+    write_provenance,
+};
+use dirstore::Archive;
+use model::{RolloutId, ServiceName, StageProgress};
+
+use self::upload::Upload;
+use super::{
+    Context, operator, policy,
+    shared::{fleet_level, follow::begun, input, shebangs, source, witness},
+};
+use crate::{
+    args::{Push, Until},
+    failure::Failure,
+    render::{self, Meter},
+};
+
+/// How long an archive download may make no progress.
+const FETCH_STALLS: Duration = Duration::from_secs(120);
+
+pub(super) async fn push(context: &mut Context, args: Push) -> Result<u8, Failure> {
+    let source = checked_source(&args)?;
+    let policy = args.policy.as_deref().map(policy::read).transpose()?;
+    let services = context.services(args.services.names()).await?;
+    fleet_level::require(context, fleet_level::of_push(&args, &source, policy.as_ref())).await?;
+    if !args.dry_run {
+        witness::check(context, &services[0], args.wait.witness).await?;
+    }
+    if Archive::is_named(&source) {
+        fetched(context, &services[0], &source).await?;
+    }
+    let mut delivery = upload::deliver(&context.client, &services, &source, &args).await?;
+    delivery.uploads().iter().for_each(|upload| context.printer.going(&upload.summary));
+    let push = PushRequest {
+        service: services[0].to_string(),
+        also: services[1..].iter().map(ToString::to_string).collect(),
+        source: delivery.uploads().first().map_or(source, Upload::pushed_source),
+        policy: policy.map(Into::into),
+        downtime: args.downtime,
+        by: Some(operator(args.by).into()),
+        provenance: write_provenance(provenance::of(args.from, |name| std::env::var(name).ok())),
+        basis: None,
+    };
+    if args.dry_run {
+        let preview = context.client.preview_push(push).await.map_err(|error| delivery.explain(error))?;
+        context.printer.preview(&preview);
+        return Ok(preview.exit());
+    }
+    let changes = policy_changes(context, &services, push.policy.as_ref()).await;
+    let pushed = context.client.push(push).await.map_err(|error| delivery.explain(error))?;
+    delivery.warn_if_different(pushed.release.as_ref());
+    changes.iter().for_each(|change| context.printer.going(change));
+    let rollout = RolloutId(pushed.rollout);
+    if args.wait.until().is_none() {
+        for upload in delivery.uploads() {
+            upload.wait_for_copies(rollout, Some(Meter::begin())).await?;
+        }
+        return begun(context, &services, pushed, &args.wait).await;
+    }
+    let replace_lost_uploads = async {
+        for upload in delivery.uploads() {
+            // The rollout reports hosts that cannot stage the release.
+            let _ = upload.wait_for_copies(rollout, None).await;
+        }
+        std::future::pending().await
+    };
+    let code = tokio::select! {
+        ended = begun(context, &services, pushed, &args.wait) => ended?,
+        never = replace_lost_uploads => never,
+    };
+    if args.wait.until == Some(Until::Held) && code == Exit::Halted.code() {
+        // A queued rollout is held before any host has staged the release.
+        for upload in delivery.uploads() {
+            upload.wait_for_copies(rollout, None).await?;
+        }
+    }
+    Ok(code)
+}
+
+/// Resolves the source argument, and warns about likely mistakes.
+fn checked_source(args: &Push) -> Result<String, Failure> {
+    if input::is_standard(&args.source) && args.policy.as_deref().is_some_and(input::is_standard) {
+        let text = "push: release and policy cannot both be on standard input";
+        return Err(Failure::new(Exit::Usage, text, Some("pass one of them as a file")));
+    }
+    let source = source::of(&args.source, args.sha256.as_deref())?;
+    if !Archive::is_named(&source) && !source::is_store_path(Path::new(&source)) {
+        shebangs::warn(Path::new(&source));
+    }
+    if model::output::has_token(&source) {
+        crate::render::warn(
+            "the address has a token in its query. The token is hidden in output, but every voter stores \
+             it: use store.headers on the hosts instead",
+        );
+    }
+    Ok(source)
+}
+
+/// One line for each key that the push will change.
+async fn policy_changes(context: &Context, services: &[ServiceName], policy: Option<&Policy>) -> Vec<String> {
+    let mut lines = Vec::new();
+    for service in services {
+        if let Some(policy) = policy
+            && let Some(now) = context.look(service).await
+        {
+            let changes = render::changes(&now.whole_policy(), policy);
+            lines.extend(changes.iter().map(|change| format!("policy of {service}: {change}")));
+        }
+    }
+    lines
+}
+
+/// Waits until an agent has downloaded the archive, which it needs to determine the release id.
+async fn fetched(context: &Context, service: &ServiceName, source: &str) -> Result<(), Failure> {
+    let mut meter = Meter::begin();
+    let (mut most, mut since) = (0, Instant::now());
+    while let Some(so_far) = context.client.fetch(service, source).await? {
+        let (bytes_done, bytes) = (so_far.bytes_done, so_far.bytes);
+        meter.show("an agent has fetched", StageProgress { bytes_done, bytes, ..Default::default() });
+        if most < so_far.bytes_done {
+            (most, since) = (so_far.bytes_done, Instant::now());
+        }
+        // Without this limit, agents could take turns starting the download and failing, indefinitely.
+        if FETCH_STALLS < since.elapsed() {
+            let next = "push again with a single --agent to see the cause";
+            return Err(Failure::new(
+                Exit::Unavailable,
+                "push: the archive download has stalled on every agent",
+                Some(next),
+            ));
+        }
+    }
+    Ok(())
+}

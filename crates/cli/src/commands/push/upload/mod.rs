@@ -1,0 +1,216 @@
+//! Uploads the parts of a local release that the fleet lacks.
+
+mod copies;
+mod local;
+mod send;
+
+use std::{path::Path, sync::Arc};
+
+use api::{Client, Exit, v1};
+use dirstore::Archive;
+use model::{ReleaseId, ServiceName};
+use ports::store::Target;
+
+use self::{local::Local, send::SendError};
+use crate::{args::Push, commands::shared::source::is_store_path, failure::Failure, render};
+
+/// Maximum number of upload attempts. A retry uses another host if the first one is down.
+const MAX_ATTEMPTS: usize = 3;
+
+/// How the hosts get a release.
+pub(super) enum Delivery {
+    /// The hosts read the source directly.
+    InPlace,
+    /// Like `InPlace`, but because an upload is not possible. `local` is the id of the local copy, if it is valid.
+    NotUploaded { why: String, local: Option<ReleaseId> },
+    /// One upload per service, because uploads are accepted per service.
+    Uploaded(Vec<Upload>),
+}
+
+/// The upload of a local release for one service.
+pub(super) struct Upload {
+    client: Client,
+    service: ServiceName,
+    source: String,
+    local: Arc<Local>,
+    /// The systems of an index, with their names.
+    members: Vec<(String, Self)>,
+    /// Upload even if the hosts have the source.
+    force: bool,
+    /// One line for the user about the last upload.
+    pub(super) summary: String,
+}
+
+/// Uploads the release at `source`, unless the hosts have it.
+pub(super) async fn deliver(
+    client: &Client,
+    services: &[ServiceName],
+    source: &str,
+    args: &Push,
+) -> Result<Delivery, Failure> {
+    let is_closure = is_store_path(Path::new(source));
+    if args.nix_key.is_some() && !is_closure {
+        let text = format!("push {source}: --nix-key is for a Nix store path");
+        return Err(Failure::new(Exit::Usage, text, Some("omit it")));
+    }
+    if args.no_upload || Archive::is_named(source) {
+        return Ok(Delivery::InPlace);
+    }
+    let local = match Local::open(source, Target::of(&services[0]), args.nix_key.as_deref()).await {
+        Ok(local) => Arc::new(local),
+        Err(failure) if args.nix_key.is_some() => return Err(failure),
+        // A store path need not exist on this machine.
+        Err(failure) if is_closure => {
+            let local = source.rsplit('/').next().and_then(|name| name.parse().ok());
+            return Ok(Delivery::NotUploaded { why: failure.text, local });
+        }
+        Err(failure) => {
+            let request = v1::PlanUploadRequest {
+                service: services[0].to_string(),
+                source: source.into(),
+                ..Default::default()
+            };
+            return if client.plan_upload(&request).await?.in_place {
+                Ok(Delivery::NotUploaded { why: failure.text, local: None })
+            } else {
+                Err(failure)
+            };
+        }
+    };
+    let mut uploads = Vec::new();
+    for service in services {
+        let mut upload = Upload::new(client, service, source.into(), local.clone());
+        if service.is_system() {
+            for (path, name) in local.members()? {
+                let member = Local::open(&path, Target::System, args.nix_key.as_deref()).await?;
+                upload.members.push((name, Upload::new(client, service, path, member.into())));
+            }
+        }
+        uploads.push(upload);
+    }
+    run_all(uploads, local.id.clone()).await
+}
+
+/// A push has one source, so if any of its services needs an upload, all do.
+async fn run_all(mut uploads: Vec<Upload>, id: ReleaseId) -> Result<Delivery, Failure> {
+    let mut plans = Vec::new();
+    for upload in &mut uploads {
+        plans.push(upload.run().await?);
+    }
+    if plans.iter().all(|plan| plan.in_place) {
+        let why = plans.into_iter().map(|plan| plan.unsupported).find(|why| !why.is_empty());
+        return Ok(why.map_or(Delivery::InPlace, |why| Delivery::NotUploaded { why, local: Some(id) }));
+    }
+    for (upload, first) in uploads.iter_mut().zip(&plans) {
+        upload.force = true;
+        if first.in_place
+            && let v1::PlanUploadResponse { in_place: true, unsupported, .. } = upload.run().await?
+        {
+            let text = format!("push {}: {} accepts no upload: {unsupported}", upload.source, upload.service);
+            let next =
+                "allow uploads for all of these services, or push a source that all their hosts can read";
+            return Err(Failure::new(Exit::Rejected, text, Some(next)));
+        }
+        if 1 < plans.len() {
+            upload.summary = format!("{}: {}", upload.service, upload.summary);
+        }
+    }
+    Ok(Delivery::Uploaded(uploads))
+}
+
+impl Delivery {
+    pub(super) fn uploads(&mut self) -> &mut [Upload] {
+        if let Self::Uploaded(uploads) = self { uploads } else { &mut [] }
+    }
+
+    /// Warns if the hosts' content at the pushed path differs from the local copy. This is only a warning, for
+    /// compatibility with older CLIs, which do not read the local copy.
+    pub(super) fn warn_if_different(&self, pushed: Option<&v1::Release>) {
+        if let (Self::NotUploaded { why, local }, Some(pushed)) = (self, pushed)
+            && local.as_ref().is_none_or(|local| local.as_str() != pushed.id)
+        {
+            render::warn(&format!(
+                "deploying the hosts' copy of {}; yours was not uploaded: {why}",
+                pushed.source
+            ));
+        }
+    }
+
+    /// If the push was rejected, appends the reason why nothing was uploaded.
+    pub(super) fn explain(&self, error: api::ClientError) -> Failure {
+        let failure = Failure::from(error);
+        match self {
+            Self::NotUploaded { why, local: Some(_) } if failure.exit == Exit::Rejected => {
+                Failure { text: format!("{} (not uploaded: {why})", failure.text), ..failure }
+            }
+            _ => failure,
+        }
+    }
+}
+
+impl Upload {
+    fn new(client: &Client, service: &ServiceName, source: String, local: Arc<Local>) -> Self {
+        let (client, service) = (client.clone(), service.clone());
+        Self { client, service, source, local, members: Vec::new(), force: false, summary: String::new() }
+    }
+
+    pub(super) fn pushed_source(&self) -> String {
+        self.local.id.upload_source()
+    }
+
+    /// Uploads the members, and then the release. Returns the release's plan.
+    async fn run(&mut self) -> Result<v1::PlanUploadResponse, Failure> {
+        let mut summaries = Vec::new();
+        for (name, member) in &mut self.members {
+            if !member.run_alone().await?.in_place {
+                summaries.push(format!("{name}: {}; ", member.summary));
+                // The index then counts as an upload, so that the push waits for copies and hosts keep spares.
+                self.force = true;
+            }
+        }
+        let plan = self.run_alone().await?;
+        if !summaries.is_empty() {
+            self.summary = format!("{}index: {}", summaries.concat(), self.summary);
+        }
+        Ok(plan)
+    }
+
+    /// Uploads the release without its members, and returns the upload plan.
+    async fn run_alone(&mut self) -> Result<v1::PlanUploadResponse, Failure> {
+        let (service, release) = (self.service.to_string(), self.local.id.to_string());
+        let request = v1::PlanUploadRequest {
+            service,
+            release,
+            source: self.source.clone(),
+            closure: self.local.closure(),
+            force: self.force,
+        };
+        let mut attempts = 0;
+        loop {
+            let plan = self.client.plan_upload(&request).await?;
+            if plan.in_place {
+                return Ok(plan);
+            }
+            let (parcel, parts) = self.local.pack(&plan).await?;
+            let (service, release, host) =
+                (request.service.clone(), request.release.clone(), plan.host.clone());
+            attempts += 1;
+            match send::send(
+                &self.client,
+                &parcel,
+                v1::UploadRequest { service, release, host, ..Default::default() },
+            )
+            .await
+            {
+                Ok(sent) => {
+                    self.summary = format!("uploaded {parts} to {} ({sent})", plan.host);
+                    return Ok(plan);
+                }
+                Err(SendError::Unreachable(failure)) if attempts < MAX_ATTEMPTS => {
+                    render::warn(&format!("{}; retrying", failure.text));
+                }
+                Err(SendError::Unreachable(failure) | SendError::Final(failure)) => return Err(failure),
+            }
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! `run`: runs a command in a service's environment on one host.
+
+use api::v1;
+use tokio::sync::mpsc;
+
+use super::{
+    Context,
+    shared::{
+        run_console::{self, exit_code},
+        run_hosts::{self, Hosts},
+    },
+};
+use crate::{args::Run, failure::Failure};
+
+const QUEUED_CHUNKS: usize = 4;
+
+pub(super) async fn start(context: &mut Context, args: Run) -> Result<u8, Failure> {
+    let service = context.service(args.which.name()).await?;
+    let mut hosts = Hosts::new(&context.client, &service).await?;
+    let host = match args.host {
+        Some(host) => host.to_string(),
+        None => hosts.choose().await?,
+    };
+    let client = hosts.client(&host).await?;
+    let terminal = run_console::window().filter(|_| !args.detach && !args.no_tty);
+    let start = v1::RunStart {
+        service: service.to_string(),
+        host,
+        command: args.words.iter().flat_map(|word| word.bytes().chain([0])).collect(),
+        detach: args.detach,
+        terminal,
+        term: terminal.and_then(|_| std::env::var("TERM").ok()).unwrap_or_default(),
+    };
+    let (input, queued) = mpsc::channel(QUEUED_CHUNKS);
+    let mut output = client.run(start, queued).await.map_err(run_hosts::failure)?;
+    let started = run_console::print_until_status(&mut output, &service).await?;
+    if args.detach {
+        context.printer.run_detached(&started);
+        return Ok(0);
+    }
+    let printing = run_console::print_until_status(&mut output, &service);
+    exit_code(&run_console::attach(printing, input, terminal.is_some()).await?)
+}

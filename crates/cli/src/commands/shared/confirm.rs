@@ -1,0 +1,58 @@
+//! Confirmation of an override, at a prompt or with `--yes`.
+
+use std::io::{BufRead as _, IsTerminal as _, Write as _};
+
+use api::Exit;
+
+use crate::{failure::Failure, render};
+
+/// An action that overrides a safety check.
+pub(crate) struct Override {
+    /// The action: "break the slot of h2 for web".
+    pub(crate) what: String,
+    /// The current state, as far as it is known.
+    pub(crate) now: Vec<String>,
+    /// The fact that the operator must check first.
+    pub(crate) assumes: String,
+    /// The effect, including the harm if that fact is untrue.
+    pub(crate) risk: String,
+}
+
+impl Override {
+    /// Prints the risk, and prompts unless `confirmed` is set.
+    pub(crate) fn confirm(&self, confirmed: bool) -> Result<(), Failure> {
+        let Self { what, now, assumes, risk } = self;
+        let asks = !confirmed && can_ask();
+        if !confirmed && !asks {
+            let text = format!("{what}: confirmation is required, and there is no terminal to ask on");
+            let next = format!("make sure that {assumes}, then add --yes. Effect: {risk}");
+            return Err(Failure::new(Exit::Usage, text, Some(&next)));
+        }
+        let mut err = std::io::stderr().lock();
+        // Write errors are ignored. The override is recorded in the event log regardless.
+        let now = now.iter().map(|line| format!("  now: {line}"));
+        let rest = [format!("  make sure that {assumes}"), format!("  effect: {risk}")];
+        for line in [what.clone()].into_iter().chain(now).chain(rest) {
+            let _ = writeln!(err, "{}", render::for_errors(&model::output::neutral(&line)));
+        }
+        if asks { ask(what) } else { Ok(()) }
+    }
+}
+
+/// Whether stdin and stderr are terminals.
+pub(crate) fn can_ask() -> bool {
+    std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
+}
+
+/// Prompts, and fails unless the user types "yes".
+pub(crate) fn ask(what: &str) -> Result<(), Failure> {
+    let mut err = std::io::stderr().lock();
+    let _ = write!(err, "type yes to continue: ");
+    let _ = err.flush();
+    let mut answer = String::new();
+    let read = std::io::stdin().lock().read_line(&mut answer);
+    if read.is_ok() && answer.trim().eq_ignore_ascii_case("yes") {
+        return Ok(());
+    }
+    Err(Failure::new(Exit::Rejected, format!("{what}: not confirmed; nothing was changed"), None))
+}

@@ -1,0 +1,67 @@
+//! Refuses requests that an older agent would accept while silently ignoring a part of them.
+
+use std::path::Path;
+
+use api::{Exit, v1::StatusResponse};
+use manifest::Manifest;
+use model::{Policy, ServiceName, fleet::LEVEL_3, policy::DEFAULTS};
+
+use super::source::is_store_path;
+use crate::{
+    args::Push,
+    commands::{Context, check_quorum},
+    failure::Failure,
+};
+
+/// The part of a push that needs fleet level 3, if any.
+pub(crate) fn of_push(args: &Push, source: &str, policy: Option<&Policy>) -> Option<&'static str> {
+    first_used([
+        (args.downtime, "--downtime"),
+        (1 < args.services.names().len(), "a push to several services"),
+        (has_manifest(Path::new(source)), "a release with a deployinator.toml"),
+    ])
+    .or_else(|| args.services.names().iter().any(ServiceName::is_system).then_some("a system release"))
+    .or_else(|| of_policy(policy?))
+}
+
+/// The part of a policy that needs fleet level 3, if any.
+pub(crate) fn of_policy(policy: &Policy) -> Option<&'static str> {
+    first_used([
+        (policy.downtime, "the policy key downtime"),
+        (policy.contract_after != DEFAULTS.contract_after, "the policy key contract_after"),
+        (policy.schema_of.is_some(), "the policy key schema_of"),
+        (policy.is_gated(), "a policy with gates or alarms"),
+        (policy.max_unavailable_percent.or(policy.wave_percent).is_some(), "a percentage in a policy"),
+        (policy.order != DEFAULTS.order, "the policy key order"),
+    ])
+}
+
+fn first_used<const N: usize>(features: [(bool, &'static str); N]) -> Option<&'static str> {
+    features.into_iter().find_map(|(is_used, name)| is_used.then_some(name))
+}
+
+/// An invalid file counts, because only a new agent would refuse it.
+fn has_manifest(root: &Path) -> bool {
+    let nix_store = root.parent().filter(|_| is_store_path(root));
+    root.join(manifest::FILE).symlink_metadata().is_ok()
+        && manifest::read(root, nix_store) != Ok(Manifest::default())
+}
+
+/// Fetches and checks the fleet level, unless `feature` is `None`.
+pub(crate) async fn require(context: &Context, feature: Option<&str>) -> Result<(), Failure> {
+    let Some(feature) = feature else { return Ok(()) };
+    check(&context.client.status(None).await?, feature)
+}
+
+pub(crate) fn check(status: &StatusResponse, feature: &str) -> Result<(), Failure> {
+    if LEVEL_3 <= status.fleet_level {
+        return Ok(());
+    }
+    check_quorum(status, "read the fleet level")?;
+    let text = format!("{feature} needs fleet level {LEVEL_3}, which this fleet has not reached");
+    Err(Failure::new(
+        Exit::Rejected,
+        text,
+        Some("upgrade all agents; list their levels: `deployinator hosts list`"),
+    ))
+}

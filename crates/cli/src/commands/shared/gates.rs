@@ -1,0 +1,41 @@
+//! Rollout lookup and output for `approve`, `gate`, `freeze` and `thaw`.
+
+use api::v1::{GateState, Rollout, RolloutWord, ServiceStatus, StatusResponse};
+use model::{RolloutId, ServiceName};
+
+use super::follow::watching;
+use crate::render::{self, Done};
+
+pub(crate) fn in_progress(service: Option<&ServiceStatus>) -> impl Iterator<Item = &Rollout> {
+    service.into_iter().flat_map(|it| it.active.iter().chain(&it.next))
+}
+
+pub(crate) fn find(service: Option<&ServiceStatus>, id: RolloutId) -> Option<&Rollout> {
+    in_progress(service).find(|rollout| rollout.id == id.0)
+}
+
+pub(crate) fn describe(service: &ServiceName, id: RolloutId, rollout: Option<&Rollout>) -> String {
+    let release = rollout.and_then(|it| it.target.as_ref()).map(|it| format!(" ({})", it.id));
+    format!("{id} of {service}{}", release.unwrap_or_default())
+}
+
+/// Adds the gates that the rollout has yet to pass, and the next step.
+pub(crate) fn with_outlook(mut done: Done, id: RolloutId, rollout: Option<&Rollout>) -> Done {
+    let gates = rollout.into_iter().flat_map(|it| &it.gates);
+    let closed =
+        gates.filter(|it| matches!(it.state(), GateState::Closed | GateState::Firing | GateState::Unknown));
+    done.says.extend(closed.map(|gate| format!("remaining: {}", render::gate_line(gate))));
+    let service = &done.services[0];
+    let next = if rollout.is_some_and(|it| it.paused.is_some() || it.phase_word() == RolloutWord::Halted) {
+        format!("it is still paused or halted; to continue: `deployinator resume --service {service}`")
+    } else {
+        format!("follow it: `{}`", watching(service, Some(id)))
+    };
+    Done { rollout: Some(id), ..done.next(next) }
+}
+
+/// The fleet's rollouts in progress, each with a name such as "r12 of web".
+pub(crate) fn all_rollouts(status: &StatusResponse) -> impl Iterator<Item = (String, &Rollout)> {
+    let rollouts = status.with_system().flat_map(|service| in_progress(Some(service)));
+    rollouts.map(|it| (format!("{} of {}", RolloutId(it.id), it.service), it))
+}

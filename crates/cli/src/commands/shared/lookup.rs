@@ -1,0 +1,205 @@
+//! Resolves omitted service names and abbreviated release ids.
+
+use api::{
+    Exit,
+    v1::{HistoryResponse, Release, Rollout, ServiceStatus},
+};
+use model::{ServiceName, ids::InvalidId};
+
+use crate::{commands::Context, failure::Failure, render::short};
+
+/// Shortest abbreviation of a git revision, as in git.
+const GIT_ABBREVIATION: usize = 4;
+
+impl Context {
+    /// Like [`Self::service`], for a command that takes several. Returns at least one.
+    pub(crate) async fn services(&self, named: Vec<ServiceName>) -> Result<Vec<ServiceName>, Failure> {
+        if let Some((_, twice)) = named.iter().enumerate().find(|(at, name)| named[..*at].contains(name)) {
+            return Err(Failure::new(
+                Exit::Usage,
+                format!("{twice} is named twice"),
+                Some("name each service once"),
+            ));
+        }
+        Ok(if named.is_empty() { vec![self.service(None).await?] } else { named })
+    }
+
+    /// Returns the named service, or else the fleet's only service.
+    pub(crate) async fn service(&self, named: Option<ServiceName>) -> Result<ServiceName, Failure> {
+        if let Some(named) = named {
+            return Ok(named);
+        }
+        let status = self.client.status(None).await?;
+        let names: Vec<&str> = status.services.iter().map(|service| &*service.service).collect();
+        let next = match names[..] {
+            [only] => return only.parse().map_err(|error| unknown(&error)),
+            [] if status.system.is_some() => "for the hosts' system, see `deployinator system --help`",
+            [] => "declare a service in the configuration of the hosts",
+            _ => "name one, as the last argument or with --service",
+        };
+        let text = match names.is_empty() {
+            true => "the fleet has no services yet".to_owned(),
+            false => format!("a service is required; the fleet has {}", names.join(", ")),
+        };
+        Err(Failure::new(Exit::Usage, text, Some(next)))
+    }
+}
+
+/// The error for an id from an agent that this version cannot parse.
+pub(crate) fn unknown(error: &InvalidId) -> Failure {
+    Failure::new(
+        Exit::Unavailable,
+        error.to_string(),
+        Some("upgrade the command line to the agents' version"),
+    )
+}
+
+/// Whether `typed` is a prefix of the release's id, or of the short form that `status` prints.
+pub(crate) fn fits(release: &str, typed: &str) -> bool {
+    release.starts_with(typed) || short(release).starts_with(typed)
+}
+
+/// Resolves `typed` to exactly one of the `known` release ids.
+pub(crate) fn release<'a>(
+    known: impl Iterator<Item = &'a String>,
+    typed: &str,
+    what: &str,
+    look: &str,
+) -> Result<String, Failure> {
+    // The id of a store path is its last component.
+    let typed = typed.rsplit('/').find(|part| !part.is_empty()).unwrap_or(typed);
+    let mut found: Vec<&String> = Vec::new();
+    for release in known {
+        if release == typed {
+            return Ok(release.clone());
+        }
+        if fits(release, typed) && !found.contains(&release) {
+            found.push(release);
+        }
+    }
+    let refused = |text: String, next: &str| Err(Failure::new(Exit::Rejected, text, Some(next)));
+    match &found[..] {
+        [one] => Ok((*one).clone()),
+        [] => refused(format!("{what}: no release matches {typed:?}"), look),
+        several => {
+            let names = several.iter().map(|release| release.as_str()).collect::<Vec<_>>().join(", ");
+            let text =
+                format!("{what}: {typed:?} is ambiguous; it matches {} releases: {names}", several.len());
+            refused(text, "type more characters of the id")
+        }
+    }
+}
+
+/// Finds a service's releases by id, git revision or source. Returns at least one, and several if a revision was built
+/// more than once.
+pub(crate) fn known_releases<'a>(
+    now: Option<&'a ServiceStatus>,
+    history: &'a HistoryResponse,
+    typed: &str,
+    what: &str,
+    look: &str,
+) -> Result<Vec<&'a Release>, Failure> {
+    let known = || releases(now, history);
+    let is_labelled = |rollout: &&Rollout| {
+        rollout.provenance.as_ref().is_some_and(|from| is_same_revision(&from.git_rev, typed))
+            || rollout.target.as_ref().is_some_and(|target| is_source(target, typed))
+    };
+    let mut found: Vec<&Release> =
+        history.rollouts.iter().filter(is_labelled).filter_map(|rollout| rollout.target.as_ref()).collect();
+    if found.is_empty() || known().any(|release| release.id == typed) {
+        let id = release(known().map(|release| &release.id), typed, what, look)?;
+        found = known().filter(|release| release.id == id).collect();
+    }
+    found.sort_by_key(|release| &release.id);
+    found.dedup_by_key(|release| &release.id);
+    Ok(found)
+}
+
+/// An uploaded store path is recorded by its id, which is the last part of the path.
+fn is_source(release: &Release, typed: &str) -> bool {
+    release.source == model::output::redact(typed)
+        || typed.rsplit_once('/').is_some_and(|(_, name)| name == release.id)
+}
+
+/// Fails unless `found` has exactly one release.
+pub(crate) fn only<'a>(found: &[&'a Release], typed: &str, what: &str) -> Result<&'a Release, Failure> {
+    if let [only] = found {
+        return Ok(only);
+    }
+    let names: Vec<String> = found.iter().map(|release| short(&release.id)).collect();
+    let text = format!("{what}: {} releases came from {typed:?}: {}", names.len(), names.join(", "));
+    Err(Failure::new(Exit::Rejected, text, Some("name one of them by its id")))
+}
+
+/// Only hashes can be abbreviated: the tag `v1.2.1` is not `v1.2.10`.
+fn is_same_revision(recorded: &str, typed: &str) -> bool {
+    let is_hash =
+        |text: &str| GIT_ABBREVIATION <= text.len() && text.bytes().all(|it| it.is_ascii_hexdigit());
+    let begin_alike =
+        || recorded.bytes().zip(typed.bytes()).all(|(one, other)| one.eq_ignore_ascii_case(&other));
+    (!typed.is_empty() && recorded == typed) || (is_hash(recorded) && is_hash(typed) && begin_alike())
+}
+
+/// All releases in a service's history, newest first, followed by the deployed ones. May contain duplicates.
+pub(crate) fn releases<'a>(
+    now: Option<&'a ServiceStatus>,
+    history: &'a HistoryResponse,
+) -> impl Iterator<Item = &'a Release> {
+    let rolled =
+        history.rollouts.iter().flat_map(|rollout| [rollout.target.as_ref(), rollout.before.as_ref()]);
+    let runs = now.into_iter().flat_map(|now| now.hosts.iter().map(|host| host.current.as_ref()));
+    let completed = now.and_then(|now| now.completed.as_ref());
+    rolled.chain(runs).flatten().chain(completed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn meant(typed: &str) -> Result<String, String> {
+        let known = [
+            "dir-0123456789abcdef",
+            "dir-0199999999999999",
+            "dir-01",
+            "mxgjd2a4zyan9szh09sv6kyxp21zyv6h-web-1.2",
+            "dir-0123456789abcdef",
+        ];
+        let known = known.map(str::to_owned);
+        release(known.iter(), typed, "look", "`deployinator status`").map_err(|failure| failure.text)
+    }
+
+    #[test]
+    fn a_hash_may_be_abbreviated_and_a_tag_may_not() {
+        assert!(
+            is_same_revision("1a2b3c4d", "1A2B3")
+                && is_same_revision("1a2b3c4", "1a2b3c4d")
+                && is_same_revision("v1", "v1")
+        );
+        assert!(
+            !is_same_revision("v1.2.1", "v1.2.10")
+                && !is_same_revision("1a2b3c4d", "1a")
+                && !is_same_revision("", "")
+        );
+    }
+
+    #[test]
+    fn any_beginning_that_fits_one_release_is_enough() {
+        for typed in ["dir-012", "dir-0123456789", "dir-0123456789abcdef"] {
+            assert_eq!(meant(typed).as_deref(), Ok("dir-0123456789abcdef"), "{typed}");
+        }
+        assert_eq!(meant("dir-01").as_deref(), Ok("dir-01"), "typed in full, it is no beginning");
+        let web = "mxgjd2a4zyan9szh09sv6kyxp21zyv6h-web-1.2";
+        for typed in
+            ["mxg", "mxgjd2-web-1.2", web, &format!("/nix/store/{web}"), &format!("/nix/store/{web}/")]
+        {
+            assert_eq!(meant(typed).as_deref(), Ok(web), "{typed}");
+        }
+    }
+
+    #[test]
+    fn what_fits_none_or_several_is_refused_with_those_that_fit() {
+        let several = meant("dir-").unwrap_err();
+        assert!(several.contains("3 releases") && several.contains("dir-0199999999999999"), "{several}");
+        assert!(meant("dir-02").unwrap_err().contains("no release matches"));
+    }
+}

@@ -1,0 +1,16 @@
+//! Code that several commands use.
+
+pub(super) mod confirm;
+pub(super) mod connection;
+pub(super) mod fleet_level;
+pub(super) mod follow;
+pub(super) mod gates;
+pub(super) mod host_counts;
+pub(super) mod input;
+pub(super) mod lookup;
+pub(super) mod run_console;
+pub(super) mod run_hosts;
+pub(super) mod shebangs;
+pub(super) mod source;
+pub(super) mod wait;
+pub(super) mod witness;

@@ -1,0 +1,199 @@
+//! Resolves the source of a push to an absolute path or an archive URL. The agent's store decides whether a path is
+//! treated as a directory or as a Nix store path.
+
+use std::{
+    fs,
+    io::ErrorKind,
+    path::{Path, PathBuf},
+};
+
+use api::Exit;
+use dirstore::Archive;
+use serde_json::Value;
+
+use super::input;
+use crate::failure::Failure;
+
+const LINKS: usize = 40;
+
+/// Resolves the source argument. `sha256` is the digest of an archive whose name does not contain it.
+pub(crate) fn of(argument: &Path, sha256: Option<&str>) -> Result<String, Failure> {
+    if let Some(address) = argument.to_str().filter(|address| Archive::is_named(address)) {
+        let source = sha256.map_or(address.to_owned(), |digest| Archive::with_digest(address, digest));
+        return Archive::read(&source).map(|_| source).map_err(|why| {
+            let next = "pass the digest with --sha256 HEX, or use an archive that is named by its digest: \
+                 `deployinator pack DIR`";
+            Failure::new(Exit::Rejected, format!("push {address}: {why}"), Some(next))
+        });
+    }
+    if sha256.is_some() {
+        let text =
+            format!("push {}: --sha256 is for an archive in a bucket or on a web server", argument.display());
+        return Err(Failure::new(Exit::Usage, text, Some("omit it, or push an archive's address")));
+    }
+    let failed = |why: String| {
+        let next = "push a directory with an executable bin/serve (bin/apply for a system), an archive of one, an executable, or a Nix store path";
+        Failure::new(Exit::Rejected, format!("push {}: {why}", argument.display()), Some(next))
+    };
+    if input::is_standard(argument) {
+        return input::text(argument).and_then(|text| piped(&text)).map_err(|why| {
+            let next = "pipe in a path, or the output of `nix build --json` for one package";
+            Failure::new(Exit::Rejected, format!("push from standard input: {why}"), Some(next))
+        });
+    }
+    let found = absolute(argument).map_err(failed)?;
+    found.into_os_string().into_string().map_err(|_| failed("the path is not valid UTF-8".into()))
+}
+
+/// Makes a path absolute and resolves symlinks, because agents share neither with this process. Stops at a store path,
+/// which need not exist locally.
+pub(crate) fn absolute(argument: &Path) -> Result<PathBuf, String> {
+    let mut path = argument.to_owned();
+    for _ in 0..LINKS {
+        if is_store_path(&path) {
+            return Ok(path);
+        }
+        match fs::read_link(&path) {
+            Ok(target) => path = path.parent().unwrap_or(Path::new("")).join(target),
+            // Not a symlink.
+            Err(_) => break,
+        }
+    }
+    argument.canonicalize().map_err(|error| match error.kind() {
+        ErrorKind::NotFound => "no such file or directory".to_owned(),
+        _ => error.to_string(),
+    })
+}
+
+/// Whether the path is absolute and ends in `HASH-NAME`.
+pub(crate) fn is_store_path(path: &Path) -> bool {
+    let is_letter = |byte: u8| b"0123456789abcdfghijklmnpqrsvwxyz".contains(&byte);
+    let name = path.file_name().and_then(|name| name.to_str()).and_then(|name| name.split_once('-'));
+    let plain = !path.to_string_lossy().ends_with('/');
+    plain
+        && path.is_absolute()
+        && name
+            .is_some_and(|(hash, name)| hash.len() == 32 && !name.is_empty() && hash.bytes().all(is_letter))
+}
+
+/// Parses the output of `nix build --print-out-paths` or `nix build --json`.
+fn piped(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    if !text.starts_with('/') {
+        return built(text);
+    }
+    if text.contains('\n') {
+        return Err(format!("it has {} lines, but only one release can be pushed", text.lines().count()));
+    }
+    let found = absolute(Path::new(text)).map_err(|why| format!("{text}: {why}"))?;
+    found.into_os_string().into_string().map_err(|_| "the path is not valid UTF-8".into())
+}
+
+/// Extracts the single store path from the output of `nix build --json`.
+fn built(json: &str) -> Result<String, String> {
+    if json.trim().is_empty() {
+        return Err("it is empty".into());
+    }
+    let value: Value = serde_json::from_str(json)
+        .map_err(|error| format!("it is not the JSON of `nix build --json`: {error}"))?;
+    let Value::Array(built) = value else {
+        return Err("it is not a list, as `nix build --json` prints".into());
+    };
+    let [one] = built.as_slice() else {
+        return Err(format!("it names {} packages, but only one release can be pushed", built.len()));
+    };
+    let outputs = one.get("outputs").and_then(Value::as_object);
+    let outputs = outputs.ok_or("it lacks the outputs that `nix build --json` prints")?;
+    let out = match outputs.get("out") {
+        None if outputs.len() == 1 => outputs.values().next(),
+        out => out,
+    };
+    let out = out.and_then(Value::as_str);
+    out.map(str::to_owned).ok_or_else(|| {
+        let names: Vec<&str> = outputs.keys().map(String::as_str).collect();
+        format!("it has no output \"out\", only {}: push the store path of one of them", names.join(", "))
+    })
+}
+
+/// Resolves a path such as `./result` to the source that `push` would send. Returns other text unchanged.
+pub(crate) fn as_pushed(typed: String) -> String {
+    let resolved = typed.contains('/').then(|| of(typed.as_ref(), None).ok());
+    resolved.flatten().unwrap_or(typed)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    const STORE_PATH: &str = "/nix/store/mxgjd2a4zyan9szh09sv6kyxp21zyv6h-web-1.2";
+
+    #[test]
+    fn a_store_path_need_not_be_here_and_a_link_to_one_is_followed_to_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let link = folder.path().join("result");
+        symlink(STORE_PATH, &link).unwrap();
+        let further = folder.path().join("further");
+        symlink("result", &further).unwrap();
+        for argument in [Path::new(STORE_PATH), &link, &further] {
+            assert_eq!(of(argument, None).unwrap(), STORE_PATH, "{}", argument.display());
+        }
+        let inside = format!("{STORE_PATH}/bin");
+        assert!(absolute(Path::new(&inside)).is_err(), "what is inside is none, and is not here");
+    }
+
+    #[test]
+    fn a_directory_is_made_absolute_and_its_links_are_followed() {
+        let folder = tempfile::tempdir().unwrap();
+        let real = folder.path().canonicalize().unwrap().join("release");
+        fs::create_dir(&real).unwrap();
+        let link = folder.path().join("current");
+        symlink("release", &link).unwrap();
+        assert_eq!(of(&link, None).unwrap(), real.to_str().unwrap());
+        assert_eq!(absolute(&folder.path().join("none")), Err("no such file or directory".to_owned()));
+        symlink("round", folder.path().join("round")).unwrap();
+        assert!(absolute(&folder.path().join("round")).is_err(), "a link to itself ends");
+    }
+
+    #[test]
+    fn an_archive_needs_a_digest_in_its_name_or_beside_it() {
+        let digest = "0123456789abcdef".repeat(4);
+        let of = |address: &str, sha256: Option<&str>| of(Path::new(address), sha256);
+        let named = format!("s3://releases/web/dist-{digest}.tar.zst?region=eu-west-1");
+        assert_eq!(of(&named, None).unwrap(), named);
+        let beside = of("https://example.com/web.tar.zst", Some(&digest)).unwrap();
+        assert_eq!(beside, format!("https://example.com/web.tar.zst#sha256={digest}"));
+        for (address, sha256, exit, words) in [
+            ("https://example.com/web.tar.zst", None, Exit::Rejected, "its SHA-256 is unknown"),
+            ("https://example.com/web.tar.zst", Some("12"), Exit::Rejected, "64 hexadecimal digits"),
+            ("s3://releases", Some(&*digest), Exit::Rejected, "its address must be s3://BUCKET/KEY"),
+            ("/srv/releases/42", Some(&*digest), Exit::Usage, "--sha256 is for an archive"),
+        ] {
+            let failure = of(address, sha256).unwrap_err();
+            assert!(failure.exit == exit && failure.text.contains(words), "{failure:?}");
+        }
+    }
+
+    #[test]
+    fn a_path_may_be_piped_in() {
+        assert_eq!(piped(&format!("{STORE_PATH}\r\n")).unwrap(), STORE_PATH);
+        assert!(piped(&format!("{STORE_PATH}\n/nix/store/y\n")).unwrap_err().contains("2 lines"));
+        assert!(piped("/nowhere/at/all").unwrap_err().contains("no such file"));
+    }
+
+    #[test]
+    fn one_output_of_one_package_is_what_nix_has_built() {
+        let of =
+            |outputs: &str| built(&format!(r#"[{{"drvPath":"/nix/store/x.drv","outputs":{{{outputs}}}}}]"#));
+        let out = format!(r#""out":"{STORE_PATH}""#);
+        assert_eq!(of(&out).unwrap(), STORE_PATH);
+        assert_eq!(of(&format!(r#"{out},"dev":"/nix/store/y""#)).unwrap(), STORE_PATH);
+        assert_eq!(of(&format!(r#""bin":"{STORE_PATH}""#)).unwrap(), STORE_PATH);
+        assert!(of(r#""bin":"/a","dev":"/b""#).unwrap_err().contains("only bin, dev"));
+        assert!(built("").unwrap_err().contains("empty"));
+        assert!(built("error: x").unwrap_err().contains("not the JSON"));
+        assert!(built("[]").unwrap_err().contains("0 packages"));
+        assert!(built("{}").unwrap_err().contains("not a list"));
+    }
+}

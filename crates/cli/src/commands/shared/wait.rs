@@ -1,0 +1,226 @@
+//! Polls the status until hosts are in or out of service, or a contract has run.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use api::{
+    ClientError, Exit,
+    v1::{Availability, HostPhase, HostStatus, ServiceStatus, StatusResponse},
+};
+use model::ServiceName;
+use tokio::time::{Instant, sleep};
+
+use crate::{args::WaitFor, commands::Context, failure::Failure, render::host_phase};
+
+const LOOK: Duration = Duration::from_millis(500);
+/// Without `--timeout`, how long to wait while the fleet is unavailable.
+const NO_ANSWER: Duration = Duration::from_secs(60);
+/// Advice after a timeout or an interruption.
+const WAITS: &str = "see what is blocking it: `deployinator status`";
+
+/// The state to wait for: out of service or in service.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Goal {
+    Out,
+    In,
+}
+
+/// A service on a host that has not reached its goal.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Pending {
+    pub(crate) host: String,
+    pub(crate) service: String,
+    pub(crate) why: String,
+}
+
+impl Goal {
+    /// Returns `None` if the host has reached the goal.
+    pub(crate) fn pending(self, service: &ServiceStatus, host: &HostStatus) -> Option<Pending> {
+        let migrates = migrates(service, &host.host);
+        let phase = host.phase();
+        let has_nothing = host.current.is_none() && service.completed.is_none();
+        let reached = match self {
+            Self::Out if service.stopped.is_some() && phase.is_none() => host.current.is_none() && !migrates,
+            // A readmitted host stays in the `Parked` phase until it receives its new assignment.
+            Self::Out => {
+                phase == Some(HostPhase::Parked)
+                    && host.change.as_ref().is_some_and(|it| it.park)
+                    && !migrates
+            }
+            Self::In => phase.is_none() && (host.availability() == Availability::In || has_nothing),
+        };
+        let hold = service.holds.iter().find(|hold| {
+            hold.host.as_ref() == Some(&host.host)
+                || hold.name == "no_free_slot"
+                || hold.name == "budget_spent"
+        });
+        let why = match (&host.change, hold) {
+            _ if reached => return None,
+            _ if migrates && self == Self::Out => {
+                format!("{} is still running there", service.migration_lock.as_ref()?.program_name())
+            }
+            (Some(change), _) => format!("{}{}", host_phase(change.phase), awaited(&host.waits_for)),
+            (None, Some(hold)) => hold.text.clone(),
+            (None, None) => format!("waiting for its turn{}", after(&host.trouble)),
+        };
+        Some(Pending { host: host.host.clone(), service: service.service.clone(), why })
+    }
+}
+
+pub(crate) fn migrates(service: &ServiceStatus, host: &str) -> bool {
+    service.migration_lock.as_ref().is_some_and(|lock| lock.host == host)
+}
+
+fn awaited(what: &str) -> String {
+    if what.is_empty() { String::new() } else { format!(", waiting for {what}") }
+}
+
+fn after(words: &str) -> String {
+    if words.is_empty() { String::new() } else { format!(": {words}") }
+}
+
+/// The error for a request that another operator reversed during the wait.
+pub(crate) fn reversed(subject: &str, service: &str) -> Failure {
+    let text = format!("wait for {subject}: another operator has reversed the request");
+    Failure::new(Exit::Failed, text, Some(&format!("see who: `deployinator events --service {service}`")))
+}
+
+/// Polls the status until nothing is pending, and prints each change.
+pub(crate) async fn until(
+    context: &mut Context,
+    subject: &str,
+    timeout: Option<Duration>,
+    pending: impl Fn(&StatusResponse) -> Result<Vec<Pending>, Failure>,
+) -> Result<(), Failure> {
+    let gave_up = async {
+        match timeout {
+            Some(limit) => sleep(limit).await,
+            None => std::future::pending().await,
+        }
+    };
+    let mut heard = Heard::now(timeout.is_none());
+    let code = tokio::select! {
+        reached = poll(context, subject, pending, &mut heard) => return reached,
+        () = gave_up => Exit::GaveUp,
+        _ = tokio::signal::ctrl_c() => Exit::Interrupted,
+    };
+    let (code, why) = match (code, heard.lacks()) {
+        (Exit::GaveUp, Some(missing)) => {
+            (Exit::Unavailable, format!("timed out, and the status is unknown: {missing}"))
+        }
+        (Exit::GaveUp, None) => (code, "timed out".to_owned()),
+        _ => (code, "interrupted".to_owned()),
+    };
+    Err(Failure::new(code, format!("wait for {subject}: {why}; the request stays in effect"), Some(WAITS)))
+}
+
+async fn poll(
+    context: &mut Context,
+    subject: &str,
+    pending: impl Fn(&StatusResponse) -> Result<Vec<Pending>, Failure>,
+    heard: &mut Heard,
+) -> Result<(), Failure> {
+    let mut said = BTreeSet::new();
+    loop {
+        heard.asked = Some(Instant::now());
+        let answer = context.client.status(None).await;
+        heard.asked = None;
+        match answer {
+            Ok(status) if status.stale => {
+                heard.nothing(subject, format!("no quorum: {}", status.stale_reason))?;
+            }
+            Err(error) if is_passing(&error) => heard.nothing(subject, error.to_string())?,
+            Err(error) => return Err(error.into()),
+            Ok(status) => {
+                (heard.at, heard.missing) = (Instant::now(), None);
+                let now: BTreeSet<Pending> = pending(&status)?.into_iter().collect();
+                if now.is_empty() {
+                    return Ok(());
+                }
+                for Pending { host, service, why } in now.difference(&said) {
+                    context.printer.waits(host, service, why);
+                }
+                said = now;
+            }
+        }
+        sleep(LOOK).await;
+    }
+}
+
+fn is_passing(error: &ClientError) -> bool {
+    matches!(
+        error,
+        ClientError::NoQuorum { .. } | ClientError::Unreachable { .. } | ClientError::AnswerLost { .. }
+    )
+}
+
+/// Tracks whether the fleet responds to status requests.
+struct Heard {
+    at: Instant,
+    /// When the in-flight request was sent.
+    asked: Option<Instant>,
+    /// The error of the last request, if it failed.
+    missing: Option<String>,
+    /// Whether to fail after [`NO_ANSWER`] without a current status.
+    gives_up: bool,
+}
+
+impl Heard {
+    /// Assumes that the fleet has just responded.
+    fn now(gives_up: bool) -> Self {
+        Self { at: Instant::now(), asked: None, missing: None, gives_up }
+    }
+
+    /// Returns the reason why the status is unknown: the last request failed, or the current one is overdue.
+    fn lacks(self) -> Option<String> {
+        let waited = self.asked.map(|asked| asked.elapsed()).filter(|waited| LOOK <= *waited);
+        let unanswered = || waited.map(|waited| format!("no answer for {:.1} s", waited.as_secs_f32()));
+        self.missing.or_else(unanswered)
+    }
+
+    /// Records a failed request. Returns an error if the outage has lasted too long.
+    fn nothing(&mut self, subject: &str, why: String) -> Result<(), Failure> {
+        if self.gives_up && NO_ANSWER <= self.at.elapsed() {
+            let text = format!("wait for {subject}: {why}; the request stays in effect");
+            return Err(Failure::new(Exit::Unavailable, text, Some(WAITS)));
+        }
+        self.missing = Some(why);
+        Ok(())
+    }
+}
+
+pub(crate) async fn wait(
+    context: &mut Context,
+    service: ServiceName,
+    wait: &WaitFor,
+    goal: Goal,
+) -> Result<u8, Failure> {
+    if wait.wait {
+        until(context, service.as_str(), wait.timeout, |status| pending(status, &service, goal)).await?;
+        context.printer.reached(None, &[service], if goal == Goal::Out { "stopped" } else { "in service" });
+    }
+    Ok(0)
+}
+
+fn pending(status: &StatusResponse, name: &ServiceName, goal: Goal) -> Result<Vec<Pending>, Failure> {
+    let Some(service) = status.service(name.as_str()) else {
+        return Err(Failure::new(Exit::Failed, format!("wait for {name}: no host declares it"), None));
+    };
+    if service.stopped.is_some() != (goal == Goal::Out) {
+        return Err(reversed(name.as_str(), name.as_str()));
+    }
+    let takes_part =
+        |host: &&HostStatus| goal == Goal::Out || (host.parked.is_none() && host.excluded.is_none());
+    let hosts: Vec<&HostStatus> = service.hosts.iter().filter(takes_part).collect();
+    let why = match hosts.iter().find(|host| host.phase() == Some(HostPhase::Stuck)) {
+        Some(stuck) if goal == Goal::In => format!("it fails to start on {}", stuck.host),
+        None if goal == Goal::In && hosts.is_empty() => {
+            "all of its hosts are drained, excluded or removed".to_owned()
+        }
+        _ => return Ok(hosts.into_iter().filter_map(|host| goal.pending(service, host)).collect()),
+    };
+    Err(Failure::new(
+        Exit::Failed,
+        format!("wait for {name}: {why}"),
+        Some(&format!("see why: `deployinator status {name}`")),
+    ))
+}

@@ -1,0 +1,51 @@
+//! `watch`: follows a rollout, and exits with its exit code.
+
+use api::Exit;
+use model::{RolloutId, ServiceName};
+
+use super::{
+    Context,
+    shared::{
+        follow::{What, follow},
+        witness,
+    },
+};
+use crate::{
+    args::{Watch, Watched},
+    failure::Failure,
+};
+
+pub(super) async fn watch(context: &mut Context, args: Watch) -> Result<u8, Failure> {
+    let Watch { of, service, until, timeout, witness } = args;
+    let (rollout, service) = watched(of, service)?;
+    let service = context.service(service).await?;
+    if witness {
+        witness::check(context, &service, witness).await?;
+    }
+    let what = What { service, rollout, after: None, until, witness };
+    follow(context, &what, timeout).await
+}
+
+/// Extracts the rollout and the service from the arguments. Fails if either is given twice.
+fn watched(
+    of: Vec<Watched>,
+    mut service: Option<ServiceName>,
+) -> Result<(Option<RolloutId>, Option<ServiceName>), Failure> {
+    let mut rollout = None;
+    for word in of {
+        let twice = match word {
+            Watched::Rollout(named) => rollout.replace(named).is_some(),
+            Watched::Service(named) => service.replace(named).is_some(),
+        };
+        if twice {
+            let next = "follow one rollout: `deployinator watch r12 --service SERVICE`; or the latest: \
+                 `deployinator watch SERVICE`";
+            return Err(Failure::new(
+                Exit::Usage,
+                "watch: name at most one rollout and one service",
+                Some(next),
+            ));
+        }
+    }
+    Ok((rollout, service))
+}

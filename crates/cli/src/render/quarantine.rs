@@ -1,0 +1,28 @@
+//! The text output of `quarantine list`.
+
+use api::v1::StatusResponse;
+use model::RolloutId;
+
+use super::{ids::short, paint::Paint, stale::stale, table::Table};
+
+pub(super) fn quarantine(status: &StatusResponse, paint: Paint) -> String {
+    let mut text = stale(status, paint);
+    let mut table = Table::new(["service", "release", "rollout", "reason"]);
+    for service in status.with_system() {
+        for kept in &service.quarantine {
+            let rollout =
+                kept.rollout.map_or_else(|| "-".to_owned(), |rollout| RolloutId(rollout).to_string());
+            table.row([service.service.clone(), short(&kept.release), rollout, kept.reason.clone()]);
+        }
+    }
+    if table.is_empty() {
+        text.push_str("no release is quarantined");
+        return text;
+    }
+    text.push_str(&table.text(paint));
+    text.push_str(
+        "\n  next: push a fixed release, or allow one again: \
+         `deployinator quarantine lift RELEASE --service SERVICE --reason WHY`",
+    );
+    text
+}

@@ -1,0 +1,29 @@
+//! The banner that marks a stale response.
+
+use std::fmt::Write as _;
+
+use api::Dated;
+
+use super::paint::Paint;
+
+/// The banner and advice that precede a stale response. Empty if the response is current.
+pub(super) fn stale(answer: &impl Dated, paint: Paint) -> String {
+    let mut text = marked(answer, paint);
+    if let Some(stale) = answer.why_stale() {
+        let _ =
+            writeln!(text, "  {} {}", paint.faint("next:"), api::refusal::without_majority(&stale.missing));
+    }
+    text
+}
+
+/// The banner for a stale response, without advice.
+pub(super) fn marked(answer: &impl Dated, paint: Paint) -> String {
+    let Some(stale) = answer.why_stale() else { return String::new() };
+    let who = answer.answered_by();
+    let who = if who.is_empty() { String::new() } else { format!(" (last known state of {who})") };
+    let mut text = format!("{}\n", paint.bad(&format!("STALE{who}: {}", stale.reason)));
+    if !stale.missing.is_empty() {
+        let _ = writeln!(text, "  missing: {}", stale.missing.join(", "));
+    }
+    text
+}

@@ -1,0 +1,87 @@
+//! The streamed output of `watch`, `--wait` and `events`.
+
+use api::v1::{Ended, Event, Gap, StatusResponse};
+use model::{RolloutId, ServiceName};
+
+use super::{Printer, ids, json, laid_out, live, paint, status, suggested, text};
+
+impl Printer {
+    pub(crate) fn event(&mut self, event: &Event) {
+        if self.json {
+            self.write(&json::event(event).to_string());
+        } else {
+            let service = event.service.as_ref().filter(|_| self.names_services);
+            let sentence =
+                service.map(|name| format!("{name}: ")).unwrap_or_default() + &ids::shortened(&event.text);
+            let text = text::event(&Event { text: sentence, ..event.clone() }, self.paint);
+            self.line_in(&text, text::EVENT_INDENT);
+        }
+    }
+
+    pub(crate) fn gap(&mut self, gap: &Gap) {
+        if self.json {
+            self.write(&json::gap(gap).to_string());
+        } else {
+            let resumes_at = gap.resumes_at.unwrap_or_default();
+            self.line(&format!("(events before {resumes_at} are no longer kept)"));
+        }
+    }
+
+    pub(crate) fn picture(&mut self, status: &StatusResponse) {
+        self.names_services = 1 < status.services.len();
+        if let Some(live) = &mut self.live {
+            let picture = status::watched(status, self.paint, live::width());
+            live.draw(&paint::copyable(&suggested(&picture), live::width()));
+        }
+    }
+
+    pub(crate) fn lost(&mut self, attempt: &api::Attempt) {
+        if self.json {
+            let agent = attempt.address.to_string();
+            return self
+                .write(&json!({ "item": "lost", "agent": agent, "reason": attempt.reason }).to_string());
+        }
+        self.line(&format!("(lost {}: {}; trying another agent)", attempt.address, attempt.reason));
+    }
+
+    /// Reports that the status is temporarily unavailable.
+    pub(crate) fn nobody_says(&mut self, waits: &api::Waits) {
+        let api::Waits { reason, lasted, left } = waits;
+        if self.json {
+            let left = left.map(|left| left.as_millis());
+            let line =
+                json!({ "item": "waits", "text": reason, "lasted_ms": lasted.as_millis(), "left_ms": left });
+            self.write(&line.to_string());
+            return;
+        }
+        let trying = match left {
+            Some(left) => format!("retrying for another {}", text::seconds(api::millis(*left))),
+            None => "retrying until the timeout".to_owned(),
+        };
+        let line = self.paint.bad(&format!("({reason}; {trying})"));
+        self.line_in(&line, 4);
+    }
+
+    pub(crate) fn ended(&mut self, service: &ServiceName, ended: &Ended) {
+        self.leave();
+        if self.json {
+            self.write(&json::ended(ended).to_string());
+        } else {
+            let text = laid_out(&text::ended(ended, service.is_system(), self.paint), live::width(), 6);
+            self.write(text.trim_end());
+        }
+    }
+
+    /// Ends a watch with `--until canary`.
+    pub(crate) fn canary(&mut self, service: &ServiceName, rollout: Option<RolloutId>, again: &str) {
+        self.leave();
+        let json = || {
+            let rollout = rollout.map(|rollout| rollout.to_string());
+            json!({ "item": "canary_soaked", "service": service, "rollout": rollout, "exit_code": 0 })
+        };
+        self.answer(json, |paint| {
+            let named = rollout.map_or_else(|| "the rollout".to_owned(), |rollout| rollout.to_string());
+            format!("\n{}; {named} continues; follow it: `{again}`", paint.good("the canary wave has soaked"))
+        });
+    }
+}
